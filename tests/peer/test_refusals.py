@@ -58,6 +58,26 @@ def test_who_does_not_belong_is_refused_in_words_and_tries_at_most_once_a_second
     assert told(caplog, logging.ERROR).count("this node was refused by a peer") == 1
 
 
+@pytest.mark.parametrize("is_refused_first", [True, False])
+def test_a_node_with_a_wrong_address_works_once_its_peer_dials_it(is_refused_first: bool) -> None:
+    """It hears of the refusal only if that arrives before the peer, because a connected node drops its own dial."""
+
+    async def main(world: World) -> None:
+        other = await world.started("elsewhere", "", node_id="n1", cluster_id="other")
+        world.network.set_delay("elsewhere", "n2", 0.3, 0.3)
+        second = await world.started("n2", "n1", at={"n1": "elsewhere"})
+        await world.loop.until(lambda: other.peers.counters["peers_refused"] == 1)
+        if is_refused_first:
+            await world.loop.until(lambda: second.peers.counters["refused_by_peer"] == 1)
+        await world.started("n1", "n2")
+        await world.loop.pass_time(30)
+        assert second.owner.changes == [("connected", "n1")]
+        assert second.peers.counters["refused_by_peer"] == int(is_refused_first)
+        assert other.peers.counters["peers_refused"] == 1
+
+    simulate(main)
+
+
 def test_a_dialler_refuses_who_answers_at_the_wrong_address(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

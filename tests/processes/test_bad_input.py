@@ -184,7 +184,8 @@ def test_a_node_of_another_cluster_is_refused_and_both_say_why(make_cluster: Mak
         theirs.start()
         await asyncio.gather(ours.leader(), theirs.leader())
         before = await known(ours, "n1"), await known(theirs, "n1")
-        await theirs.terminate("n2")
+        # Its own n1 stops too.  If that one connects first, the stranger drops its dial and never reads the refusal.
+        await theirs.terminate()
         stranger = theirs["n2"]
         # It dials n1 of the other cluster now.
         stranger.arguments = [
@@ -200,6 +201,7 @@ def test_a_node_of_another_cluster_is_refused_and_both_say_why(make_cluster: Mak
         await until(both_say_why, "both say which clusters they belong to")
         assert "this node was refused by a peer" in stranger.says()
         # Each goes on among its own.
+        theirs.start("n1")
         await asyncio.gather(ours.leader(), theirs.leader())
         after = await known(ours, "n1"), await known(theirs, "n1")
         assert [each.cluster_id for each in after] == [each.cluster_id for each in before]
