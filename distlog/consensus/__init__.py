@@ -1,24 +1,25 @@
 """Drives one Raft group from the event loop: an append is acknowledged when a majority has it on disk and the leader has applied it.
 
     replicated_log      the entry point for services: append, read, wait, change topics
-      proposals         packs what waits into entries, and answers whoever proposed it
+      proposals         packs waiting commands into entries, and returns their results
       group             the loop: receive, propose, tick, sync, apply
-        members         who joins, votes and leaves, one change at a time
-        checkpoints     when a checkpoint is written, and what the journal forgets after it
-        cluster_level   which parts of the replicated format all members know
-        delegation      what a follower has the leader do for Kafka clients
+        members         adds, promotes and removes members, one change at a time
+        checkpoints     writes checkpoints, compacts the journal, and recovers at startup
+        cluster_level   tracks which parts of the replicated format all members support
+        delegation      forwards a few commands of Kafka clients from a follower to the leader
+        stalls          measures how long the event loop is blocked
       tails             readers that wait at the end of a log
-      retention         which old records the leader drops
+      retention         trims old records, on the leader
       group_coordinator consumer groups, on the leader
-      access            the policy and the users that the cluster has agreed on
-      status            what a node shows of itself
-    formation           how nodes find out that they belong together, and how empty ones form a cluster
+      access            the replicated access policy and users
+      status            the status and readiness of a node
+    formation           forms or joins a cluster, and decides which peers belong to it
 
-The packages below: `raft` is one voter, `state` what entries mean, `journal` Raft's log on disk.
+It builds on three packages: `raft` implements one voter, `state` applies entries, and `journal` stores Raft's log on disk.
 
 Invariants
-- An exception out of the voter or the state machine stops the node: half-updated consensus state is never used again.
-- A future of a proposal is fulfilled when its command is applied here.  When leadership is lost its outcome is unknown, and it says so.
+- An exception from the voter or the state machine stops the node: half-updated consensus state is never used again.
+- A proposal's future resolves when this node applies the command.  If the node loses leadership first, the future raises OutcomeUnknown.
 
 Deliberately absent: gRPC, Kafka's protocol, sockets, and threads that change state.
 """

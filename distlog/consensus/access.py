@@ -1,7 +1,7 @@
-"""The policy that the cluster has agreed on: read here, changed through the majority, told of whenever it changes.
+"""The replicated access policy and users: a node reads them locally, changes them through Raft, and notifies listeners of changes.
 
-It is in the state machine like the topics, so a node that has applied the same entries has the same policy.  A node that has just
-started, or was cut off, knows an old one: `learn` returns when everything that was acknowledged before is applied.
+Like topics, they are part of the state machine, so nodes that have applied the same entries have the same policy and users.  A node that
+has just started, or was cut off, may have stale ones.  `learn` waits until it has applied all writes acknowledged before the call.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ class ReplicatedPolicy:
         learn: Callable[[], Awaitable[None]],
         delegate: Callable[[Command], Awaitable[None]],
     ) -> None:
-        """settled(command): proposes what `command()` returns, and returns its result.
+        """settled(command): proposes the command that `command()` builds, and returns its result.
 
-        learn(): returns when everything that was acknowledged before is applied here; NoLeader.
-        delegate(command): has the leader carry it out, whichever node this is.
+        learn(): waits until this node has applied all writes acknowledged before the call; raises NoLeader.
+        delegate(command): runs the command on the leader, from any node.
         """
         self._delegate = delegate
         self._settled = settled
         self.learn = learn
         self._state: StateMachine | None = None
-        # Called, on the loop, whenever another policy may be in force here.
+        # Called on the event loop whenever this node's policy may have changed.
         self.changed: list[Callable[[], None]] = []
 
     @property
@@ -44,7 +44,7 @@ class ReplicatedPolicy:
         return NO_POLICY if self._state is None else self._state.policy
 
     def attach(self, state: StateMachine) -> None:
-        """The cluster is formed, or this node has another state."""
+        """Use `state` from now on.  Call it when the cluster has formed, or this node has replaced its state machine."""
         if self._state is not None:
             self._state.policy_changed = _nobody
         self._state = state
@@ -54,16 +54,16 @@ class ReplicatedPolicy:
     async def change(
         self, added: Sequence[Rule], removed: Sequence[Rule], *, may_open: bool = False
     ) -> PolicyChanged:
-        """Add rules, then remove others, all together.
+        """Add some rules and then remove others, atomically.
 
-        Raises InvalidRequest, NotLeader, NoLeader, ShuttingDown, and OutcomeUnknown when it may be changed; it can be repeated.
+        Raises InvalidRequest, NotLeader, NoLeader, ShuttingDown, and OutcomeUnknown if the policy may have changed.  Safe to retry.
         """
         command = ChangePolicy(tuple(added), tuple(removed), may_open)
         changed: PolicyChanged = await self._settled(lambda: command)
         return changed
 
     async def change_by_leader(self, added: Sequence[Rule], removed: Sequence[Rule]) -> None:
-        """Have the leader change the policy, whichever node this is.  Raises as `change`, and OutcomeUnknown when the leader changes."""
+        """Change the policy through the leader, from any node.  Raises as `change` does, and OutcomeUnknown if the leader changes."""
         await self._delegate(ChangePolicy(tuple(added), tuple(removed)))
 
     def _tell(self) -> None:
@@ -72,12 +72,12 @@ class ReplicatedPolicy:
 
 
 def _nobody() -> None:
-    """The state is no longer that of this node."""
+    """No-op callback for a state machine that this node no longer uses."""
 
 
 # --- Users ----------------------------------------------------------------------------------------
 #
-# The users that the cluster has agreed on: read here, changed through the majority, told of whenever they change.
+# Users are read, changed and watched in the same way as the policy.
 
 
 class ReplicatedUsers:
@@ -92,11 +92,11 @@ class ReplicatedUsers:
         self._settled = settled
         self.learn = learn
         self._state: StateMachine | None = None
-        # Called, on the loop, whenever there may be others here.
+        # Called on the event loop whenever this node's users may have changed.
         self.changed: list[Callable[[], None]] = []
 
     def attach(self, state: StateMachine) -> None:
-        """The cluster is formed, or this node has another state."""
+        """Use `state` from now on.  Call it when the cluster has formed, or this node has replaced its state machine."""
         if self._state is not None:
             self._state.users_changed = _nobody
         self._state = state
@@ -104,7 +104,7 @@ class ReplicatedUsers:
         self._tell()
 
     def __len__(self) -> int:
-        """Return how many there are, as this node has applied it."""
+        """Return the number of users in this node's applied state."""
         return 0 if self._state is None else len(self._state.users)
 
     def find(self, name: str) -> StoredUser | None:
@@ -118,7 +118,7 @@ class ReplicatedUsers:
     async def set(self, user: StoredUser) -> None:
         """Add a user, or replace its credentials for the mechanisms that `user` has.
 
-        Raises InvalidRequest, UpgradeNeeded, NotLeader, NoLeader, ShuttingDown, and OutcomeUnknown; it can be repeated.
+        Raises InvalidRequest, UpgradeNeeded, NotLeader, NoLeader, ShuttingDown, and OutcomeUnknown.  Safe to retry.
         """
         await self._settled(lambda: SetUser(user))
 

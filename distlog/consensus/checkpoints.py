@@ -1,9 +1,9 @@
-"""When a checkpoint is written, and what may be forgotten once it is durable.
+"""Writes checkpoints, deletes the files that a durable checkpoint makes obsolete, and recovers a group at startup.
 
-    due -> capture (loop) -> logs synced, journal too where it is not, file written (worker)
-        -> journal compacted, files of an older state unlinked (workers)
+    due -> capture the state (loop) -> sync the logs, sync the journal if needed, write the file (worker)
+        -> compact the journal, unlink obsolete files (workers)
 
-Nothing of it runs inside a tick of Raft, and one checkpoint is under way at a time.
+None of this runs inside a Raft tick, and only one checkpoint is in progress at a time.
 """
 
 from __future__ import annotations
@@ -33,24 +33,24 @@ from distlog.storage.disk import Disk
 
 logger = logging.getLogger(__name__)
 
-# Between two checkpoints that are written to set space or descriptors free.
+# Minimum interval between checkpoints that are written to free disk space or file descriptors.
 RELIEF_INTERVAL_S = 5.0
-# Logs of which the sync is begun in one step of the loop: about 3 ms.
+# The number of log syncs started in one step of the event loop.  Starting them takes about 3 ms.
 SYNCS_PER_STEP = 500
 
 
 @dataclass(frozen=True, slots=True)
 class CheckpointPorts:
-    """What checkpoints reach the outside by."""
+    """The disk, clock, workers and callbacks that `Checkpoints` uses."""
 
     disk: Disk
     path: str
     clock: Clock
-    # Syncs logs, writes checkpoints and unlinks what only an older one needed.
+    # Syncs logs, writes checkpoints, and unlinks the files that only an older checkpoint needed.
     worker: Worker
-    # Removes files of the journal, in their order with the blocks that it writes.
+    # Removes journal files.  It also writes the journal's blocks, so removals and writes stay in order.
     journal_worker: Worker
-    # Returns when all that the journal may promise is durable.
+    # Waits until all entries that this node may acknowledge are durable.
     flush_journal: Callable[[], Awaitable[None]]
     # Runs an action and stops the node if it raises.
     guarded: Callable[[Callable[[], object]], None]
@@ -71,31 +71,31 @@ class Checkpoints:
         journal_size_max: int,
         ports: CheckpointPorts,
     ) -> None:
-        """index: the raft index of the checkpoint that this node started from; 1: none.
+        """index: the raft index of the checkpoint that this node started from; 1 if there is none.
 
-        A checkpoint is due after interval_s seconds, or when journal_size bytes were written to the journal since the last one,
-        and in time for the journal to stay below journal_size_max.
+        A checkpoint is due after interval_s seconds, or when the journal has grown by journal_size bytes since the last one.  It is due
+        earlier if that is needed to keep the journal below journal_size_max.
         """
         self._raft = raft
         self._state_machine = state_machine
         self._space = space
-        # Of the newest durable checkpoint.
+        # Raft index of the newest durable checkpoint.
         self.index = index
         self._interval_s = interval_s
         self._journal_size = journal_size
-        # What the journal may have for voters that are behind: the newest of it, the rest is forgotten.
+        # The journal keeps at most this many bytes of its newest entries for lagging voters.
         self._journal_kept_size = journal_size_max // 4 * 3
-        # A checkpoint must not be so far behind, or it would be what keeps the journal from being forgotten.
+        # Limit on the journal bytes after the checkpoint, because compaction cannot remove those.
         self._journal_behind_max = journal_size_max // 2
         self._ports = ports
-        # The newest one, perhaps under way.
+        # The latest checkpoint or cleanup task; it may still be running.
         self._task: asyncio.Task[None] | None = None
         self._begun_at = ports.clock.monotonic()
-        # The size that the journal had after the last one.
+        # The size of the journal after the last checkpoint.
         self._journal_size_then = raft.journal.size
-        # The newest durable one, without what is large in it, while readers hold files that it does not need.
+        # The newest durable checkpoint, without its large fields.  Set only while readers hold obsolete files open.
         self._held: CheckpointImage | None = None
-        # A copy asks for a checkpoint from here on.
+        # A node that copies this node's state has asked for a checkpoint at or after this index.
         self._requested_index = 0
         self._is_closed = False
 
@@ -104,12 +104,12 @@ class Checkpoints:
         return self._raft.journal
 
     def write_if_due(self) -> None:
-        """Call after each step: begin a checkpoint if it is time."""
+        """Start a checkpoint if one is due.  Call it on every timer tick."""
         if self._task is not None and not self._task.done():
             return
         elapsed = self._ports.clock.monotonic() - self._begun_at
         if self._raft.last_applied <= self.index:
-            # A full disk takes no writes, so perhaps no other checkpoint comes that would let go of what takes its space.
+            # A node with a full disk accepts no writes, so there may be no next checkpoint to delete the obsolete files.
             if self._held is not None and elapsed >= RELIEF_INTERVAL_S:
                 self._begun_at = self._ports.clock.monotonic()
                 self._start(self._let_go(self._held))
@@ -125,7 +125,7 @@ class Checkpoints:
             self._begin()
 
     def _holds_up_journal(self) -> bool:
-        """Tell whether so much of the journal is newer than the checkpoint that it soon could not be kept below its limit."""
+        """Tell whether the entries after the checkpoint are so large that the journal would soon exceed its size limit."""
         journal = self._journal
         if journal.size < self._journal_behind_max:
             return False
@@ -133,11 +133,11 @@ class Checkpoints:
         return journal.size_from(first) >= self._journal_behind_max
 
     def _gives_relief(self) -> bool:
-        """Tell whether the files that only an older checkpoint needs are missed as space, or as open files."""
+        """Tell whether the node is short of disk space or file descriptors.  A checkpoint frees both by deleting obsolete files."""
         return self._space.is_full or self._state_machine.is_short_of_files
 
     def _is_possible(self) -> bool:
-        # The journal must not end before the checkpoint, or a restart could not tell a lost tail from none.
+        # The journal must not end before the checkpoint, or recovery could not tell whether the journal has lost its tail.
         applied = self._raft.last_applied
         return applied >= 2 and self._journal.promisable_index >= applied > self.index
 
@@ -157,7 +157,7 @@ class Checkpoints:
         return self._task
 
     async def _let_go(self, image: CheckpointImage) -> None:
-        """Unlink the files that only older checkpoints than `image`, which is durable, needed and that nobody reads."""
+        """Unlink the files that the durable checkpoint `image` has made obsolete, except those that readers still hold."""
         unlink = self._state_machine.checkpointed(image)
         is_held = self._state_machine.are_files_held
         self._held = replace(image, producer_rows=(), syncs=()) if is_held else None
@@ -168,16 +168,16 @@ class Checkpoints:
         self._begun_at = ports.clock.monotonic()
         try:
             for first in range(0, len(image.syncs), SYNCS_PER_STEP):
-                # Logs may have grown since the capture; what is synced beyond it harms nobody.
+                # Logs may have grown since the capture.  Syncing the extra records is harmless.
                 begun = [begin() for begin in image.syncs[first : first + SYNCS_PER_STEP]]
                 await ports.worker.submit(_run_all, begun)
             if self._journal.durable_index < image.raft_index:
-                # Written only, and what a checkpoint says must be there after any crash.
+                # The entries are written but not synced.  All entries that a checkpoint covers must survive any crash.
                 await ports.flush_journal()
                 image = replace(image, durable_sequence=self._journal.durable_sequence)
             await ports.worker.submit(write_checkpoint, ports.disk, ports.path, image)
         except (StorageFull, DescriptorsExhausted) as error:
-            # The older checkpoint is untouched, so nothing is in doubt; the journal grows meanwhile.
+            # The previous checkpoint is intact, so the node can continue.  The journal grows meanwhile.
             logger.warning(
                 "checkpoint not written, trying again later: free space on the disk, or raise the limit of open files problem=%s",
                 error,
@@ -194,18 +194,18 @@ class Checkpoints:
             "checkpoint written raft_index=%d journal_size=%d", self.index, self._journal.size
         )
         with contextlib.suppress(DescriptorsExhausted):
-            # What is left over goes at the next start.
+            # The next startup deletes any leftover files.
             await self._let_go(image)
 
     def compact(self) -> None:
-        """Forget the entries that neither this node nor another voter needs any more, and of the others what is too much.
+        """Drop the journal entries that no voter needs.  If the journal is too large, also drop the oldest that other voters need.
 
-        Not only after a checkpoint: a voter that comes back may be what the journal was kept for.
+        Call it regularly, not only after a checkpoint: a voter for which the entries were kept may have caught up.
         """
-        # One voter alone needs nothing older than its checkpoint; others may need what they do not have yet.
+        # A single voter needs nothing older than its checkpoint.  Other members still need the entries that they lack.
         kept = self._raft.retain_from if self._raft.replicas.others else self.index
         if self._journal.size > self._journal_kept_size:
-            # Who lacks more copies a checkpoint: nobody that is away may stop the others.
+            # A member that lags further must copy a checkpoint: an absent member must not block the others.
             kept = max(kept, self._journal.index_within(self._journal_kept_size))
         first_kept = min(self.index - 1, kept)
         if first_kept <= self._journal.first_index:
@@ -216,25 +216,25 @@ class Checkpoints:
             removed.add_done_callback(lambda done: self._ports.guarded(lambda: _removed(done)))
 
     def request(self, raft_index: int) -> None:
-        """Write one soon that is at `raft_index` or after it."""
+        """Request a checkpoint at or after `raft_index`, as soon as possible."""
         self._requested_index = max(self._requested_index, raft_index)
 
     async def write_last(self, *, another: bool = True) -> None:
-        """Wait for the one under way, and write another if something was applied since."""
+        """Wait for the checkpoint in progress.  With `another`, write one more if entries were applied since."""
         if self._task is not None:
             await asyncio.wait([self._task])
         if another and self._is_possible() and not self._is_closed:
             await asyncio.wait([self._begin()])
 
     def close(self) -> None:
-        """Give up what is under way."""
+        """Cancel the checkpoint in progress."""
         self._is_closed = True
         if self._task is not None:
             self._task.cancel()
 
 
 def _removed(done: asyncio.Future[None]) -> None:
-    """Take note of the end of a removal of journal files; without descriptors they stay, and are no harm."""
+    """Check the result of removing journal files.  If file descriptors ran out, the files stay, which is harmless."""
     with contextlib.suppress(DescriptorsExhausted):
         done.result()
 
@@ -244,24 +244,26 @@ def _run_all(actions: Sequence[Callable[[], None]]) -> None:
         action()
 
 
-# --- What a group begins with ---------------------------------------------------------------------
+# --- Recovery -------------------------------------------------------------------------------------
 #
-# From a data directory to a state that may take part again: checkpoint, journal, topic logs, in that order.
+# Recovery opens the checkpoint, the journal and the topic logs of a data directory, in that order.
 #
-# The checkpoint says what was applied and durable; every topic log is cut back to it; the journal must hold the checkpoint's
-# last entry and what follows, and is applied again as a leader confirms it.  If they do not fit each other the node may have promised
-# what it lost: it refuses to start as this member, and its files are kept.  A sealed segment is of no use to any of this: what is
-# committed is on other nodes too, and is fetched from there.
+# The checkpoint records the state that was applied and durable, and recovery cuts every topic log back to it.  The journal must hold the
+# checkpoint's last entry and all later ones.  The node applies the later ones again when a leader confirms that they are committed.
+#
+# If journal and checkpoint do not match, the node may have lost entries that it acknowledged.  It then refuses to start as this member, and
+# keeps its files.  Recovery does not need sealed segments: other nodes also have the committed records, and the node fetches them from
+# there.
 
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What a group begins with."""
+    """The recovered state from which a group starts."""
 
     journal: Journal
     state_machine: StateMachine
     image: CheckpointImage | None
-    # What recovery found and did, for the log.
+    # Findings and repairs of the recovery, for the node's log output.
     notes: tuple[str, ...]
 
 
@@ -276,18 +278,18 @@ def recover(
     is_checkpoint_copied: bool = False,
     tell: Callable[[str], None] = lambda _words: None,
 ) -> Recovered:
-    """Open what one group keeps.  Blocks.
+    """Open the checkpoint, journal and topic logs of one group.  Blocks.
 
-    journal_file_size_max: bytes; the journal is forgotten by whole files, so a small part of what it may have in all.
-    tell(words): called, where this runs, with what is done now and how far that is.
-    is_checkpoint_copied: the checkpoint is another node's, copied since the journal was written: a journal that does not fit begins
-    anew at it, with the same term and vote.
+    journal_file_size_max: bytes.  Compaction removes whole files, so this should be a small part of the journal's size limit.
+    tell(words): reports the current phase and its progress, on the calling thread.
+    is_checkpoint_copied: the checkpoint was copied from another node after the journal was written.  A journal that does not match it is
+    reset to start at the checkpoint, with the same term and vote.
 
-    A sealed segment that is missing or cut short does not keep the node from taking part: it is set aside in its log, and the notes say
-    so.  Raises CorruptJournal, CorruptCheckpoint, DiskFailed, StorageFull; nothing was lost by trying.
+    A missing or truncated sealed segment does not keep the node from starting: its log sets it aside, and the notes report it.  Raises
+    CorruptJournal, CorruptCheckpoint, DiskFailed, StorageFull; a failed attempt loses no data.
     """
     if disk.exists(checkpoint_path):
-        # A killed process may have left the new one without its name being durable.  What only the old one needs goes below.
+        # After a kill, the rename of the new checkpoint may not be durable yet.  The code below deletes files that the old one needs.
         disk.sync_directory(checkpoint_path.rpartition("/")[0] or ".")
     image = read_checkpoint(disk, checkpoint_path)
     tell("its journal is read")
@@ -307,7 +309,7 @@ def recover(
             disk, topics_path, image, journal_first_index=journal.first_index, tell=tell
         )
     except CorruptBatch as error:
-        # Of a segment that is written: the journal goes on exactly where the checkpoint ends.
+        # The damage is in an active segment, which the node needs: the journal continues exactly where the checkpoint ends.
         problem = f"corrupt at byte {error.position} ({error.problem}), where the journal goes on"
         raise CorruptCheckpoint(path=error.path, problem=problem) from error
     notes = list(journal.recovery)
@@ -323,19 +325,19 @@ def _require_fit(journal: Journal, image: CheckpointImage, journal_path: str) ->
 
 
 def _begin_anew_unless_fit(journal: Journal, image: CheckpointImage) -> None:
-    """Replace the entries of a journal by the checkpoint's two, unless it has them.  Blocks; durable on return.
+    """Replace the journal's entries with the checkpoint's two, unless the journal already holds them.  Blocks; durable on return.
 
-    All that goes is superseded: what lies up to the checkpoint's index is in the checkpoint, and what lies behind follows an entry
-    that is not the committed one.  Term and vote stay: they are this node's promises.
+    All dropped entries are obsolete: the checkpoint covers those up to its index, and later ones follow an entry that conflicts with the
+    committed one.  Term and vote are kept, because they are this node's promises.
     """
     is_held = partial(_is_held, journal)
     if not misfit(journal.first_index, journal.last_index, image, is_held) or is_held(image.last):
-        # What follows an entry that is held may be acknowledged: it never goes.
+        # This node may have acknowledged the entries after a matching one, so it must never drop them.
         return
     if len(journal):
         journal.truncate_from(journal.first_index)
     if image.term > journal.term:
-        # In a term that this node has not seen it cannot have voted.
+        # This node cannot have voted in a term that it has not seen.
         journal.set_term_vote(image.term, None)
     for entry in (image.previous, image.last):
         journal.append(*entry)
@@ -349,7 +351,7 @@ def _begin_anew_unless_fit(journal: Journal, image: CheckpointImage) -> None:
 
 
 def _is_held(journal: Journal, entry: JournalEntry) -> bool:
-    # What is in it its checksum has told when the journal was read.
+    # Comparing terms is enough: the entry's checksum was verified when the journal was read.
     return journal.term_at(entry.raft_index) == entry.term
 
 
@@ -359,9 +361,10 @@ def misfit(
     image: CheckpointImage,
     is_held: Callable[[JournalEntry], bool],
 ) -> str:
-    """Return why no node starts from a journal of these entries (0, 0: none) and a checkpoint; empty if one does.
+    """Return why a node cannot start from this journal and checkpoint; "" if it can.
 
-    is_held(entry): whether the journal has this entry of the checkpoint at its index, which lies in it.
+    first_index, last_index: the range of the journal; both are 0 if it is empty.
+    is_held(entry): whether the journal holds this entry of the checkpoint.  Called only for indexes within the range.
     """
     if last_index < image.raft_index:
         return f"it ends before the checkpoint at entry {image.raft_index}"

@@ -1,11 +1,11 @@
 """The cluster level: which parts of the replicated format the members may write.
 
-A node stops when it applies something that its version does not know.  So the leader writes nothing that an older version does not
-know before every member has said that it does, and lets `RaiseLevel` go first.  The level never falls, and it rises only when somebody
-uses something new: until then every node can go back to the older version.
+A node stops when it applies a command that its version does not support.  So the leader proposes a newer kind of command only when every
+member has reported support for it, and proposes `RaiseLevel` first.  The level never falls, and it rises only when a client uses a new
+feature.  Until then every node can be downgraded.
 
-    command -> check: a member is too old or away -> UpgradeNeeded
-                      all know it                 -> RaiseLevel, then the command
+    command -> check: a member is too old or not connected -> UpgradeNeeded
+                      all members support it               -> RaiseLevel, then the command
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ from distlog.state.settings import NO_SETTINGS
 
 
 class Need(NamedTuple):
-    """What a command needs of the cluster."""
+    """The cluster level that a command requires."""
 
     level: int
-    # What uses that, in words, as the beginning of a sentence.
+    # The feature that requires the level, worded as the start of a sentence.
     feature: str
 
 
@@ -71,7 +71,7 @@ def need_of(command: Command) -> Need:
         case ChangePolicy(added=added) if any(map(_is_newer, added)):
             return NEWER_RULES
         case ChangePolicy(added=added) if any(" " in text for rule in added for text in rule.row):
-            # Nodes of the first release would refuse the change that the others make.
+            # Nodes of the first release would reject this change, while newer nodes apply it.
             return NAMES_WITH_BLANKS
         case SetTopicSettings():
             return TOPIC_SETTINGS
@@ -90,20 +90,20 @@ def need_of(command: Command) -> Need:
 
 
 def _is_newer(rule: Rule) -> bool:
-    """Tell whether nodes before level 3 would refuse a rule: no topic has a colon in its name."""
+    """Tell whether nodes below level 3 would reject a rule.  A resource with a colon is new: topic names have none."""
     return isinstance(rule, Permission) and (":" in rule.topic or rule.action == Action.CREATE)
 
 
 class ClusterLevel:
-    """The level as a leader sees it: what is in force, what it has proposed, and who keeps it from rising."""
+    """The leader's view of the cluster level: the applied level, the proposed level, and the members that block a higher one."""
 
     def __init__(
         self, state_machine: StateMachine, lacking: Callable[[int], Sequence[str]]
     ) -> None:
-        """lacking(level): the members that are not known to know it, each with the reason in words."""
+        """lacking(level): returns the members that have not reported support for the level, each with the reason."""
         self._state_machine = state_machine
         self._lacking = lacking
-        # What this node has proposed as the leader, applied or not.
+        # The level that this node has proposed as leader, whether or not it is applied yet.
         self._proposed = FIRST_LEVEL
 
     @property
@@ -117,19 +117,19 @@ class ClusterLevel:
         return needed if needed > FIRST_LEVEL and needed > self.reached else 0
 
     def check(self, command: Command) -> UpgradeNeeded | None:
-        """Tell what keeps the cluster from the level that `command` needs; None: nothing."""
+        """Return an error if the cluster cannot reach the level that `command` needs; otherwise None."""
         missing = self.missing(command)
         nodes = self.lacking(missing) if missing else ""
         return UpgradeNeeded(need_of(command).feature, nodes) if nodes else None
 
     def lacking(self, level: int) -> str:
-        """Return the members that keep the cluster from a level, each with the reason in parentheses; "": none does."""
+        """Return the members that block `level`, each with the reason in parentheses; "" if there are none."""
         return ", ".join(self._lacking(level))
 
     def proposed(self, level: int) -> None:
-        """This node proposes to raise the level, before anything else."""
+        """Record that this node has proposed `RaiseLevel`, ahead of all waiting commands."""
         self._proposed = level
 
     def abandon(self) -> None:
-        """What this node has proposed may be lost: it does not lead any more."""
+        """Forget the proposed level: this node has lost leadership, so the proposal may be lost."""
         self._proposed = FIRST_LEVEL

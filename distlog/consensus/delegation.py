@@ -1,13 +1,13 @@
-"""Four commands that a follower has the leader carry out, for clients that cannot be sent there.
+"""Forwards four commands from a follower to the leader, for clients that cannot be redirected.
 
-Kafka's clients ask any node for a topic to be created, for a producer id, and for other settings of a topic or other ACLs, and go on
-asking the same node.  Everything else is refused by a follower, which says who leads.
+Kafka clients ask any node to create a topic, to issue a producer id, to change a topic's settings or to change ACLs, and they retry on the
+same node.  A follower refuses all other writes and names the leader.
 
     follower   Delegate(number, topic, command) ->  leader   proposes the command, waits until it is applied
                <- Delegated(number, id, error)
 
-When the leader changes meanwhile nobody knows what became of the command.  All are safe to repeat: a topic exists once, an unused
-producer id harms nobody, and settings and rules can be set again.
+If the leader changes meanwhile, the outcome is unknown.  All four commands are safe to retry: a topic is created only once, an unused
+producer id is harmless, and settings and rules can be set again.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from distlog.raft.messages import Delegate, Delegated, Message
 from distlog.raft.read_index import no_leader
 from distlog.raft.voter import Raft
 
-# Commands that a leader carries out for others at the same time.
+# The maximum number of delegated commands that a leader runs at the same time.
 COUNT_MAX = 1000
 CLASSES = {each.reason: each for each in errors.all_errors()}
 
 
 class Delegation:
-    """The commands of one group that travel to the leader, on both ends."""
+    """Sends delegated commands as a follower, and runs them as the leader."""
 
     def __init__(
         self,
@@ -35,20 +35,20 @@ class Delegation:
         transmit: Callable[[str, Message], None],
         carry_out: Callable[[str, bytes], Awaitable[int]],
     ) -> None:
-        """carry_out(topic, command): as leader, do what `Delegate` says; return the id."""
+        """carry_out(topic, command): runs a `Delegate` request on the leader; returns the new topic id or producer id, or 0."""
         self._raft = raft
         self._transmit = transmit
         self._carry_out = carry_out
         self._number = 0
-        # By number: who was asked, and who waits.
+        # Request number -> the leader that was asked, and the future for its reply.
         self.asked: dict[int, tuple[str, asyncio.Future[int]]] = {}
-        # Commands that are carried out for others.
+        # Tasks that run commands for other nodes.
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def ask(self, topic: str, command: bytes = b"") -> int:
-        """Have the leader carry out what `Delegate` says; return the id that it gives.
+        """Send a `Delegate` request to the leader, and return the id in its reply.
 
-        Raises what the command raises there, NoLeader, and OutcomeUnknown when the leader changes.  The caller bounds the time.
+        Raises the command's own errors, NoLeader, and OutcomeUnknown if the leader changes.  The caller must set a timeout.
         """
         leader = self._raft.leader_id
         if leader is None or leader not in self._raft.connected:
@@ -64,7 +64,7 @@ class Delegation:
             del self.asked[number]
 
     def receive(self, sender: str, message: Delegate | Delegated) -> None:
-        """Take a message of another member."""
+        """Handle a request or a reply from another member."""
         if isinstance(message, Delegate):
             task = asyncio.get_running_loop().create_task(self._serve(sender, message))
             self._tasks.add(task)
@@ -90,14 +90,14 @@ class Delegation:
         self._transmit(sender, Delegated(self._raft.term, message.number, found, reason, fields))
 
     def progressed(self) -> None:
-        """Call after each step: a leader that was asked may be gone."""
+        """Fail the pending requests whose leader has changed or disconnected.  Call it after each step."""
         for leader, future in self.asked.values():
             is_gone = leader != self._raft.leader_id or leader not in self._raft.connected
             if is_gone and not future.done():
                 future.set_exception(OutcomeUnknown(cause="the leader changed while it was asked"))
 
     def close(self) -> None:
-        """Fail all who wait, and carry out nothing more."""
+        """Fail all pending requests, and cancel the tasks that run commands for other nodes."""
         for _, future in self.asked.values():
             if not future.done():
                 future.set_exception(no_leader("this node is stopping"))

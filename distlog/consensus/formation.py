@@ -1,15 +1,16 @@
-"""Who belongs together: how a cluster is formed, how a node joins one, and whom a member speaks with.
+"""Cluster formation: how nodes form a cluster, how a node joins one, and which peers a member accepts.
 
-A fixed set of voters becomes a cluster once, with everybody present.  Every node has a random directory id, and says it in its hello.  A
-node that has heard all voters, itself included, writes the base configuration: node id -> directory id for each.  The cluster id is a
-hash of it, so two nodes that heard different directories can never take each other for the same cluster; a node that is not formed yet
-adopts the configuration of one that is, if that names its own directory.  A set of one forms by itself.
+A fixed set of voters forms a cluster once, and all of them must be present.  Every node sends its random directory id in its hello.  A node
+that knows the directory ids of all voters, including its own, writes the base configuration: node id -> directory id.  The cluster id is a
+hash of it, so two nodes that saw different directories never agree on a cluster id.  A node without a configuration adopts a peer's, if
+that lists its own directory.  A single voter forms a cluster by itself.
 
-A node that joins forms nothing.  It waits until a member's hello has it among the members under its own directory, and adopts the base.
-One that was also told how many nodes to expect agrees meanwhile with others like it, and the first of the two decides.
+A joining node forms no cluster.  It waits until a member's hello lists it with its own directory id, and then adopts the base
+configuration.  A node with --expect also runs an `Agreement` with other such nodes meanwhile.  It joins or forms a cluster, whichever
+happens first.
 
-From then on a known node id with another directory is no member: a wiped node cannot vote away what it had acknowledged, not even
-together with a voter that had never met it.  An identity that was removed is refused for ever.
+After formation, a known node id with another directory id is not a member.  So a wiped node cannot help elect a leader that lacks entries
+it had acknowledged, not even together with a voter that never met it.  A removed identity is refused forever.
 """
 
 from __future__ import annotations
@@ -39,12 +40,12 @@ OLD_COPY = (
 )
 NO_MEMBER = "it is not one of the nodes named in --peers, no member, and does not ask to --join"
 WAITS = "this node waits to join a cluster"
-# Who has just become a member, or is about to, is refused so by those that have not heard of it yet.
+# Transient refusals: a new or joining member gets them from nodes that have not learned of it yet.
 PASSING = (NO_MEMBER, WAITS)
 
 
 class Formation:
-    """What this node knows of who belongs to its cluster."""
+    """One node's view of which nodes belong to its cluster."""
 
     def __init__(
         self,
@@ -54,17 +55,17 @@ class Formation:
         configuration: Configuration | None,
         agreement: Agreement | None = None,
     ) -> None:
-        """voters: the fixed set, this node included; empty: this node joins a cluster that there is, or agrees on one."""
+        """voters: the fixed set, including this node.  Empty if this node joins an existing cluster, or forms one by `agreement`."""
         self._node_id = node_id
         self._directory_id = directory_id
         self._voters = frozenset(voters)
-        # What the cluster was formed with; None until it is formed, and it never changes afterwards.
+        # The base configuration.  None until the cluster has formed; it never changes afterwards.
         self.configuration = configuration
-        # The newest configuration of the log, and the newest one that is committed; set when there is a log.
+        # Returns the journal's newest configuration and the newest committed one.  None until there is a journal.
         self.members: Callable[[], tuple[Configuration, Configuration]] | None = None
-        # Directory ids heard from nodes that are not formed either.
+        # Node id -> directory id, for this node and the peers that have no cluster yet.
         self._heard: dict[str, str] = {node_id: directory_id}
-        # What this node has agreed with others like it; None: it forms nothing with them.
+        # The agreement with other empty nodes on the first voters; None if this node takes part in none.
         self.agreement = agreement
 
     @property
@@ -73,7 +74,7 @@ class Formation:
         return self.configuration is None and not self._voters
 
     def judge(self, hello: Hello) -> PeerRefused | None:
-        """Return why a peer may not speak with this node; None: it may."""
+        """Return the error with which to refuse a peer, or None to accept it."""
         if hello.node_id == self._node_id:
             problem = NO_MEMBER
         elif self.configuration is not None:
@@ -89,7 +90,7 @@ class Formation:
         if (hello.node_id, hello.directory_id) in committed.removed:
             return REMOVED
         known = {each.directory_of(hello.node_id) for each in (newest, committed)} - {None}
-        # Who has a newer configuration than this node, which has this node in it, may well lead the cluster.
+        # Accept a peer whose configuration is newer and includes this node: it may be the leader.
         knows_more = (
             hello.cluster_id == base.cluster_id
             and hello.configuration_index > newest.raft_index
@@ -137,7 +138,7 @@ class Formation:
         )
 
     def hear(self, hello: Hello) -> Configuration | None:
-        """Take an accepted hello; return the base configuration when this one completes it."""
+        """Process an accepted hello.  Return the base configuration if this hello completes it; otherwise None."""
         if self.configuration is not None:
             return None
         if self.joins:
@@ -158,7 +159,7 @@ class Formation:
         return self.configuration
 
     def forget(self) -> None:
-        """What `hear` returned could not be written down: the cluster is not formed, as far as this node is concerned."""
+        """Return to the unformed state, because the configuration that `hear` returned could not be stored."""
         self.configuration = None
 
     def known(self) -> Configuration | None:
@@ -168,7 +169,7 @@ class Formation:
         return self.configuration
 
     def missing(self) -> list[str]:
-        """Return the voters that were not heard yet, sorted; or in words what an agreement waits for."""
+        """Return the voters that have sent no hello yet, sorted.  With an agreement, return a description of what it waits for."""
         if self.agreement is not None:
             return [self.agreement.missing()]
         return sorted(self._voters - self._heard.keys())
@@ -179,36 +180,37 @@ class Formation:
 
 
 def _adopted(cluster_id: str, voters: Mapping[str, str]) -> Configuration | None:
-    """Return the peer's configuration, if its cluster id is the hash that it must be."""
+    """Return the peer's base configuration; None if its cluster id is not the hash of its voters."""
     configuration = Configuration.form(dict(voters))
     return configuration if configuration.cluster_id == cluster_id else None
 
 
 # --- How empty nodes agree ------------------------------------------------------------------------
 #
-# How empty nodes that were started alike agree, once, on whom the cluster begins with.
+# Empty nodes that were started with the same --expect N agree, once, on the first voters of the cluster.
 #
-#     heard: the N smallest names -> I propose them -> all of them propose the same -> I agree, for good -> all of them agree: form
+#     propose the N smallest known node ids -> all N propose the same set -> agree to it -> all N have agreed -> form the cluster
 #
-# Every node says in its hello what it proposes and whether it has agreed to it, and writes that down before it says so.
+# Every node sends its proposal in its hello, and whether it has agreed to it.  It makes both durable before it sends them.
 #
-# Two sets that share a node are never both formed.  Names that were heard are not forgotten, so a node's proposals only ever move to
-# smaller names, over restarts, too.  Who has agreed to a set proposes nothing else, unless one of the set proposes smaller names: that
-# one has not agreed and never will, so nobody ever forms the set.  What was formed has the agreement of all its nodes, and none of them
-# ever took it back; so none of them has agreed to another one.
+# Two sets that share a node never both form a cluster.  A node never forgets the smallest ids, so its proposals only move to smaller ids,
+# even across restarts.  A node that has agreed to a set proposes no other, unless a node of that set proposes smaller ids.  That node has
+# not agreed and never will, so the set can never form.  Thus all nodes of a formed set have agreed to it and never withdrawn, and none of
+# them agrees to another set.
 #
-# Who knows of a cluster agrees to nothing more: it waits to join that one.  So nobody agrees before it has asked around once.
+# A node that knows of an existing cluster makes no new agreement, and waits to join that cluster.  So a node agrees only after it has asked
+# all known nodes once.
 #
-# What this cannot do is in docs/decisions/0024-how-empty-nodes-agree.md: two groups that hear nothing of each other form two clusters.
+# Limit: two groups of nodes that never hear of each other form two clusters (docs/decisions/0024-how-empty-nodes-agree.md).
 
 
 @dataclass(frozen=True, slots=True)
 class FormationProposal:
-    """Whom a node would form a cluster with."""
+    """The voters with which a node proposes to form a cluster."""
 
-    # Node id -> directory id, in the order of the node ids; empty while it has heard too few.
+    # Node id -> directory id, sorted by node id.  Empty while the node knows too few nodes.
     voters: Mapping[str, str]
-    # It has agreed to them, and proposes nothing else any more.
+    # Whether the node has agreed to these voters.  It then proposes no others, unless this set can never form.
     is_agreed: bool = False
 
     @property
@@ -220,7 +222,7 @@ NOTHING = FormationProposal({})
 
 
 class Agreement:
-    """What one node that is not formed yet knows of the others like it."""
+    """One empty node's side of the agreement on the first voters."""
 
     def __init__(
         self,
@@ -230,25 +232,25 @@ class Agreement:
         proposal: FormationProposal,
         write: Callable[[FormationProposal], None],
     ) -> None:
-        """proposal: what this directory proposed last; write(): make one durable, before anybody hears of it."""
+        """proposal: the last one stored in this data directory.  write(proposal): makes a proposal durable, before any peer sees it."""
         self._node_id = node_id
         self._directory_id = directory_id
         self.expect = expect
         self._write = write
-        # What this node proposes.  Invariant: it is written down.
+        # This node's current proposal.  Invariant: it is durable.
         self.proposal = proposal
-        # The smallest names that were ever heard of: node id -> directory id, as it said last.  More are of no use, and have no limit.
+        # The smallest node ids ever seen -> their latest directory ids.  Larger ids are not needed, and their number is unbounded.
         self._heard = {**proposal.voters, node_id: directory_id}
-        # What each has proposed last, and the directory under which it did.
+        # Node id -> the directory id and the proposal in that node's latest hello.
         self._said: dict[str, tuple[str, FormationProposal]] = {}
-        # Whether everybody that it knows of was asked since it runs: until then there may be a cluster that it has not heard of.
+        # Whether this node has asked all known nodes since it started.  Until then it may have missed an existing cluster.
         self._has_looked = False
-        # A cluster that there is; "": none is known.
+        # The id of an existing cluster; "" if none is known.
         self._cluster_id = ""
         self._advance()
 
     def hear(self, node_id: str, directory_id: str, proposal: FormationProposal) -> None:
-        """Take what another node that was started alike says.  Raises StorageFull, DiskFailed: hear it again."""
+        """Process the proposal of another node with the same --expect.  Raises StorageFull, DiskFailed: repeat the call later."""
         self._heard[node_id] = directory_id
         self._said[node_id] = (directory_id, proposal)
         try:
@@ -257,16 +259,16 @@ class Agreement:
             self._forget_the_others()
 
     def looked_around(self) -> bool:
-        """Everybody that this node knows of was asked; tell whether for the first time: then hear the others again."""
+        """Record that all known nodes were asked.  Return True the first time: the caller must then repeat `hear` for each peer."""
         had_looked, self._has_looked = self._has_looked, True
         return not had_looked
 
     def found(self, cluster_id: str) -> None:
-        """There is a cluster, which this node shall join: it agrees to form none beside it."""
+        """Record that a cluster exists.  This node will join it, and not agree to form another."""
         self._cluster_id = cluster_id
 
     def outcome(self) -> Mapping[str, str] | None:
-        """Return the voters when all of them have agreed to each other; None: not yet."""
+        """Return the voters once all of them have agreed to the same set; until then None."""
         if not self.proposal.is_agreed or self._node_id not in self.proposal.voters:
             return None
         is_complete = all(
@@ -291,7 +293,7 @@ class Agreement:
         ]
         return f"{', '.join(waiting)} to agree"
 
-    # --- One step after the other ----------------------------------------------------------------
+    # --- State transitions -----------------------------------------------------------------------
 
     def _advance(self) -> None:
         if self.proposal.is_agreed and self._is_void():
@@ -326,10 +328,10 @@ class Agreement:
         )
 
     def _is_void(self) -> bool:
-        """Tell whether nobody can ever form what this node has agreed to."""
+        """Tell whether the set that this node has agreed to can never form a cluster."""
         own = self.proposal.names
         return any(
-            # One of another size is of a node that was started otherwise meanwhile.
+            # A proposal of another size comes from a node that was restarted with another --expect.
             said is not None and len(said.names) == len(own) and said.names < own
             for said in self._said_by_others()
         )
@@ -338,7 +340,7 @@ class Agreement:
         return [each for each in self.proposal.names if each != self._node_id]
 
     def _said_by_others(self) -> list[FormationProposal | None]:
-        """Return what the others of this node's proposal have said under the directories that it names."""
+        """Return the latest proposal of each other proposed voter; None for one that sent none under the proposed directory id."""
         found = []
         for each in self._others():
             directory_id, said = self._said.get(each, ("", NOTHING))

@@ -1,13 +1,13 @@
-"""The loop of one Raft group: `Group._step` is the page to read.
+"""The main loop of one Raft group.  Start reading at `Group._step`.
 
-Entries of the leader, and answers of followers, are taken as they arrive (`frame_received`).  A step follows when they, a proposal, another
-message or a finished fsync give it something to do; a timer adds one where nothing happens.  While an fsync runs everything else goes on,
-and what arrives meanwhile shares the next one.
+`frame_received` handles the leader's entries and the followers' replies as they arrive.  A step runs when they, a proposal, another message
+or a finished fsync create work.  A timer also triggers steps, so that they run on an idle node.  An fsync blocks nothing else, and the
+entries that arrive during it share the next one.
 
-    message, proposal, timer -> step -> JournalSync: write + fdatasync -> synced: what it held back leaves -> step
+    message, proposal, timer -> step -> JournalSync: write + fdatasync -> synced: send the messages that waited for it -> step
 
-An exception in here stops the process, because consensus state may be half updated: `failed` is called once, and nothing is done or sent
-afterwards.
+Any exception here stops the process, because consensus state may be half updated.  The group calls `failed` once, and then does and sends
+nothing more.
 """
 
 from __future__ import annotations
@@ -56,13 +56,13 @@ from distlog.tracing.spans import NO_TRACER, Tracer
 
 logger = logging.getLogger(__name__)
 
-# The one Raft group; its number is in every frame and directory, for more of them later.
+# The number of the only Raft group.  Every frame and directory carries it, to allow for more groups later.
 GROUP = 0
-# Messages handled in one step, and their bytes: a step with more would hold up everything else for too long.
+# Limits on the number and bytes of messages handled in one step.  A larger step would block the event loop for too long.
 INBOX_PER_STEP = 64
 INBOX_SIZE_PER_STEP = 4 << 20
-# A commit is told with the next entries, or after this: under load that saves half of all messages, and a client that appends one
-# record after the other sends its next one within this.
+# The leader sends a new commit index with the next entries, or alone after this delay.  Under load that saves half of all messages.  A
+# client that appends one record at a time sends its next one within the delay.
 COMMIT_NEWS_DELAY_S = 0.001
 
 
@@ -72,18 +72,18 @@ class RaftGroupSettings:
 
     raft: RaftSettings = field(default_factory=RaftSettings)
     checkpoint_interval_s: float = 60.0
-    # A checkpoint is due when so much was written to the journal since the last one.
+    # A checkpoint is due when the journal has grown by this size since the last one.
     checkpoint_journal_size: int = 64 << 20
-    # The journal forgets what a voter that is away may still need rather than grow beyond this.
+    # To stay below this size, the journal drops even entries that an absent voter still needs.
     journal_size_max: int = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class GroupPorts:
-    """What the group reaches the outside by."""
+    """The disk, clock, workers and network callbacks that a group uses."""
 
     disk: Disk
-    # The space on it that this node's promises rest on.
+    # Reserved disk space, which guarantees that this node can apply the entries that it acknowledges.
     reserve: Reserve
     clock: Clock
     random: Random
@@ -91,36 +91,36 @@ class GroupPorts:
     checkpoint_worker: Worker
     # Queue a message, in parts, on a channel to a peer; False if it is not connected.
     send: Callable[..., bool]
-    # Send what is queued without waiting for the end of this step of the loop.
+    # Send the queued messages now, without waiting for the end of this step of the event loop.
     flush: Callable[[], None]
-    # The peer does not keep the protocol: close its connection.
+    # Close the connection of a peer that violates the protocol.
     refuse: Callable[[str, PeerRefused], None]
-    # The group cannot go on; called once.
+    # Called once, after a fatal error in the group.
     failed: Callable[[BaseException], None]
     tracer: Tracer = NO_TRACER
 
 
 class Service(Protocol):
-    """What a group is there for: the replicated log of its node, which serves clients."""
+    """The group's interface to `ReplicatedLog`, which serves the clients."""
 
-    # What waits to be proposed, or to be applied.
+    # Commands that wait to be proposed or applied.
     proposals: Proposals
 
     def applied(self) -> None:
-        """Entries were applied."""
+        """Called after a step has applied entries."""
 
     def leadership_changed(self) -> None:
-        """The leader, the term, or whether this node leads and is ready."""
+        """Called when the leader, the term, or this node's readiness as leader has changed."""
 
     def ticked(self) -> None:
-        """The interval between two heartbeats is over, whatever happens or does not."""
+        """Called once per heartbeat interval, whether the group is busy or idle."""
 
     async def carry_out(self, topic: str, command: bytes) -> int:
-        """As leader, do what a follower delegates (delegation.py); return the id, if there is a new one."""
+        """As leader, run a command that a follower has delegated (delegation.py).  Return the new topic id or producer id, or 0."""
 
 
 class Group:
-    """One voter of one group, driven."""
+    """Drives this node's voter in one Raft group."""
 
     def __init__(
         self,
@@ -136,22 +136,21 @@ class Group:
         settings: RaftGroupSettings,
         rules: Callable[[Callable[[str, Message], None], int], Rules] = complete_rules,
     ) -> None:
-        """`state_machine` is restored from `image` already, and `journal` fits it (consensus/checkpoints.py).
+        """`state_machine` must be restored from `image`, and `journal` must match it (consensus/checkpoints.py).
 
-        configuration: what the cluster was formed with; `image` and `journal` may hold newer ones.
-
-        rules: the composition around pysyncobj; only tests give another than the complete one.
+        configuration: the base configuration; `image` and `journal` may hold newer ones.
+        rules: builds the rules around pysyncobj; only tests pass an incomplete set.
         """
         self.journal = journal
         self.state_machine = state_machine
         self._ports = ports
         self._settings = settings
         self._loop = asyncio.get_running_loop()
-        # A step is for all: it does not run as a part of the call that kicked it, which has variables of its own.
+        # A step serves all requests, so it must not inherit the context variables of the request that triggered it.
         self._context = copy_context()
-        # Whom it serves; None: nobody yet, or nobody any more.
+        # None before `start`, and after the service has detached.
         self.service: Service | None = None
-        # What draws the ids of Kafka producers.
+        # Generates the ids of Kafka producers and of Kafka group members.
         self.random = ports.random
         self.traces = EntryTraces(ports.tracer)
         self.space = Space(ports.reserve, state_machine.partitions())
@@ -166,27 +165,27 @@ class Group:
         self.level = ClusterLevel(state_machine, self.membership.lacking)
         self.membership.level = lambda: self.level.reached
         self.inbox = Inbox(4 * _window_size(settings.raft))
-        # Since when a step is due; None: none is.
+        # The time at which the pending step was requested; None if no step is pending.
         self._step_due_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_at = 0.0
         self.stalls = Stalls()
-        # The message that was sent last, and its bytes.
+        # The last message sent, and its encoding.
         self._sent_last: Message | None = None
         self._sent_parts: Sequence[bytes] = ()
-        # Set while voters are to be told of a commit.
+        # Set while a new commit index waits to be sent to the followers.
         self._news_timer: asyncio.TimerHandle | None = None
-        # The time may ask for something: a heartbeat, an election.
+        # Whether the next step must check if a heartbeat or an election is due.
         self._tick_due = True
         self.journal_sync = self._sync_journal()
         self._space_watch = self._watch_space()
         self.checkpoints = self._make_checkpoints(image, checkpoint_path)
         self._stopped = False
-        # Set at the beginning of a stop: peers are not listened to any more.
+        # Set when `stop` begins.  The group then ignores messages from peers.
         self._draining = False
-        # How often another node than before, or the same again in a newer term, was found to lead.
+        # The number of leader changes seen, including re-elections of the same node.
         self.leader_change_count = 0
-        # (leader id, term, role) as last announced.
+        # (leader id, term, whether this node is a ready leader) as last announced.
         self._announced: tuple[str | None, int, bool] = (None, 0, False)
 
     def _sync_journal(self) -> JournalSync:
@@ -228,7 +227,7 @@ class Group:
             reserve=self._ports.reserve,
             worker=self._ports.checkpoint_worker,
             clock=self._ports.clock,
-            # Before that the others have not said whether they have space.
+            # Until the followers have replied, a leader does not know which of them have disk space.
             is_leader=lambda: self.raft.is_in_touch,
             hand_over=self._hand_over_for_space,
             changed=self.kick,
@@ -265,22 +264,22 @@ class Group:
             ),
         )
 
-    # --- Life ----------------------------------------------------------------------------------
+    # --- Lifecycle -----------------------------------------------------------------------------
 
     def start(self, service: Service) -> None:
-        """Begin to take part, for `service`."""
+        """Start the loop, and report its events to `service`."""
         self.service = service
         self._timer_due_at = self._ports.clock.monotonic()
         self._on_timer()
 
     async def stop(self, *, with_checkpoint: bool = True) -> None:
-        """Make everything durable, write a last checkpoint, and take part no more.
+        """Make everything durable, write a last checkpoint, and stop the loop.
 
-        with_checkpoint: if False the newest stays as it is, and none is under way when this returns.
+        with_checkpoint: if False, start no new checkpoint, but still wait for the one in progress.
         """
         if self._stopped:
             return
-        # What peers still send would make this go on for ever.
+        # The journal would never drain if the group kept accepting entries from peers.
         self._draining = True
         self.inbox.clear()
         await self.journal_sync.drain()
@@ -310,33 +309,33 @@ class Group:
     def transfer_leadership(
         self, target: str | None = None, *, avoid: Collection[str] = ()
     ) -> asyncio.Future[str]:
-        """Hand leadership over to `target`; None: to the connected voter that has most, none of `avoid`.
+        """Transfer leadership to `target`.  If it is None, choose the most up-to-date connected voter that is not in `avoid`.
 
-        Proposals wait meanwhile, and are refused with nothing written when another node leads.  The future carries the
-        id of the new leader.  It, and the call, raise LeadershipNotTransferred; after a time-out this node leads on.
+        Proposals wait meanwhile.  Once another node leads, they are refused with nothing written.  The future returns the id of the new
+        leader.  Both the call and the future can raise LeadershipNotTransferred; after a timeout this node remains the leader.
         """
         transferred = self._transfer.begin(target, avoid)
         self.kick()
         return transferred
 
     def remove_member(self, node_id: str, *, force: bool) -> asyncio.Future[None]:
-        """Remove another member; the future is fulfilled when that is committed, and raises OutcomeUnknown.
+        """Remove another member.  The future resolves when the removal is committed, or raises OutcomeUnknown.
 
-        Raises what Membership.remove does.
+        Raises as `MembershipChanges.remove` does.
         """
         removed = self.membership.removed(node_id, force=force)
         self.kick()
         return removed
 
     def set_target(self, target: int) -> asyncio.Future[None]:
-        """Have the cluster meant for so many voters, as `Membership.targeted` does."""
+        """Set the target number of voters, as `MembershipChanges.targeted` does."""
         targeted = self.membership.targeted(target)
         self.kick()
         return targeted
 
     def _hand_over(self, avoid: Collection[str] = ()) -> None:
         transferred = self.transfer_leadership(avoid=avoid)
-        # Whether it succeeds is seen by who leads then.
+        # Discard the result: later ticks see which node leads.
         transferred.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def _hand_over_for_space(self) -> None:
@@ -353,7 +352,7 @@ class Group:
     # --- Events --------------------------------------------------------------------------------
 
     def peer_connected(self, node_id: str, directory_id: str, level: int) -> None:
-        """There is a connection to a node that knows cluster levels up to `level`."""
+        """Handle a new connection to a node that supports cluster levels up to `level`."""
         if not self._stopped:
             self._guarded(lambda: self.raft.peer_connected(node_id, directory_id, level))
             self.kick()
@@ -365,7 +364,7 @@ class Group:
             self.kick()
 
     def frame_received(self, node_id: str, payload: bytes) -> None:
-        """Take one consensus message of a peer."""
+        """Handle one consensus message from a peer, or queue it for the next step."""
         if self._stopped or self._draining:
             return
         raft = self.raft
@@ -396,28 +395,28 @@ class Group:
             self.kick()
 
     def _may_take(self, message: Message) -> bool:
-        """Tell whether a message need not wait for the next step: entries and answers, which are most of them."""
+        """Tell whether a message can be handled before the next step.  Only the most common kinds can: AppendEntries and AppendReply."""
         kind = type(message)
         return kind is AppendReply or (kind is AppendEntries and not self.raft.must_wait)
 
     def kick(self) -> None:
-        """Have a step soon; any number of kicks before it are one."""
+        """Schedule a step.  All calls until it runs share that step."""
         if self._step_due_at is None and not self._stopped:
             self._step_due_at = self._ports.clock.monotonic()
             self._loop.call_soon(self._step, context=self._context)
 
     def _step_now(self) -> None:
-        """Have a step at once: this is where an acknowledgement waits."""
+        """Run a step immediately, because scheduling it would delay an acknowledgement."""
         self._step_due_at = self._step_due_at or self._ports.clock.monotonic()
         self._step()
 
     # --- The loop ------------------------------------------------------------------------------
 
     def _step(self) -> None:
-        """Receive, propose, tick, send, write, and tell who waits for what has happened."""
+        """Receive, propose, tick, send, write, and notify the waiters."""
         due_at, self._step_due_at = self._step_due_at, None
         if self._stopped or due_at is None:
-            # Without a time it was done already: the end of an fsync does not wait for the loop.
+            # If `due_at` is None, `_step_now` has already run this step, for example at the end of an fsync.
             return
         began_at = self._ports.clock.monotonic()
         if began_at - due_at >= self.stalls.shortest_s:
@@ -426,7 +425,7 @@ class Group:
         try:
             if self.inbox.waiting:
                 self._receive()
-                # What a leader sent is written while what it has committed meanwhile is applied.
+                # Start writing the leader's new entries now, in parallel with applying the committed ones.
                 self.journal_sync.start()
             may_propose = raft.is_leader and self._transfer.under_way is None
             if may_propose and service is not None and service.proposals.waiting:
@@ -436,12 +435,12 @@ class Group:
             if self._tick_due or raft.has_work:
                 is_due, self._tick_due = self._tick_due, False
                 raft.tick(is_due=is_due)
-            # What the peers have to write leaves before this node begins to.
+            # Send entries to the peers before this node starts its own write.
             self._ports.flush()
             self.journal_sync.start()
             if raft.last_applied != applied_before and service is not None:
                 service.applied()
-            # In its own turn of the loop, behind those whom this step has answered.
+            # Scheduled separately, so that the callers that this step has answered run first.
             self._loop.call_soon(self._tell)
             if self.inbox.waiting or raft.has_work:
                 self.kick()
@@ -450,7 +449,7 @@ class Group:
         self.stalls.stepped(began_at, self._ports.clock.monotonic())
 
     def _receive(self) -> None:
-        """Take messages of the peers, up to the limits of a step."""
+        """Handle messages from the inbox, up to the limits of one step."""
         size_left = self.inbox.size - INBOX_SIZE_PER_STEP
         for _ in range(min(len(self.inbox.waiting), INBOX_PER_STEP)):
             if self.raft.must_wait or self.inbox.size <= size_left:
@@ -464,7 +463,7 @@ class Group:
                 self.reads.receive(sender, message)
 
     def _tell(self) -> None:
-        """Tell who leads and who is a member if that has changed, and those who wait for either, or for an entry."""
+        """Announce changes of leader, members and commit index, and advance pending transfers, reads and delegated commands."""
         if self._stopped:
             return
         try:
@@ -487,12 +486,12 @@ class Group:
             self._guarded(self.raft.announce_commit)
 
     def _announce(self) -> None:
-        """Tell who leads, if that has changed."""
+        """Notify the service if the leader, the term or this node's readiness as leader has changed."""
         state = (self.raft.leader_id, self.raft.term, self.raft.is_ready_leader)
         if state == self._announced:
             return
         if self._transfer.under_way is not None and state[0] is None:
-            # What waits is refused when it is known where to go instead.
+            # Wait until the new leader is known, so that the refusals of waiting proposals can name it.
             return
         self.leader_change_count += state[0] is not None and state[:2] != self._announced[:2]
         self._announced = state
@@ -500,7 +499,7 @@ class Group:
             self.service.leadership_changed()
 
     def _on_timer(self) -> None:
-        """Do what the time asks for, and have a step."""
+        """Run the periodic work, and schedule a step."""
         if self._stopped:
             return
         now = self._ports.clock.monotonic()
@@ -522,7 +521,7 @@ class Group:
         self.reads.ask_again()
 
     def _guarded(self, action: Callable[[], object]) -> None:
-        """Run what is no part of a step, and stop the node if it raises."""
+        """Run an action outside a step, and stop the node if it raises."""
         began_at = self._ports.clock.monotonic()
         try:
             action()
@@ -535,12 +534,12 @@ class Group:
             self.abandon()
             self._ports.failed(error)
 
-    # --- What the parts ask for ----------------------------------------------------------------
+    # --- Callbacks for the group's components --------------------------------------------------
 
     def _transmit(self, node_id: str, message: Message) -> None:
         if not self._stopped:
             if message is not self._sent_last:
-                # Often the next one gets the same.
+                # Cache the encoding: the next peer often gets the same message.
                 self._sent_last, self._sent_parts = message, messages.encode_in_parts(message)
             self._ports.send(node_id, Channel.RAFT, GROUP, *self._sent_parts)
             if self.traces.is_following and isinstance(message, AppendReply):
@@ -555,7 +554,7 @@ class Group:
         return await self.service.carry_out(topic, command)
 
     def _synced(self) -> None:
-        """More of the journal may be promised: let go what waited for it."""
+        """Send the messages that waited for the journal write that has just finished."""
         self.raft.synced()
         self._ports.flush()
 
@@ -567,12 +566,12 @@ class Group:
 
     @property
     def configuration(self) -> Configuration:
-        """Return who the members are, by the newest configuration of the journal, committed or not."""
+        """Return the newest configuration in the journal, committed or not."""
         return self.raft.configuration
 
 
 def _window_size(settings: RaftSettings) -> int:
-    """Return the bytes of a window of entries, and of what is sent again after a rewind."""
+    """Return the bytes of one replication window, plus the entry that the leader resends after a rewind."""
     return settings.in_flight_size_max + settings.entry_size_max
 
 
@@ -582,33 +581,33 @@ def _restore_point(image: CheckpointImage | None) -> RestorePoint | None:
     return RestorePoint(image.previous, image.last)
 
 
-# --- Messages that wait ---------------------------------------------------------------------------
+# --- Inbox ----------------------------------------------------------------------------------------
 #
-# Messages of peers that wait for the next step, in the order of their arrival, and how many may wait.
+# Messages from peers wait here for the next step, in order of arrival.
 #
-# A peer that keeps the protocol never comes near the limits: a leader sends entries within its window, and everything else is small and
-# answers something.  So who fills the inbox is hung up on, and what it sent is forgotten.
+# A peer that follows the protocol never comes near the limits: a leader sends entries only within its window, and all other messages are
+# small replies.  So the node disconnects a peer that overflows the inbox, and drops its messages.
 
 
 COUNT_MAX = 100_000
 
 
 class Inbox:
-    """What has arrived and was not looked at yet."""
+    """A bounded queue of messages that were received but not yet handled."""
 
     def __init__(self, size_max: int) -> None:
         """size_max: bytes of messages that may wait, all peers together."""
         self.size_max = size_max
         # (sender, size, message), oldest first.
         self.waiting: deque[tuple[str, int, Message]] = deque()
-        # Bytes of all that waits.
+        # Total bytes of the waiting messages.
         self.size = 0
 
     def __len__(self) -> int:
         return len(self.waiting)
 
     def put(self, sender: str, message: Message, size: int) -> None:
-        """Take a message that had `size` bytes.  Raises PeerRefused if too much waits: hang up on the sender."""
+        """Queue a message of `size` bytes.  Raises PeerRefused if the inbox is full: disconnect the sender."""
         if len(self.waiting) >= COUNT_MAX or (self.size and self.size + size > self.size_max):
             raise PeerRefused(peer=sender, problem="it floods this node")
         self.waiting.append((sender, size, message))
@@ -621,11 +620,11 @@ class Inbox:
         return sender, message
 
     def drop(self, sender: str) -> None:
-        """Forget what a peer sent whose connection is gone."""
+        """Drop the messages of a peer that has disconnected."""
         self.waiting = deque(each for each in self.waiting if each[0] != sender)
         self.size = sum(size for _, size, _ in self.waiting)
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Drop all messages."""
         self.waiting.clear()
         self.size = 0

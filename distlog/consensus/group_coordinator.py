@@ -1,11 +1,11 @@
-"""Runs the consumer groups on the node that leads the cluster: requests, time, and what has to be stored.
+"""Coordinates consumer groups on the cluster's leader: it handles their requests, runs their timers, and replicates their state.
 
-    Kafka's members, distlog's members -> a group of `distlog.groups` -> what it wants stored -> proposals -> the answers
+    request of a Kafka or distlog member -> a group of `distlog.groups` -> state to store -> proposal -> reply
 
-Members live in the leader's memory, and every finished rebalance in the replicated state.  So a new leader goes on with each group, and
-only the sessions of its members begin anew.
+The leader keeps the members in memory, and stores every completed rebalance in the replicated state.  So a new leader resumes each group,
+and only the members' session timeouts restart.
 
-Commits wait for each other: the first one goes at once, and those that come within the next 20 ms share an entry.
+Offset commits are batched: the first is proposed at once, and those that arrive within the next 20 ms share an entry.
 """
 
 from __future__ import annotations
@@ -66,30 +66,30 @@ from distlog.state.machine import StateMachine
 logger = logging.getLogger(__name__)
 
 Answer = TypeVar("Answer")
-# What somebody commits, and what tells that it is stored.
+# An offset commit, and the future that resolves when it is stored.
 Commit = tuple[CommitOffsets, asyncio.Future[None]]
-# Commits that come within so long of the last one share an entry.
+# Commits that arrive within this time after the last batch share an entry.
 GATHER_COMMITS_S = 0.02
 COMMITS_WAITING_MAX = 10_000
-# Of these, so many of one group make one command, unless they have more metadata.
+# The maximum number of one group's commits in one command.  The metadata limit below may allow fewer.
 COMMITS_TOGETHER_MAX = 100
-# Characters of metadata in one command: with four bytes each it still fits an entry, and a larger one would stop the node.
+# Limit on the characters of metadata in one command.  At four bytes each they still fit an entry; an oversized entry would stop the node.
 METADATA_TOGETHER_MAX = 1 << 20
-# Without a tick for so long, and for several times as long as between two of them, the sessions of all members begin anew.
+# All session timeouts restart after a gap between ticks of at least STALL_S and at least STALL_TICK_COUNT tick intervals.
 STALL_S, STALL_TICK_COUNT = 0.5, 3
-# Beside one for each group: entries of groups that are gone.
+# The deadline heap keeps stale items.  It is rebuilt when it has more than this many items beyond two per running group.
 DUE_SPARE_MAX = 10_000
-# Groups whose sessions a new leader starts with each tick.
+# The number of stored groups that a new leader loads per tick.  Loading starts their session timeouts.
 LOADED_AT_ONCE_COUNT = 500
-# After a refusal, and between two looks at the topics.
+# The delay before a retry after a refusal, and the interval between checks for changed topics.
 RETRY_DELAY_S = 1.0
 TOPICS_INTERVAL_S = 1.0
-# Between two lines of the log about groups that cannot be stored.
+# Minimum interval between warnings about groups that cannot be stored.
 COMPLAINT_INTERVAL_S = 5.0
 
 
 class NewOffset(NamedTuple):
-    """What somebody commits for one partition."""
+    """The offset that a client commits for one partition."""
 
     topic: str
     partition: int
@@ -100,10 +100,10 @@ class NewOffset(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class GroupView:
-    """A group as it is described: the members of its last generation."""
+    """The description of a group, with the members of its last stored generation."""
 
     name: str
-    # In Kafka's words.
+    # Kafka's name for the state of the group.
     state: str
     generation: int
     protocol_type: str
@@ -117,19 +117,19 @@ class GroupView:
 
 @dataclass(slots=True, eq=False)
 class _Running:
-    """A group with members, or with somebody who wants to be one."""
+    """The in-memory state of a group that has members, or that a client is joining."""
 
     group: ClassicGroup | CooperativeGroup
-    # Settled when something of it was stored next; None: nobody waits for that.
+    # Resolves the next time the group is stored; None if no caller waits for that.
     stored: asyncio.Future[None] | None = None
-    # What is being stored, and until when nothing is tried because the last attempt was refused.
+    # The state that is being stored, and the earliest time for a retry after a refused attempt.
     storing: StoredGroup | None = None
     waits_until_s: float = 0.0
-    # The next time that its `tick` is called.
+    # The time at which the group's next `tick` is due.
     due_s: float = field(default=float("inf"))
 
     def abandon(self, refusal: DistlogError) -> None:
-        """Tell whoever waits to look for the leader."""
+        """Fail all waiting requests, so that their clients look for the leader."""
         self.tell(refusal)
         if isinstance(self.group, ClassicGroup):
             self.group.abandon()
@@ -137,7 +137,7 @@ class _Running:
             self.group.abandon(refusal)
 
     def tell(self, refusal: DistlogError | None = None) -> None:
-        """Settle `stored`, if somebody waits for it."""
+        """Resolve `stored`, or fail it with `refusal`, if a caller waits for it."""
         stored, self.stored = self.stored, None
         if stored is None:
             return
@@ -145,7 +145,7 @@ class _Running:
             stored.set_result(None)
         else:
             stored.set_exception(refusal)
-            # Whoever waited may be gone.
+            # Mark the exception as retrieved: the waiter may be gone.
             stored.exception()
 
 
@@ -162,11 +162,12 @@ class GroupCoordinator:
         leading_term: Callable[[], int],
         learn: Callable[[], Awaitable[None]],
     ) -> None:
-        """propose(command): a future of the result; refuses at once, too.  settled(command): the same with a confirmed refusal.
+        """propose(command): returns a future of the result, or raises immediately.
 
-        confirmed_refusal(error): what a client is told instead of a refusal, which a leader that was cut off may say wrongly.
-        leading_term(): the term in which this node leads; raises where another one does.
-        learn(): returns when everything that was acknowledged before is applied here; NoLeader.
+        settled(command): proposes `command()` and returns its result; it confirms a refusal before raising it.
+        confirmed_refusal(error): returns the error to give the client, because a deposed leader may refuse based on stale state.
+        leading_term(): returns the term in which this node leads; raises if it is not the leader.
+        learn(): waits until this node has applied all writes acknowledged before the call; raises NoLeader.
         """
         self._clock = clock
         self._propose = propose
@@ -176,29 +177,32 @@ class GroupCoordinator:
         self._learn = learn
         self._state: StateMachine | None = None
         self._random: Random | None = None
-        # The term in which `_running` was begun; 0: this node does not lead.
+        # The term that `_running` belongs to; 0 if this node is not the leader.
         self._term = 0
         self._running: dict[str, _Running] = {}
-        # Names of groups that were stored before this term and have not been looked at.
+        # Names of the groups that were stored before this term and that `tick` has yet to load.
         self._unloaded: deque[str] = deque()
-        # When groups are due, the next one first; one that was due earlier meanwhile stands there twice.
+        # A heap of (deadline, group name).  A group whose deadline has moved earlier appears twice.
         self._due: list[tuple[float, str]] = []
-        # The topics when cooperative groups were told of them last, and when to look again.
+        # The value of `partitions_seen` when cooperative groups were last notified, and the time of the next check.
         self._topics_seen: tuple[int, int] = (0, 0)
         self._topics_due_s = 0.0
         self._complained_s = float("-inf")
         self._ticked_s = 0.0
         self._stall_s = STALL_S
-        # Commits that wait for the next entry, and when that may leave.
+        # Commits that wait for the next entry, and the earliest time to propose it.
         self._commits: list[Commit] = []
         self._commits_leave_s = 0.0
-        # By group, while somebody begins at the end of its topics.
+        # Group name -> the lock of `begin_at_end`, while a call uses it.
         self._beginnings: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        # Since the start.
+        # Totals since the node started.
         self.commit_count = self.rebalance_count = 0
 
     def attach(self, state: StateMachine, random: Random, tick_interval_s: float = 0.0) -> None:
-        """The cluster is formed, or this node has another state.  tick_interval_s: the time between two calls of `tick`."""
+        """Use `state` from now on.  Call it when the cluster has formed, or this node has replaced its state machine.
+
+        tick_interval_s: the time between two calls of `tick`.
+        """
         self._state, self._random = state, random
         self._stall_s = max(STALL_S, STALL_TICK_COUNT * tick_interval_s)
         self._term = 0
@@ -206,10 +210,10 @@ class GroupCoordinator:
     # --- Members that speak Kafka's protocol -----------------------------------------------------
 
     async def join(self, name: str, request: JoinRequest) -> JoinAnswer:
-        """Take part in the next generation of a group.  Raises InvalidRequest, NotLeader, NoLeader, ShuttingDown."""
+        """Join the next generation of a group.  Raises InvalidRequest, NotLeader, NoLeader, ShuttingDown."""
         names = [name for name, _ in request.protocols]
         texts = (request.instance_id, request.protocol_type, *names)
-        # A group of distlog's own members is known by its protocol.
+        # PROTOCOL is reserved: it identifies the groups of distlog's own clients.
         if PROTOCOL in names or any(len(text) > NAME_SIZE_MAX for text in texts):
             return JoinAnswer(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
         running = self._enter(name, CooperativeGroup)
@@ -231,7 +235,7 @@ class GroupCoordinator:
         generation: int,
         assignments: Mapping[str, bytes],
     ) -> SyncAnswer:
-        """Fetch a member's share of the partitions.  Raises as `join` does."""
+        """Return a member's partition assignment.  Raises as `join` does."""
         running = self._find(name)
         group = None if running is None else running.group
         if running is None or not isinstance(group, ClassicGroup):
@@ -250,7 +254,7 @@ class GroupCoordinator:
         reply: Callable[[Any], None],
         future: asyncio.Future[Answer],
     ) -> Answer:
-        """Wait for an answer; if the client is gone before, its session begins to run."""
+        """Wait for the group's reply.  If the client goes away first, its session timeout starts to run."""
         try:
             return await future
         except asyncio.CancelledError:
@@ -261,14 +265,14 @@ class GroupCoordinator:
     def heartbeat(
         self, name: str, member_id: str, instance_id: str, generation: int
     ) -> GroupProblem:
-        """Take note that a member lives.  Raises as `join` does."""
+        """Record a member's heartbeat.  Raises as `join` does."""
         running = self._find(name)
         if running is None or not isinstance(running.group, ClassicGroup):
             return GroupProblem.UNKNOWN_MEMBER_ID
         return running.group.heartbeat(member_id, instance_id, generation, self._now)
 
     def leave(self, name: str, members: Iterable[tuple[str, str]]) -> list[GroupProblem]:
-        """Take out members, each by id and instance id.  Raises as `join` does."""
+        """Remove members, each given as (member id, instance id).  Raises as `join` does."""
         running = self._find(name)
         problems = []
         for member_id, instance_id in members:
@@ -283,10 +287,10 @@ class GroupCoordinator:
     # --- Members that speak distlog's protocol ---------------------------------------------------
 
     async def attend(self, name: str, request: AttendRequest) -> AttendAnswer:
-        """Take part in a group, and wait for news.
+        """Join a group or stay in it, and wait for an update.
 
-        Raises GroupMemberUnknown, GroupProtocolMismatch, TopicNotFound, InvalidRequest, NotLeader, NoLeader, ShuttingDown, and
-        what refuses to store the group.
+        Raises GroupMemberUnknown, GroupProtocolMismatch, TopicNotFound, InvalidRequest, NotLeader, NoLeader, ShuttingDown, and any error
+        from storing the group.
         """
         running = self._enter(name, ClassicGroup)
         if running is None:
@@ -300,13 +304,13 @@ class GroupCoordinator:
         try:
             return await future
         except DistlogError as error:
-            # The member would let go of everything, or end.
+            # Confirm the error first: it would make the member release all its partitions, or stop.
             raise await self._confirmed_refusal(error) from None
         finally:
             group.gone(request.member_id, reply)
 
     def leave_cooperative(self, name: str, member_id: str) -> None:
-        """Take a member out of a group.  Raises GroupMemberUnknown, and as `attend` does."""
+        """Remove a member from a group.  Raises GroupMemberUnknown, and as `attend` does."""
         running = self._enter(name, ClassicGroup)
         if running is None:
             raise GroupProtocolMismatch(name, "Kafka's protocol")
@@ -317,7 +321,7 @@ class GroupCoordinator:
             raise refused
 
     async def until_left(self, name: str, member_id: str) -> None:
-        """Return when a majority knows that a member has left: others may change the group then.  Raises as `attend` does."""
+        """Wait until a member's removal is committed.  Other clients may then change the group.  Raises as `attend` does."""
         while (running := self._find(name)) is not None:
             stored = self._known_state.groups.find(name)
             if stored is None or member_id not in stored.member_ids:
@@ -336,7 +340,7 @@ class GroupCoordinator:
         instance_id: str = "",
         generation: int = OUTSIDE,
     ) -> list[DistlogError | None]:
-        """Remember how far a group has read; return what refuses each partition, in order.  Raises as `begin_commit` does."""
+        """Commit a group's offsets.  Return an error or None for each partition, in order.  Raises as `begin_commit` does."""
         try:
             refusals, committed = self.begin_commit(
                 name, offsets, member_id=member_id, instance_id=instance_id, generation=generation
@@ -344,7 +348,7 @@ class GroupCoordinator:
             if committed is not None:
                 await committed
             elif refusals and refusals[0] is not None:
-                # Nothing else has shown that this node leads.
+                # No entry was committed, so nothing has confirmed yet that this node still leads.
                 confirmed = await self._confirmed_refusal(refusals[0])
                 if confirmed is not refusals[0]:
                     raise confirmed
@@ -361,16 +365,16 @@ class GroupCoordinator:
         instance_id: str = "",
         generation: int = OUTSIDE,
     ) -> tuple[list[DistlogError | None], asyncio.Future[None] | None]:
-        """Begin to remember how far a group has read; return what refuses each partition, in order, and a future for the others.
+        """Start an offset commit.  Return an error or None for each partition, in order, and a future for the accepted offsets.
 
-        The future is None if there are none; whoever gives up cancels it, and what it raises has to be proven.
+        The future is None if no offset was accepted.  The caller must cancel it when giving up, and pass its errors to `confirmed_refusal`.
+        A commit without a member comes from outside the group, and only an empty group accepts it.
 
-        Without a member it comes from outside, which only a group without members takes.  Raises MemberRefused for a classic group;
-        GroupMemberUnknown, GroupGenerationOld, GroupNotEmpty, InvalidRequest, Overloaded, and as `join` does.  The first two may
-        also stand for each partition, and PartitionNotAssigned.
+        Raises MemberRefused for a classic group; GroupMemberUnknown, GroupGenerationOld, GroupNotEmpty, InvalidRequest, Overloaded, and as
+        `join` does.  The errors per partition include GroupMemberUnknown, GroupGenerationOld and PartitionNotAssigned.
         """
         if not self._term:
-            # Otherwise it leads: `abandon` is called as soon as it does not.
+            # A nonzero term needs no check: `abandon` resets it as soon as this node loses leadership.
             self._lead()
         if sum(len(offset.metadata) for offset in offsets) > METADATA_TOGETHER_MAX:
             limit = f"has at most {METADATA_TOGETHER_MAX} characters in one request: divide it"
@@ -402,7 +406,7 @@ class GroupCoordinator:
     async def committed(
         self, name: str, partitions: Sequence[Partition] | None = None
     ) -> dict[Partition, CommittedOffset]:
-        """Return what a group has committed, of these partitions or of all.  Raises as `join` does."""
+        """Return a group's committed offsets for `partitions`, or for all partitions if it is None.  Raises as `join` does."""
         self._lead()
         await self._learn()
         state = self._known_state
@@ -424,11 +428,11 @@ class GroupCoordinator:
     async def begin_at_end(
         self, name: str, topics: Iterable[str], *, member_id: str, generation: int
     ) -> None:
-        """For topics of which a group has committed nothing, commit where all their partitions end.
+        """Commit the end offsets of all partitions of each topic for which the group has no offsets yet.
 
-        All of them at once, so that a partition without an offset is one that was added later.  Raises TopicNotFound, and as `commit` does.
+        The commit is atomic, so a partition without an offset must have been added later.  Raises TopicNotFound, and as `commit` does.
         """
-        # Members that come together must not move what one of them has begun with.
+        # Members that start at the same time must not overwrite the offsets from which the first of them reads.
         async with self._beginnings.setdefault(name, asyncio.Lock()):
             self._lead()
             await self._learn()
@@ -453,7 +457,7 @@ class GroupCoordinator:
                     raise await self._confirmed_refusal(error) from None
 
     def _check_cooperative(self, name: str, member_id: str, generation: int) -> None:
-        """Raise GroupMemberUnknown or GroupGenerationOld for who is no member of distlog's protocol now."""
+        """Raise GroupMemberUnknown or GroupGenerationOld unless this is a current member of a cooperative group."""
         running = self._find(name)
         refused: DistlogError | None = GroupMemberUnknown(name, member_id[:NAME_SIZE_MAX])
         if running is not None and isinstance(running.group, CooperativeGroup):
@@ -462,7 +466,7 @@ class GroupCoordinator:
             raise refused
 
     async def delete(self, name: str) -> None:
-        """Forget a group with its offsets.  Raises GroupNotFound, GroupNotEmpty, and as `join` does."""
+        """Delete a group and its offsets.  Raises GroupNotFound, GroupNotEmpty, and as `join` does."""
         self._lead()
         running = self._running.get(name)
         if running is not None and running.group.is_idle:
@@ -472,9 +476,9 @@ class GroupCoordinator:
     async def delete_offsets(
         self, name: str, partitions: Sequence[Partition]
     ) -> list[DistlogError | None]:
-        """Forget what a group has committed for some partitions; return what refuses each, in order.
+        """Delete a group's committed offsets for some partitions.  Return an error or None for each, in order.
 
-        Members must not read their topics.  Raises GroupNotFound, and as `join` does.
+        A partition is refused if a member subscribes to its topic.  Raises GroupNotFound, and as `join` does.
         """
         self._lead()
         read = {
@@ -499,7 +503,7 @@ class GroupCoordinator:
         return refusals
 
     def _offset_of(self, new: NewOffset) -> CommittedOffset | DistlogError:
-        """Return what is to be stored, or what refuses it."""
+        """Validate an offset, and return either the value to store or the error."""
         state = self._known_state
         topic = state.topic_by_name(new.topic)
         if topic is None or SEPARATOR in new.topic:
@@ -508,7 +512,7 @@ class GroupCoordinator:
             return PartitionNotFound(new.topic, new.partition)
         log = topic.partitions[new.partition].log
         if not 0 <= new.offset <= log.next_offset:
-            # Who goes on there would jump to another place, and skip records or read them again.
+            # A consumer that resumed at this offset would be reset to another one, and skip or repeat records.
             return OffsetOutOfRange(new.offset, log.start_offset, log.next_offset)
         if len(new.metadata.encode()) > STORED.metadata_size_max:
             problem = f"has at most {STORED.metadata_size_max} bytes for each partition"
@@ -528,13 +532,13 @@ class GroupCoordinator:
         return future
 
     def _propose_commits(self) -> None:
-        """Propose the commits that have come, those of one generation of a group as one command."""
+        """Propose the waiting commits.  Commits of the same group and generation share a command, up to its limits."""
         commits, self._commits = self._commits, []
         self._commits_leave_s = self._now + GATHER_COMMITS_S
         try:
             self._lead()
         except DistlogError as error:
-            # Nobody would take them here, and later they would be old.
+            # Only a leader can propose them, and they would be stale by the time this node leads again.
             self._settle_commits(commits, error)
             return
         together: dict[tuple[str, int], list[Commit]] = {}
@@ -571,7 +575,7 @@ class GroupCoordinator:
         proposed.add_done_callback(settled)
 
     def _settle_commits(self, commits: Sequence[Commit], error: BaseException | None) -> None:
-        """Tell everybody who still waits what became of a command."""
+        """Report the outcome of a command to the callers that still wait for it."""
         if error is None:
             self.commit_count += len(commits)
         for command, future in commits:
@@ -580,35 +584,35 @@ class GroupCoordinator:
             if error is None:
                 future.set_result(None)
             elif isinstance(error, GroupMemberUnknown) and len(commits) > 1:
-                # The member that stood for all has left, and the others have not.
+                # The merged command names only its first member.  That member has left, but the others may not have.
                 future.set_exception(self._refusal_of(command))
             else:
                 future.set_exception(error)
 
     def _refusal_of(self, command: CommitOffsets) -> DistlogError:
-        """Return why a commit was not stored that shared its command with others.
+        """Return the error for one commit of a merged command that was refused.
 
-        It is not proposed once more: later ones of the same member may be stored by now.
+        The commit is not proposed again, because later commits of the same member may be stored by now.
         """
         refusal = self._known_state.check(command)
         if isinstance(refusal, DistlogError):
             return refusal
         return NoLeader("the members of the group have just changed", RETRY_DELAY_S)
 
-    # --- What there is ---------------------------------------------------------------------------
+    # --- Listing and describing groups -----------------------------------------------------------
 
     def list(self) -> list[GroupView]:
-        """Return all groups, by name.  Raises as `join` does."""
+        """Return all groups, sorted by name.  Raises as `join` does."""
         return [self.describe(name) for name in self.names()]
 
     def names(self) -> Sequence[str]:
-        """Return the names of all groups, in their order.  Raises as `join` does."""
+        """Return the names of all groups, sorted.  Raises as `join` does."""
         self._lead()
         running = (name for name, each in self._running.items() if not each.group.is_idle)
         return sorted({*self._known_state.groups.names(), *running})
 
     def progress(self, view: GroupView) -> Sequence[PartitionProgress]:
-        """Return how far a group has read, also partitions of which it has committed nothing.  Raises as `join` does."""
+        """Return a group's progress per partition, including assigned partitions without a committed offset.  Raises as `join` does."""
         self._lead()
         owned = (
             partition
@@ -651,7 +655,7 @@ class GroupCoordinator:
         return self._state
 
     def _lead(self) -> None:
-        """Begin with what is stored, if this node has begun to lead.  Raises where another node leads."""
+        """Check that this node is the leader, and raise if it is not.  In a new term, start over from the stored groups."""
         term = self._leading_term()
         if term != self._term:
             if self._running:
@@ -661,7 +665,7 @@ class GroupCoordinator:
             self._unloaded = deque(self._known_state.groups.names())
 
     def abandon(self, refusal: DistlogError) -> None:
-        """This node leads no more: whoever waits finds the leader and goes on there."""
+        """Drop all running groups and fail the waiting requests, because this node no longer leads.  Clients retry on the new leader."""
         running, self._running, self._term = self._running, {}, 0
         commits, self._commits = self._commits, []
         self._unloaded.clear()
@@ -670,11 +674,11 @@ class GroupCoordinator:
         self._settle_commits(commits, refusal)
 
     def tick(self) -> None:
-        """Do what is due.  Call it often while this node leads."""
+        """Load stored groups, handle expired deadlines, and check for changed topics.  Call it often while this node leads."""
         self._lead()
         now = self._now
         if now - self._ticked_s >= self._stall_s:
-            # This node stood still, and heard nobody meanwhile.
+            # This node was stalled, so it could not receive heartbeats.
             for each in self._running.values():
                 each.group.restart_sessions(now)
         self._ticked_s = now
@@ -684,7 +688,7 @@ class GroupCoordinator:
                 with self._apart(name):
                     self._load(name)
         due = []
-        # First of all: what is due again at once waits for the next tick.
+        # Collect the due groups first, so that a group that is due again immediately waits for the next tick.
         while self._due and self._due[0][0] <= now:
             due.append(heapq.heappop(self._due))
         for due_s, name in due:
@@ -712,9 +716,9 @@ class GroupCoordinator:
 
     @contextlib.contextmanager
     def _apart(self, name: str) -> Iterator[None]:
-        """Keep a fault in one group from the others, and from the node, which an error in a tick would end.
+        """Confine an exception to one group.  Otherwise an exception in a tick would stop the node.
 
-        Its members join what is stored of it.
+        The group loses its in-memory state, and its members rejoin the stored state.
         """
         try:
             yield
@@ -738,7 +742,7 @@ class GroupCoordinator:
     # --- Groups ----------------------------------------------------------------------------------
 
     def _find(self, name: str) -> _Running | None:
-        """Return a group that has members."""
+        """Return a running group, loading it if needed; None if it is not running and has no stored members."""
         self._lead()
         return self._running.get(name) or self._load(name)
 
@@ -753,13 +757,13 @@ class GroupCoordinator:
     def _enter(
         self, name: str, other: type[ClassicGroup] | type[CooperativeGroup]
     ) -> _Running | None:
-        """Return the group that somebody wants to join; None: its members are of the other kind."""
+        """Return the group that a client wants to join, creating it if needed; None if its members use the other protocol."""
         running = self._find(name)
         stored = self._known_state.groups.find(name)
         if running is not None and isinstance(running.group, other):
             if running.group.members:
                 return None
-            # Without members it changes over.  That it is empty may not be stored yet, as one more generation.
+            # An empty group switches protocol.  Count one more generation for its empty state, which may not be stored yet.
             running.tell()
             stored, running = StoredGroup(name, running.group.generation + 1), None
         if running is None:
@@ -788,7 +792,7 @@ class GroupCoordinator:
         return f"{client_id[:NAME_SIZE_MAX]}-{self._random.getrandbits(128):032x}"
 
     def _changed(self, name: str, running: _Running) -> None:
-        """Store what a group wants stored, and remember when it is due."""
+        """Store the group's pending state and schedule its next tick, or drop it from memory if it is idle."""
         if self._running.get(name) is not running:
             return
         now, group = self._now, running.group
@@ -835,7 +839,7 @@ class GroupCoordinator:
         proposed.add_done_callback(settled)
 
     def _not_stored(self, name: str, running: _Running, error: DistlogError) -> None:
-        """Tell the members, and try again in a while."""
+        """Report a failure to store the group to its members, and retry after a delay."""
         stored, running.storing = running.storing, None
         assert stored is not None, "something was to be stored"
         now = self._now
@@ -859,7 +863,7 @@ def _is_cooperative(protocol_type: str, protocol: str) -> bool:
 
 
 def _settle(future: asyncio.Future[Answer]) -> Callable[[Answer | DistlogError], None]:
-    """Return a callback that answers who waits for `future`, if somebody still does."""
+    """Return a callback that completes `future` with a reply or an error, unless the future is already done."""
 
     def reply(answer: Answer | DistlogError) -> None:
         if future.done():
@@ -872,13 +876,13 @@ def _settle(future: asyncio.Future[Answer]) -> Callable[[Answer | DistlogError],
     return reply
 
 
-# --- How far a group is ---------------------------------------------------------------------------
+# --- Progress and lag -----------------------------------------------------------------------------
 #
-# How far a consumer group has read each partition, beside what there is to read: for people and for metrics.
+# A consumer group's committed offset in each partition, next to the readable range.  Used for descriptions and metrics.
 
 
 class PartitionProgress(NamedTuple):
-    """One partition, as far as a group is concerned."""
+    """A group's progress in one partition."""
 
     topic: str
     partition: int
@@ -890,14 +894,14 @@ class PartitionProgress(NamedTuple):
 
     @property
     def lag(self) -> int:
-        """Records that are kept and lie behind the committed offset."""
+        """The number of retained records at or after the committed offset."""
         return max(0, self.high_watermark - max(self.offset or 0, self.start_offset))
 
 
 def progress_of(
     state: StateMachine, group: str, owned: Iterable[Partition] = ()
 ) -> list[PartitionProgress]:
-    """Return the partitions that a group has committed offsets of, and those in `owned`, by topic and number."""
+    """Return a group's progress in each partition that has a committed offset or is in `owned`, sorted by topic and number."""
     found: dict[Partition, PartitionProgress] = {}
     for committed in state.groups.offsets_of(group):
         topic = state.topic_by_id(committed.topic_id)

@@ -1,10 +1,12 @@
-"""What a leader does about the members: it looks at who should be in the cluster and who is, and takes one step at a time.
+"""Membership changes: the leader compares the desired members with the actual ones, and makes one change at a time.
 
-    what this node knows, view of discovery -> reconcile.plan: one action -> entry        an operator's command -> entry
+    the leader's knowledge, the discovery view -> plan: one action -> entry        an operator's command -> entry
 
-Each step is one entry that replaces the configuration (state/configuration.py), and `OneChange` says when there may be another.
-The function `plan` alone decides what is to be done.  `Membership` gathers what it needs to know, and carries out the decision.
-Nothing of it is kept but in the log: what a lost leader had begun, the next one sees and goes on with.  Who asks to join asks again.
+Each change is one entry that replaces the configuration (state/configuration.py).  `OneChange` decides when the next one may start.  Only
+the function `plan` chooses the automatic changes.  `MembershipChanges` gathers its input and executes its decision.
+
+The configuration entries are the only durable state.  A new leader reads them and continues its predecessor's work.  Nodes that want to
+join repeat their request.
 """
 
 from __future__ import annotations
@@ -41,21 +43,24 @@ from distlog.state.configuration import (
     encode_configuration_entry,
 )
 
-# --- What is to be done about the members ---------------------------------------------------------
+# --- Planning -------------------------------------------------------------------------------------
 #
-# What a leader does next about the members: a pure function of what it knows, for who carries it out and for who asks why.
+# `plan` is a pure function of the leader's knowledge.  Its result drives the changes, and explains them in the node's status.
 #
-#     configuration, who answers, who asks to join, view of discovery -> intentions, each with its reason and what it waits for
-#                                                                     -> the first that waits for nothing: one action
+#     configuration, responding members, join requests, discovery view -> intentions, each with its reason and precondition
+#                                                                      -> the first that is not blocked: one action
 #
-# A view proposes and the leader's own knowledge decides: a node becomes a member that asked for it itself, a voter that keeps up by its own
-# acknowledgements, and goes only if it is silent here, too.  Whoever only seems dead stays: a cluster that shrinks with every restart loses
-# its majority to the next one.  It is removed when another voter stands in its place, and never so that the rest is no majority, or fewer
-# voters are left than the cluster is meant to have (docs/decisions/0023-what-discovery-may-change.md).
+# Discovery only suggests changes; the leader decides by its own observations.  It adds a node only if the node itself has asked to join.
+# It promotes a learner only if the learner's acknowledgements show that it keeps up.  It removes a member only if the member does not
+# answer the leader either.
+#
+# A voter that only seems dead stays: a cluster that shrinks with every restart loses its majority at the next one.  The leader removes it
+# once another voter has replaced it, but never if the live voters would not be a majority of the rest, or if fewer voters than the target
+# would remain (docs/decisions/0023-what-discovery-may-change.md).
 
 
 class Change(StrEnum):
-    """What can be done to the configuration, or before it."""
+    """The kinds of configuration change, and the leadership transfer that may have to precede one."""
 
     SET_TARGET = "set target"
     HAND_OVER = "hand over"
@@ -63,75 +68,75 @@ class Change(StrEnum):
     LOCATE = "locate"
     PROMOTE = "promote"
     ADD_LEARNER = "add learner"
-    # Nothing: it is only said what is seen.
+    # No change: the intention only reports an observation.
     KEEP = "keep"
 
 
 @dataclass(frozen=True, slots=True)
 class ReplacementPolicy:
-    """An operator's numbers, in seconds."""
+    """The operator's time limits for replacing failed voters, in seconds."""
 
-    # So long a voter must have failed before another one takes its place.
+    # A voter must be down for this long before another one replaces it.
     dead_after_s: float = 600.0
-    # An older view is no reason to remove anybody.
+    # The leader removes no member based on a discovery view older than this.
     view_age_max_s: float = 30.0
 
 
 @dataclass(frozen=True, slots=True)
 class MemberStanding:
-    """What the leader knows of another member by its own connections."""
+    """The state of another member, as the leader observes it on its own connections."""
 
-    # It has answered within the time after which the leader takes it for silent.
+    # Whether the member has answered recently (see `silence_max_s`).
     answers: bool
-    # Entries that it lacks.
+    # The number of entries that the member lacks.
     lag: int
     # A learner that has kept up for long enough to vote (`CaughtUp`).
     has_caught_up: bool = False
-    # Where it is reached, as it said itself under its own identity; None: it was not heard.
+    # The addresses that the member itself has announced, under its own identity; None if it has announced none.
     heard_at: Addresses | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Asking:
-    """A node that has asked to join, as it said itself."""
+    """A node's request to join the cluster."""
 
     directory_id: str
     addresses: Addresses
-    # The highest cluster level that it knows.
+    # The highest cluster level that the node supports.
     level: int = 1
 
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """What the leader knows in this step."""
+    """The input of `plan`: the leader's knowledge in this step."""
 
     node_id: str
     configuration: Configuration
-    # Why no change may be proposed now; "": one may.
+    # The reason why no change may be proposed now; "" if one may.
     held_up: str
     # Voters that count as up, this node included.
     up: Set[str]
-    # Of the other members.
+    # Node id -> standing, for all other members.
     standings: Mapping[str, MemberStanding]
     asking: Mapping[str, Asking] = field(default_factory=dict)
-    # What discovery sees.
+    # The current discovery view.
     view: DiscoverySnapshot = NOTHING_SEEN
-    # How many voters there were when each of the voters that have failed was first seen to.
+    # Failed voter -> the number of voters when its failure was first seen.
     voters_at_failure: Mapping[str, int] = field(default_factory=dict)
-    # Of how many voters this node was told that the cluster would be formed; 0: it was not.
+    # This node's --expect, the initial number of voters; 0 if not set.
     expect: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Intention:
-    """Something that is to be done, or deliberately is not."""
+    """A change that the leader plans, or deliberately does not make."""
 
     change: Change
     node_id: str
     why: str
-    # What must happen first; "": nothing.
+    # The condition that the change waits for; "" if it is not blocked.
     waits_for: str = ""
-    # With SET_TARGET the number, with LOCATE the place, with ADD_LEARNER who it is.
+    # Arguments: `target` for SET_TARGET, `addresses` for LOCATE and ADD_LEARNER, `directory_id` for ADD_LEARNER.
     target: int = 0
     addresses: Addresses = NOWHERE
     directory_id: str = ""
@@ -139,14 +144,14 @@ class Intention:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What is seen, in the order in which it would be done, and what is done now."""
+    """All intentions in order of priority, and the one to execute now."""
 
     intentions: tuple[Intention, ...]
     action: Intention | None
 
 
 def plan(situation: Situation, policy: ReplacementPolicy) -> Plan:
-    """Return what is to be done; at most one thing now, since members change one at a time."""
+    """Plan the membership changes.  The plan has at most one action, because members change one at a time."""
     found = tuple(_intentions(situation, policy))
     ready = [each for each in found if not each.waits_for and each.change is not Change.KEEP]
     return Plan(found, ready[0] if ready and not situation.held_up else None)
@@ -161,7 +166,7 @@ def leaves_majority(configuration: Configuration, up: Set[str], node_id: str) ->
 def seen_as(
     view: Mapping[str, DiscoveredNode], configuration: Configuration, node_id: str
 ) -> DiscoveredNode | None:
-    """Return what discovery says of a member; None: nothing.  A namesake's good-bye is not its own."""
+    """Return discovery's record of a member, or None.  A node with the same id but another directory does not count, even if it left."""
     seen = view.get(node_id)
     known = configuration.directory_of(node_id)
     return seen if seen is not None and seen.description.directory_id == known else None
@@ -177,7 +182,7 @@ def _intentions(situation: Situation, policy: ReplacementPolicy) -> Iterator[Int
 
 
 def _first_target(situation: Situation) -> Iterator[Intention]:
-    """What the cluster was formed for is written down before anything else changes."""
+    """Store --expect as the target number of voters, before any other change."""
     configuration, expect = situation.configuration, situation.expect
     is_as_formed = configuration.raft_index == 1 and len(configuration.voters) == expect
     if is_as_formed and expect > 1 and configuration.target != expect:
@@ -185,11 +190,11 @@ def _first_target(situation: Situation) -> Iterator[Intention]:
         yield Intention(Change.SET_TARGET, situation.node_id, why, target=expect)
 
 
-# --- Who goes -----------------------------------------------------------------------------------
+# --- Removals -----------------------------------------------------------------------------------
 
 
 def _seen(situation: Situation, node_id: str, status: Liveness) -> DiscoveredNode | None:
-    """Return what discovery says of a member, if that is its status."""
+    """Return discovery's record of a member if it has this status; otherwise None."""
     seen = seen_as(situation.view.members, situation.configuration, node_id)
     return seen if seen is not None and seen.status is status else None
 
@@ -236,7 +241,7 @@ def _failed(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intenti
 def _not_dead_yet(
     situation: Situation, policy: ReplacementPolicy, node_id: str, failed_s: float
 ) -> str:
-    """Return why a voter that has failed may not be given up; "": it may."""
+    """Return why a failed voter does not count as dead yet; "" if it does."""
     if waits_for := _old_view(situation, policy):
         return waits_for
     if situation.standings[node_id].answers:
@@ -247,7 +252,7 @@ def _not_dead_yet(
 
 
 def _wanted(situation: Situation, node_id: str) -> int:
-    """Return how many voters must be left when a failed one goes."""
+    """Return the number of voters that must remain after this failed voter is removed."""
     configuration = situation.configuration
     at_failure = situation.voters_at_failure.get(node_id, len(configuration.voters))
     return configuration.target or at_failure
@@ -266,12 +271,12 @@ def _no_majority_without(situation: Situation, node_id: str) -> str:
     return f"more voters to be up: without it {len(left & situation.up)} of {len(left)} are"
 
 
-# --- Who comes, and where -----------------------------------------------------------------------
+# --- Address changes, promotions and new members ------------------------------------------------
 
 
 def _moved(situation: Situation) -> Iterator[Intention]:
     configuration = situation.configuration
-    # A fixed set has none: everybody was given them at start.
+    # The configuration of a fixed set of voters holds no addresses: every node gets them at startup.
     for node_id in configuration.members if configuration.addresses else ():
         known = configuration.addresses_of(node_id)
         standing = situation.standings.get(node_id)
@@ -305,7 +310,7 @@ def _promotions(situation: Situation, policy: ReplacementPolicy) -> Iterator[Int
         standing = situation.standings[node_id]
         why, waits_for = "it has what the voters have", ""
         if not standing.has_caught_up:
-            # The rule alone decides: it also knows who is silent.
+            # `CaughtUp` alone decides, because it also accounts for silence.  `answers` only selects the text.
             lacks = f"it to catch up: it lacks {standing.lag} entries"
             waits_for = lacks if standing.answers else "it to answer"
         elif target and count >= target:
@@ -341,7 +346,7 @@ def _newcomers(situation: Situation) -> Iterator[Intention]:
         if seen.status is not Liveness.ALIVE or node_id in situation.asking:
             continue
         known = configuration.directory_of(node_id)
-        # What is only configured has not told its directory.
+        # A node that discovery knows only from the settings has not reported a directory id.
         if description.directory_id in ("", known) or node_id == situation.node_id:
             continue
         if (node_id, description.directory_id) in configuration.removed:
@@ -372,57 +377,57 @@ def _duration(seconds: float) -> str:
 logger = logging.getLogger(__name__)
 
 ASKING_COUNT_MAX = 16
-# Who wants to join says so every second or two.
+# A node that wants to join repeats its request every second or two.
 ASKING_AGE_MAX_S = 10.0
 RETRY_DELAY_S = 0.5
-# The reason that `done` gets when nobody can tell any more.
+# The reason code that `done` gets when the outcome of a change is unknown.
 OUTCOME_UNKNOWN = -1
 NOTHING = Plan((), None)
 
 
 class MembershipChanges:
-    """The changes that one node proposes while it leads."""
+    """Proposes membership changes while this node is the leader."""
 
     def __init__(
         self, raft: Raft, rules: Rules, space: Space, clock: Clock, silence_max_s: float
     ) -> None:
-        """silence_max_s: a voter that was not heard for so long is taken for down, and a learner that was not for half of it for silent."""
+        """silence_max_s: a voter counts as down after this long without a reply.  A learner counts as silent after half as long."""
         self._raft = raft
         self._rules = rules
         self._space = space
         self._clock = clock
         self._silence_max_s = silence_max_s
-        # The term that this node leads in, and since when: it has not heard everybody at once.
+        # The term in which this node leads, and its start time.  A new leader needs time to hear from all members.
         self._leads_in = 0
         self._leads_since = 0.0
-        # Where a member is reached, as it said last; None: this node has not heard it.
+        # Returns the addresses that a member last announced; None if this node has not heard from it.
         self.heard_at: Callable[[str], Addresses | None] = lambda _node_id: None
-        # Called when the members changed: those of the newest configuration, and those of the newest committed one.
+        # Called when the members change, with the newest configuration and the newest committed one.
         self.changed: Callable[[Configuration, Configuration], None] = lambda _new, _old: None
-        # Raft indexes of the two, as last announced; and the configuration if both are the same.
+        # The raft indexes of those two configurations as last announced, and the configuration itself if both are the same.
         self._announced = (0, 0)
         self.announced: Configuration | None = None
-        # Whether changes must wait for something else.
+        # Tells whether changes must wait for a leadership transfer.
         self.is_held_up: Callable[[], bool] = lambda: False
-        # What discovery sees.
+        # Returns the current discovery view.
         self.view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN
-        # Has another voter lead.  Raises LeadershipNotTransferred.
+        # Transfers leadership to another voter.  Raises LeadershipNotTransferred.
         self.hand_over: Callable[[], None] = lambda: None
         self.policy = ReplacementPolicy()
-        # Of how many voters this node was told that the cluster would be formed; 0: it was not.
+        # This node's --expect, the initial number of voters; 0 if not set.
         self.expect = 0
-        # What the last step saw and did; nothing on who does not lead.
+        # The plan of the last step; empty unless this node is the leader.
         self.plan = NOTHING
-        # Who wants to join, and when it said so last.
+        # Node id -> its latest join request, and the time of that request.
         self._asking: dict[str, tuple[Asking, float]] = {}
-        # How many voters there were when each of those that have failed was first seen to.
+        # Failed voter -> the number of voters when its failure was first seen.
         self._voters_at_failure: dict[str, int] = {}
-        # The term, and the raft index of the newest configuration, when the last change was proposed: it is not in the journal yet.
+        # The value of `_state` when the last change was proposed.  While the two are equal, the change is not in the journal yet.
         self._proposed_in: tuple[int, int] | None = None
         self._proposed = raft.configuration
-        # The cluster level that a new member must know.
+        # Returns the cluster level that a new member must support.
         self.level: Callable[[], int] = lambda: FIRST_LEVEL
-        # Whom to tell of the change under way.
+        # The completion callback of the change in progress.
         self._done: Done | None = None
 
     @property
@@ -431,13 +436,13 @@ class MembershipChanges:
 
     @property
     def committed(self) -> Configuration:
-        """Return who the members are for certain: by the newest configuration that is applied here."""
+        """Return the newest configuration that this node has applied, and so knows to be committed."""
         return self._raft.configurations.at(self._raft.last_applied)
 
     def lacking(self, level: int) -> list[str]:
-        """Return the members that are not known to know a cluster level, each with the reason in parentheses.
+        """Return the members that have not reported support for a cluster level, each with the reason in parentheses.
 
-        Those of the configuration that was proposed last: it comes before what is proposed now.
+        This checks the most recently proposed configuration, because it precedes any command that is proposed now.
         """
         replicas = self._raft.replicas
         is_proposed = self._proposed_in == self._state
@@ -453,7 +458,7 @@ class MembershipChanges:
         return [f"{node_id} ({reason})" for node_id, reason in reasons.items()]
 
     def announce(self) -> None:
-        """Call after each step, unless `announced` is in force: tell who is a member, if that has changed."""
+        """Call `changed` if the members have changed.  Run this after each step, unless `announced` is the current configuration."""
         newest, committed = self._raft.configuration, self.committed
         self.announced = newest if newest is committed else None
         indexes = (newest.raft_index, committed.raft_index)
@@ -467,7 +472,7 @@ class MembershipChanges:
         return not self._held_up()
 
     def _held_up(self) -> str:
-        """Return why no change may be proposed now; "": one may."""
+        """Return why no change may be proposed now; "" if one may."""
         raft = self._raft
         if not raft.is_ready_leader:
             return "the leader to commit an entry of its own"
@@ -482,12 +487,12 @@ class MembershipChanges:
             return "the change of members that is under way"
         return ""
 
-    # --- What is asked for ---------------------------------------------------------------------
+    # --- Requests ------------------------------------------------------------------------------
 
     def ask(self, node_id: str, directory_id: str, addresses: Addresses, level: int) -> None:
-        """A node wants to join, whose name and directory nobody has.  Take note of it; the next steps make it a member.
+        """Record the join request of a node whose node id and directory id are both new.  Later steps make it a member.
 
-        level: the highest cluster level that it knows.
+        level: the highest cluster level that the node supports.
         """
         if node_id in self._asking or len(self._asking) < ASKING_COUNT_MAX:
             asked_at = self._clock.monotonic()
@@ -500,9 +505,10 @@ class MembershipChanges:
             raise MemberExists(node_id=node_id, directory_id=known)
 
     def check(self, node_id: str, cluster_id: str, directory_id: str) -> None:
-        """Raise MembershipChangeRefused or MemberNotFound if another cluster, or a namesake, is meant; "": the caller does not know.
+        """Check that the caller means this cluster and this member.  An empty `cluster_id` or `directory_id` matches any.
 
-        Raises MembershipChangeUnderWay while that very member is being removed.
+        Raises MembershipChangeRefused for another cluster, MemberNotFound for another directory, and MembershipChangeUnderWay while this
+        member is being removed.
         """
         configuration = self._raft.configuration
         if cluster_id not in ("", configuration.cluster_id):
@@ -510,16 +516,16 @@ class MembershipChanges:
             raise MembershipChangeRefused(node_id=node_id, problem=problem)
         if directory_id not in ("", configuration.directory_of(node_id)):
             if self.committed.directory_of(node_id) == directory_id:
-                # Its removal may be lost yet: told that it is no member, it would stop for good, with what it has acknowledged.
+                # The removal may still be lost.  MemberNotFound would stop the node permanently, with the entries it has acknowledged.
                 raise MembershipChangeUnderWay(retry_delay_s=RETRY_DELAY_S)
             raise MemberNotFound(node_id=node_id)
 
     def removed(self, node_id: str, *, force: bool) -> asyncio.Future[None]:
-        """Remove a member as `remove` does; the future is fulfilled when that is committed, and raises OutcomeUnknown."""
+        """Remove a member as `remove` does.  The future resolves when the removal is committed, or raises OutcomeUnknown."""
         return self._committed(lambda done: self.remove(node_id, force=force, done=done))
 
     def targeted(self, target: int) -> asyncio.Future[None]:
-        """Have the cluster meant for so many voters; the future is fulfilled when that is committed, and raises OutcomeUnknown.
+        """Set the target number of voters.  The future resolves when the change is committed, or raises OutcomeUnknown.
 
         Raises InvalidRequest, MembershipChangeUnderWay, StorageFull; nothing was proposed then.
         """
@@ -536,7 +542,7 @@ class MembershipChanges:
         return self._committed(propose)
 
     def _committed(self, propose: Callable[[Done], None]) -> asyncio.Future[None]:
-        """Propose something, and return a future that is fulfilled when it is committed, or raises OutcomeUnknown."""
+        """Call `propose`, and return a future that resolves when the change is committed, or raises OutcomeUnknown."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def done(_result: Any, reason: int) -> None:
@@ -551,9 +557,9 @@ class MembershipChanges:
         return future
 
     def remove(self, node_id: str, *, force: bool, done: Done) -> None:
-        """Propose to remove a member, which is not this node; done(_, 0) when that is committed.
+        """Propose to remove a member other than this node, and call done(_, 0) when the removal is committed.
 
-        force: also if the voters that are up would be no majority of the rest.
+        force: remove it even if the live voters would not be a majority of the remaining voters.
         Raises MemberNotFound, MembershipChangeUnderWay, MembershipChangeRefused, StorageFull; nothing was proposed then.
         """
         configuration = self._raft.configuration
@@ -582,7 +588,7 @@ class MembershipChanges:
         self._propose(configuration.without(node_id), "remove", node_id, done)
 
     def _is_member_for_now(self, node_id: str) -> bool:
-        """Tell whether a node is a member until its removal, which is in the journal, is committed: it may be lost yet."""
+        """Tell whether the committed configuration still includes a node.  A removal that is only in the journal may still be lost."""
         return self.committed.directory_of(node_id) is not None
 
     def _voters_up(self) -> set[str]:
@@ -596,7 +602,7 @@ class MembershipChanges:
     # --- One step ------------------------------------------------------------------------------
 
     def step(self) -> None:
-        """Call a few times in a second: do the next thing that is to be done, if this node leads and nothing else is under way."""
+        """Execute the next planned change, if this node leads and no change is in progress.  Call it a few times per second."""
         view = self.view()
         self._note_failures(view.members)
         if not self._raft.is_leader:
@@ -612,11 +618,11 @@ class MembershipChanges:
         try:
             self._carry_out(self.plan.action)
         except (StorageFull, DescriptorsExhausted, LeadershipNotTransferred):
-            # What is to be done is seen again when there is space, or an heir.
+            # A later step plans the change again, and succeeds once there is space or a successor.
             return
 
     def planned(self) -> tuple[Intention, ...]:
-        """Return what the last step saw that is to be done; what it has proposed waits for that to be committed."""
+        """Return the intentions of the last step.  Those that must wait for another change say so in `waits_for`."""
         found, held_up = self.plan, self._held_up()
         if found.action is None and not held_up:
             return found.intentions
@@ -628,14 +634,14 @@ class MembershipChanges:
         )
 
     def give_up(self) -> None:
-        """What is under way is the next leader's."""
+        """Report the outcome of the change in progress as unknown: it now depends on the next leader."""
         done, self._done = self._done, None
         self._proposed_in = None
         if done is not None:
             done(None, OUTCOME_UNKNOWN)
 
     def _note_failures(self, view: Mapping[str, DiscoveredNode]) -> None:
-        """Remember how many voters there were when one failed, also on who does not lead: it may when that one is replaced."""
+        """Record the number of voters at each voter's failure.  Followers do so too: they may lead by the time it is replaced."""
         configuration = self._raft.configuration
         voters = configuration.voters
         for node_id in voters:
@@ -652,7 +658,7 @@ class MembershipChanges:
         self._asking = {
             node_id: asking
             for node_id, asking in self._asking.items()
-            # The cluster may have reached a level since that it does not know.
+            # Since the request, the cluster may have reached a level that the node does not support.
             if now - asking[1] <= ASKING_AGE_MAX_S and asking[0].level >= level
         }
         up, caught_up = self._voters_up(), self._caught_up()
@@ -690,7 +696,7 @@ class MembershipChanges:
             for learner in sorted(raft.replicas.learners & raft.replicas.reachable.keys())
             if self._rules.caught_up.watch(
                 learner,
-                # Who must copy a checkpoint is far behind, however few entries that is.
+                # A learner that must copy a checkpoint is far behind, however few entries it lacks.
                 is_silent=learner not in heard or learner in raft.stranded,
                 match_index=raft.matched.get(learner, 0),
                 needed_index=raft.retain_from,
@@ -719,7 +725,7 @@ class MembershipChanges:
         self._propose(changed, f"{action.change}: {action.why}", node_id, _nobody)
 
     def _heard(self) -> dict[str, Addresses]:
-        """Return where the members are reached, as they have said themselves."""
+        """Return the addresses that the members themselves have announced."""
         heard = {each: self.heard_at(each) for each in self._raft.configuration.members}
         return {each: where for each, where in heard.items() if where is not None}
 
@@ -747,4 +753,4 @@ class MembershipChanges:
 
 
 def _nobody(_result: Any, _reason: int) -> None:
-    """Nobody waits for it: the next step sees what became of it."""
+    """No-op callback for automatic changes: the next step sees the outcome."""

@@ -1,4 +1,4 @@
-"""What the leader is asked to append: admitted, packed into entries, and settled when its fate is known.
+"""The leader's proposal queue: it admits commands, packs them into entries, and reports each outcome to the waiting callers.
 
 submit -> admission -> waiting --(next step of the group)--> entry -> proposed -> applied: the result
                                                                           or leadership lost: the outcome is unknown
@@ -65,38 +65,39 @@ from distlog.state.producers import WINDOW_SEQUENCE_COUNT
 from distlog.state.results import AppendResult, Result
 from distlog.tracing.spans import SERVED, Span
 
-# What waits at a step is packed into entries of about this size: one large entry would delay what comes after it.
+# A step packs the waiting commands into entries of about this size.  One large entry would delay the entries after it.
 ENTRY_SIZE_TARGET = 1 << 20
-# A lone append goes at once.  Others wait for the entry that is on its way, and then share one, and its fsyncs: the more there are, the
-# less each costs.  So many bytes do not wait: it is their own transfer that takes time.
+# A lone append is proposed at once.  Later ones wait for the entry in flight, and then share one entry and its fsyncs, which makes each
+# cheaper.  Once this many bytes are queued they no longer wait, because their own transfer time dominates.
 WAITING_SIZE_MAX = 256 << 10
-# Who has just been answered asks again at once, one call after the other: an entry that left with the first of them would make all the
-# others wait for it, and callers would take turns.  So the next one leaves when as many wait as take part, when none has come
-# for a while, or at the latest after so long.
+# Clients usually send again as soon as they are answered, and their requests arrive one by one.  If the next entry held only the first
+# request, all others would wait for it, and clients would take turns.  So the leader delays the entry until as many commands wait as there
+# are active callers, until none has arrived for GATHER_PAUSE_S, or at most for GATHER_TIME_MAX_S.
 GATHER_PAUSE_S = 0.001
 GATHER_TIME_MAX_S = 0.005
 
-# What sets space free.  A full disk takes these while half of the reserve is left, or nothing but another program could free it.
+# Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
+# could free space.
 FREEING = (TrimTopic, DeleteTopic)
 
 
-# Who waits for the outcome of a command: a future, or a function that gets the result or the error.
+# Receives the outcome of a command: a future, or a callback that gets the result or the error.
 Waiter = asyncio.Future[Any] | Callable[[Any], None]
 
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """A command on its way, and who waits for its outcome."""
+    """A pending command, and the waiters for its outcome."""
 
     command: Command
     size: int
     waiters: list[Waiter] = field(default_factory=list)
-    # Of the request that it came with, and of the proposal; None: they are not traced.
+    # The spans of the client's request and of the proposal; None if the request is not traced.
     request_span: Span | None = None
     span: Span | None = None
 
     def trace(self, request_span: Span | None) -> None:
-        """Have it be a part of the request that is served now, if that is traced."""
+        """Start the proposal's span as a child of the request's span, if the request is traced."""
         if request_span is not None:
             self.request_span = request_span
             self.span = request_span.child("propose")
@@ -113,7 +114,7 @@ class Proposal:
 
 
 class Proposals:
-    """The proposals of one leader, from when they are taken to when they are applied."""
+    """The proposals of one leader, from their admission until they are applied."""
 
     def __init__(
         self,
@@ -125,40 +126,40 @@ class Proposals:
         level: ClusterLevel,
         traces: EntryTraces | None = None,
     ) -> None:
-        """size_max: bytes that may be on their way; kick() has the group take a step soon."""
+        """size_max: the limit on the bytes of pending commands.  kick(): schedules a step of the group."""
         self._traces = traces or EntryTraces()
         self._clock = clock
         self._space = space
         self.size_max = size_max
         self._kick = kick
         self._level = level
-        # The highest level that a command needed and the cluster had not reached when it came.
+        # The highest level that a command needed and that the cluster had not reached when the command arrived.
         self._level_wanted = 0
         self._state_machine = state_machine
         self._loop = asyncio.get_running_loop()
         self._admission: Admission[Proposal] = Admission(state_machine)
-        # Admitted, not in an entry yet; and their bytes.
+        # Admitted proposals that are not in an entry yet, and their total bytes.
         self.waiting: list[Proposal] = []
         self._waiting_size = 0
-        # In an entry, not applied yet, by the number of the entry.
+        # Entry number -> its proposals, until the entry is applied.
         self._proposed: dict[int, list[Proposal]] = {}
         self._entry_count = 0
-        # How many have to wait for the next entry to leave, and until when at the latest; 0: it need not wait.
+        # The next entry waits for this many commands (0: it does not wait), but not beyond this deadline.
         self._gathering_count = 0
         self._gathering_until = 0.0
         self._gathering: asyncio.TimerHandle | None = None
-        # Bytes of both.
+        # Total bytes of the commands in `waiting` and `_proposed`.
         self._size = 0
-        # Functions that wait, with their results: `answer` calls them.
+        # Callbacks of settled commands, with their results.  `answer` calls them.
         self._answers: list[tuple[Callable[[Any], None], Result]] = []
-        # Of the entries: commands in each, bytes, and seconds from when it was made to when it was applied.
+        # Histograms per entry: the number of commands, the bytes, and the seconds from building it to applying it.
         self.counts = measures.Histogram(measures.COUNTS)
         self.sizes = measures.Histogram(measures.SIZES)
         self.durations = measures.Histogram(measures.DURATIONS_S)
 
     @property
     def size(self) -> int:
-        """Bytes of commands on their way."""
+        """Total bytes of the commands that are waiting or in flight."""
         return self._size
 
     def submit(self, command: Command) -> asyncio.Future[Any]:
@@ -168,9 +169,9 @@ class Proposals:
         return future
 
     def add(self, command: Command, waiter: Waiter) -> None:
-        """Take a command, or recognise it; `waiter` gets its result later.
+        """Queue a command, or recognize it as a retry.  `waiter` gets its result later.
 
-        Raises Overloaded, StorageFull, DescriptorsExhausted, UpgradeNeeded, and what refuses the command at once.
+        Raises Overloaded, StorageFull, DescriptorsExhausted, UpgradeNeeded, and any error with which admission refuses the command.
         """
         size = command_size(command)
         if (
@@ -178,7 +179,7 @@ class Proposals:
             or self._size + size > self.size_max
             or len(self.waiting) >= COMMAND_COUNT_MAX
         ) and not self._admission.repeats(command):
-            # A repeat needs no room, and must be recognized: the producer may go on meanwhile, until it is too old to be known.
+            # A retry needs no room and must not be refused: the producer may continue until the retry is too old to be recognized.
             self._require_room(command, size)
         level_missing = self._level.missing(command)
         if level_missing and (refused := self._level.check(command)):
@@ -204,7 +205,7 @@ class Proposals:
                 self._kick()
 
     def repeats(self, command: Command) -> bool:
-        """Tell whether a command repeats what is in flight, or applied: it needs no room."""
+        """Tell whether a command is a retry of one that is in flight or applied.  A retry needs no room."""
         return self._admission.repeats(command)
 
     def _require_room(self, command: Command, size: int) -> None:
@@ -219,9 +220,9 @@ class Proposals:
             raise Overloaded(queue="proposals waiting", limit=COMMAND_COUNT_MAX)
 
     def take_entries(self) -> Sequence[tuple[bytes, Done]]:
-        """Pack what waits into entries, to be proposed in this step; nothing while enough is on its way.
+        """Pack the waiting commands into entries for this step to propose.  Return none while the commands should wait (`_may_go`).
 
-        As many as there is reserved space for; the rest goes on waiting, or is refused if the disk is full by now.
+        The disk reserve limits the number of entries.  The remaining commands keep waiting, or are refused if the disk is now full.
         """
         if not self.waiting or not self._may_go:
             return ()
@@ -237,7 +238,7 @@ class Proposals:
             size = command_size(raising)
             room -= self._space.commands_cost(ENTRY_HEADER.size + size, 1)
             if room < 0 and not self._space.may_exceed:
-                # Nothing may go before it.
+                # No waiting command may overtake `RaiseLevel`.
                 return ()
             self._size += size
             entries.append(self._entry([Proposal(raising, size)], timestamp_ms))
@@ -257,18 +258,18 @@ class Proposals:
         return entries
 
     def _makes_files(self, topic_id: int) -> bool:
-        """Tell whether an append to this partition is the first, as far as this node has applied it."""
+        """Tell whether an append would create the files of this partition, judging by this node's applied state."""
         topic = self._state_machine.topic_by_id(topic_id)
         return topic is not None and not topic.log.has_files
 
     def _needs_level(self) -> bool:
-        """Tell whether the level must be raised before what waits is proposed.
+        """Tell whether the cluster level must be raised before the waiting commands are proposed.
 
-        Members may have come or gone since it was taken: if one of them does not know the level, what needs it is refused.
+        The members may have changed since admission.  If one does not support the level, refuse the commands that need a higher level.
         """
         if self._level_wanted <= self._level.reached:
             return False
-        # What needed it may have been refused for want of space.
+        # The command that needed the level may have been refused for lack of space.
         self._level_wanted = max(self._level.missing(each.command) for each in self.waiting)
         if not self._level_wanted:
             return False
@@ -286,7 +287,7 @@ class Proposals:
 
     @property
     def _may_go(self) -> bool:
-        """Tell whether what waits makes an entry now, and does not wait for one that is on its way or for others to come."""
+        """Tell whether to propose the waiting commands now, rather than wait for the entry in flight or for more commands."""
         if self._waiting_size >= WAITING_SIZE_MAX:
             return True
         return not self._proposed and len(self.waiting) >= self._gathering_count
@@ -295,7 +296,7 @@ class Proposals:
         return None if isinstance(command, FREEING) else self._space.refusal()
 
     def _refuse_waiting(self, refusal: Callable[[Command], DistlogError | None]) -> None:
-        """Refuse those commands in no entry yet for which `refusal` has an error: nothing of them was written."""
+        """Refuse each waiting command for which `refusal` returns an error.  These commands are in no entry, so nothing was written."""
         waiting, self.waiting = self.waiting, []
         for proposal in waiting:
             error = refusal(proposal.command)
@@ -329,7 +330,7 @@ class Proposals:
     def _settle_entry(self, number: int, results: Sequence[Result] | None, failure: int) -> None:
         proposals = self._proposed.pop(number, None)
         if proposals is None:
-            # Leadership was lost meanwhile, and their outcome was called unknown.
+            # This node has lost leadership meanwhile, and the waiters already got OutcomeUnknown.
             return
         self._gather(len(proposals))
         if self.waiting and self._may_go:
@@ -348,7 +349,7 @@ class Proposals:
             self._settle(proposal, result)
 
     def _settle(self, proposal: Proposal, result: Result) -> None:
-        """Give the result, or the error, to all who wait; functions get it from `answer`."""
+        """Give the result or the error to all waiters.  Futures get it now, and callbacks when `answer` runs."""
         if proposal.span is not None:
             proposal.end_span(proposal.span, result)
         for waiter in proposal.waiters:
@@ -363,13 +364,13 @@ class Proposals:
         proposal.waiters.clear()
 
     def answer(self) -> None:
-        """Call the functions that waited for what is settled.  They may add commands."""
+        """Call the callbacks of all settled commands.  They may add new commands."""
         answers, self._answers = self._answers, []
         for waiter, result in answers:
             try:
                 waiter(result)
             except Exception as error:
-                # As for the callbacks of a future: it is no fault of the group.
+                # Report it as asyncio does for a future's callback.  A waiter's error must not stop the group.
                 context = {"message": "a command was settled", "exception": error}
                 self._loop.call_exception_handler(context)
 
@@ -378,7 +379,7 @@ class Proposals:
             self._loop.call_soon(self.answer)
 
     def _gather(self, answered_count: int) -> None:
-        """Have the next entry wait for those who are answered now, unless that is one who is alone."""
+        """Delay the next entry until the callers that are answered now have sent again.  A lone caller is not delayed."""
         self._end_gathering()
         expected_count = answered_count + len(self.waiting)
         if expected_count > 1:
@@ -414,7 +415,7 @@ class Proposals:
         self._admission.settle(proposal.command)
 
     def abandon(self, cause: str, refusal: Callable[[], DistlogError]) -> None:
-        """Give everything up: what is proposed may be written, or not; what waits was not, and gets `refusal()`."""
+        """Fail all commands.  Proposed ones may still commit, and get OutcomeUnknown.  Waiting ones are unwritten, and get `refusal()`."""
         waiting, self.waiting, self._waiting_size = self.waiting, [], 0
         proposed, self._proposed = self._proposed, {}
         self._size = 0
@@ -433,15 +434,15 @@ class Proposals:
 def _end_of_entry(
     waiting: Sequence[Proposal], first: int, makes_files: Callable[[int], bool]
 ) -> tuple[int, int]:
-    """Return where the entry that begins with `waiting[first]` ends, and its size.
+    """Return the end index and the size of the entry that starts with `waiting[first]`.
 
-    makes_files(topic_id): whether an append to this partition makes its files, which costs as much as the creation of a topic.
+    makes_files(topic_id): whether an append to this partition creates its files, which costs as much as creating a topic.
     """
     size = ENTRY_HEADER.size
     if first + 1 == len(waiting):
         return first + 1, size + waiting[first].size
     topic_ids: set[int] = set()
-    # The attributes of the batch that each topic's records become: others begin another one, and so do those behind what is no append.
+    # Topic id -> the attributes of its current batch.  An append starts a new batch if its attributes differ, or after a non-append.
     attributes: dict[int, int] = {}
     batch_count = created_count = 0
     for position in range(first, len(waiting)):
@@ -470,20 +471,20 @@ def _end_of_entry(
 
 # --- Admission ------------------------------------------------------------------------------------
 #
-# What a leader may propose: the state machine's own check, with what is in flight taken into account.
+# Admission decides whether the leader may propose a command.  It runs the state machine's own check, and accounts for proposals in flight.
 #
-# The state machine knows what was applied.  Between that and a new command lie the proposals of this leader that are not
-# applied yet, and for producers they matter: sequence 6 may be proposed while 5 is in flight, and a repeat of 5 must not be
-# proposed again but wait for the same outcome.  For everything else it is enough to check against what was applied: an append to
-# a topic whose deletion is in flight, or the second of two equal creations, is admitted, and `apply` refuses it with certainty,
-# where a guess here could refuse what would have been fine.
+# The state machine knows only the applied commands.  For producers, this leader's unapplied proposals matter too: sequence 6 may be
+# proposed while 5 is in flight, and a retry of 5 must wait for the original's outcome instead of being proposed again.
 #
-# Use it only while this node leads and has applied an entry of its own term: an older state would refuse what the leader
-# before has accepted.  When leadership is lost, `clear`.
+# All other commands are checked only against the applied state.  So admission accepts an append to a topic whose deletion is in flight, or
+# a second creation of the same topic.  `apply` then refuses it with certainty, whereas a guess here could refuse a valid command.
+#
+# Use `Admission` only while this node leads and has applied an entry of its own term: a stale state would refuse commands that the previous
+# leader has accepted.  Call `clear` when the node loses leadership.
 
 
 Pending = TypeVar("Pending")
-# What a deposed leader, which has not heard of its successor yet, may say wrongly.
+# Errors that a deposed leader may return wrongly before it learns of its successor.
 STALE_IF_DEPOSED = (
     OutOfSequence,
     ProducerUnknown,
@@ -504,7 +505,7 @@ WindowKey = tuple[int, int, int]
 
 
 class Admission(Generic[Pending]):
-    """The proposals in flight of one leader that carry a producer's sequence."""
+    """Admits the commands of one leader, and tracks the proposals in flight that carry a producer's sequence."""
 
     def __init__(self, state_machine: StateMachine) -> None:
         self._state_machine = state_machine
@@ -512,15 +513,15 @@ class Admission(Generic[Pending]):
         self._windows: dict[WindowKey, _Window[Pending]] = {}
 
     def admit(self, command: Command, proposal: Pending) -> Pending | AppendResult | DistlogError:
-        """Tell what `command`, which `proposal` would carry, is to become.
+        """Decide how to handle `command`, which `proposal` would carry.  Return one of:
 
         - `proposal` itself: propose it now, before anything else is admitted, and `settle` it later;
-        - another proposal: `command` repeats what that one carries; wait for its outcome;
-        - a result: `command` repeats what was applied already, and this is the original answer;
-        - an error: it is refused, and nothing is written.
+        - another proposal: `command` is a retry of that one; wait for its outcome;
+        - a result: `command` is a retry of an applied command, and this is the original result;
+        - an error: `command` is refused, and nothing is written.
         """
         if not isinstance(command, Append) or command.producer is None:
-            # An append has a way of its own only because there are so many.
+            # `check_append` is only a fast path for the most frequent command.
             check = self._state_machine
             refused = (
                 check.check_append(command) if isinstance(command, Append) else check.check(command)
@@ -549,7 +550,7 @@ class Admission(Generic[Pending]):
         return proposal
 
     def repeats(self, command: Command) -> bool:
-        """Tell whether a command repeats what is in flight, or applied."""
+        """Tell whether a command is a retry of one that is in flight or applied."""
         if not isinstance(command, Append) or command.producer is None:
             return False
         stamp = command.producer
@@ -574,7 +575,7 @@ class Admission(Generic[Pending]):
             del self._windows[key]
 
     def clear(self) -> None:
-        """Forget everything in flight: this node leads no more, and what becomes of it is not known here."""
+        """Forget all proposals in flight: this node has lost leadership, and does not know their outcomes."""
         self._windows.clear()
 
     @property
@@ -584,12 +585,12 @@ class Admission(Generic[Pending]):
 
 
 class _Window(Generic[Pending]):
-    """What one producer has in flight in one topic."""
+    """The proposals that one producer has in flight for one topic."""
 
     __slots__ = ("next_sequence", "proposals")
 
     def __init__(self) -> None:
-        # The one that follows the append that was admitted last.
+        # The sequence that follows the last admitted append.
         self.next_sequence = 0
         # Sequence -> the proposal, and how many records it has.
         self.proposals: dict[int, tuple[Pending, int]] = {}
@@ -601,31 +602,30 @@ class _Window(Generic[Pending]):
             return None
         proposal, count = in_flight
         if stamp.is_kafka and count != record_count:
-            # Other records with a sequence that is taken: none of the two repeats the other.
+            # Different records reuse a sequence that is in flight, so this is not a retry.
             return OutOfSequence(stamp.producer_id, self.next_sequence, stamp.sequence)
         return proposal
 
 
 def _check_room(window: _Window[Pending], stamp: ProducerStamp) -> DistlogError | None:
-    # With more in flight than the table remembers, a retry after a change of the leader could not be answered.
+    # With more appends in flight than the producer table remembers, a new leader could not answer a retry.
     limit = BATCH_COUNT if stamp.is_kafka else WINDOW_SEQUENCE_COUNT
     if len(window.proposals) < limit:
         return None
     return Overloaded(queue=f"requests in flight of producer {stamp.producer_id}", limit=limit)
 
 
-# --- Batches behind a refused one -----------------------------------------------------------------
+# --- Batches after a refused batch ----------------------------------------------------------------
 #
-# What a Kafka client is told of the batches behind one that was refused for a while.
+# A Kafka client sends up to 5 batches to a log without waiting for replies.  If this node refuses the first with a transient error, for
+# example because it is not yet the leader or is overloaded, the following batches are out of sequence.  A client that gets that error may
+# start a new epoch, in all logs at once.  If it then retries a batch whose reply was lost, the batch looks new, and its records are written
+# twice.
 #
-# A Kafka client sends up to 5 batches to a log without waiting for answers.  If this node refuses the first one because it does
-# not lead yet, or is overloaded, those behind it are out of sequence.  Clients that hear so may begin a new epoch, in all logs
-# at once; a batch that they then repeat because its answer was lost is a new one for us, and its records are there twice.
-#
-# So the batches behind it get its answer.  The client sends all of them again, in order, and keeps its epoch.
+# So the following batches get the same error as the first.  The client resends all of them in order, and keeps its epoch.
 
 
-# After these a client sends the same batch again.
+# Transient errors: the client retries the same batch.
 PASSING = (
     DescriptorsExhausted,
     NoLeader,
@@ -635,21 +635,21 @@ PASSING = (
     StorageFull,
     TopicNotFound,
 )
-# Producers and logs that are remembered; the oldest is forgotten first.
+# The maximum number of remembered refusals, one per producer and log.  The oldest is evicted first.
 REFUSED_COUNT_MAX = 10_000
 
 
 @dataclass(slots=True)
 class _Refused:
-    """Why a batch was refused, and how many of those behind it may still come."""
+    """The error of a refused batch, and the number of following batches that may still arrive."""
 
-    # Never raised itself: a raised error keeps the batches that were refused with it.
+    # Only copies of it are raised: the traceback of a raised error keeps the refused batches in memory.
     error: DistlogError
     follower_count: int
 
 
 class RefusedBatches:
-    """The refused batches of all Kafka producers, until they come again."""
+    """Remembers the transient refusals of Kafka producers' batches, until the producers retry them."""
 
     def __init__(self) -> None:
         # By producer id, epoch and log.
@@ -659,7 +659,7 @@ class RefusedBatches:
         return len(self._refused)
 
     def answer(self, stamp: ProducerStamp, log: str, error: DistlogError) -> DistlogError:
-        """Return what the client is told of an append that was refused at once with `error`."""
+        """Return the error to give the client for an append that was refused immediately with `error`."""
         key = (stamp.producer_id, stamp.epoch, log)
         if isinstance(error, PASSING):
             self._refused.pop(key, None)
@@ -672,12 +672,12 @@ class RefusedBatches:
             return error
         refused.follower_count -= 1
         if not refused.follower_count:
-            # The client has given the first one up if more than these come without it: then it must hear the truth.
+            # If still more batches arrive before a retry, the client has given up on the first one, and must get the real error.
             del self._refused[key]
         return _copy(refused.error)
 
     def accepted(self, stamp: ProducerStamp, log: str) -> None:
-        """Take note that an append was taken: the missing batch has come."""
+        """Forget the refusal after an accepted append: the missing batch has arrived."""
         if self._refused:
             self._refused.pop((stamp.producer_id, stamp.epoch, log), None)
 

@@ -1,11 +1,11 @@
-"""The one door to a replicated group: append through the majority, read what is committed, wait for more.
+"""The only entry point to a replicated group: append through Raft, read committed records, and wait for new ones.
 
-Appends wait until the next step of the group, and travel as one entry with everything else that waits then (`Proposals`).  A
-future is fulfilled when its command is applied here, which is after a majority has it on disk.  When leadership is lost the
-outcome of what was proposed is unknown, and says so; nothing is forwarded.
+Appends wait for the next step of the group, and share an entry with the other waiting commands (`Proposals`).  A future resolves when this
+node applies its command, which is after a majority has it on disk.  If the node loses leadership, proposed commands fail with
+OutcomeUnknown.  Appends and reads are never forwarded to another node.
 
-Present records are served at once by any node, since logs hold committed records only.  "Not there" is said only after a
-read index has proven it, so a read is linearizable unless the caller asks for LOCAL.
+Any node serves the records that it has at once, because logs hold only committed records.  It reports a record as missing only after a read
+index has confirmed that.  So a read is linearizable unless the caller asks for LOCAL.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
 Answer = TypeVar("Answer")
-# A stopping node is gone or back after about this long; another one answers at once.
+# A stopping node has exited or restarted after about this long.  Other nodes can answer at once.
 STOP_RETRY_DELAY_S = 1.0
 
 
@@ -106,16 +106,16 @@ class ReplicatedLog:
         waiting_for: Callable[[], Sequence[str]],
         durability: Durability,
     ) -> None:
-        """Make the door; until `attach` it refuses with NoLeader.
+        """Create a detached log, which refuses requests with NoLeader until `attach`.
 
-        addresses_of(node_id): where that node is reached, as far as it has told.
-        waiting_for(): the nodes that the cluster waits for before it can form.
+        addresses_of(node_id): returns the addresses that the node has announced so far.
+        waiting_for(): returns the nodes that the cluster waits for before it can form.
         """
         self._node_id = node_id
         self._waiting_for = waiting_for
         # None until the cluster is formed.
         self._attached: Group | None = None
-        # Why it is None although the cluster is formed.
+        # The reason why `_attached` is None although the cluster has formed.
         self._detached_because = ""
         self._clock = clock
         self._read_worker = read_worker
@@ -124,17 +124,17 @@ class ReplicatedLog:
         self._addresses_of = addresses_of
         self.tails = Tails(settings.waiting_reads_max)
         self._refused_batches = RefusedBatches()
-        # What was read since the start.
+        # Read counters since the node started.
         self.served = ServedReads()
         self._role_callbacks: list[Callable[[], None]] = []
         self._closing = False
-        # Dials a node at an address for peers; raises InvalidRequest if that is none.
+        # Dials a node at its peer address.  Raises InvalidRequest if the address is invalid.
         self.invite: Callable[[str, str], None] = lambda _node_id, _peer_address: None
-        # HOST:PORT where Kafka clients reach a node, as it has told; "": nowhere, or it is not connected.
+        # Returns the HOST:PORT that a node has announced for Kafka clients; "" if it has none, or is not connected.
         self.kafka_address_of: Callable[[str], str] = lambda _node_id: ""
-        # Has this node be a member no more, for good, and then stop: Node.leave.
+        # Removes this node from the cluster permanently, and then stops it (membership/leaving.py).
         self.leave: Callable[[], Awaitable[None]] = self.confirm
-        # What `NodeStatus` has of the files of this node: `copy` and `scrub`.
+        # Returns the `NodeReport` fields about this node's files: `copy` and `scrub`.
         self.files_status: Callable[[], dict[str, Any]] = dict
         self.policy = ReplicatedPolicy(self._settled, self.confirm, self._delegate)
         self.users = ReplicatedUsers(self._settled, self.confirm)
@@ -146,11 +146,11 @@ class ReplicatedLog:
             leading_term=self._leading_term,
             learn=self.confirm,
         )
-        # What is done while the files of this node are opened; "": they are not.
+        # A progress message while this node opens its files; otherwise "".
         self.opening = ""
 
     def attach(self, group: Group) -> None:
-        """The cluster is formed, or this node has another state: serve `group`, which has not started yet."""
+        """Serve `group`, which has not started yet.  Call it when the cluster has formed, or this node has replaced its state machine."""
         self._attached, self._detached_because = group, ""
         size_max = self._settings.proposals_size_max
         self.proposals = Proposals(
@@ -179,7 +179,7 @@ class ReplicatedLog:
         """Refuse everything with NoLeader, and say why, until the next `attach`."""
         self.proposals.abandon(why, self._refusal)
         self.groups.abandon(no_leader(why))
-        # While it stops it has nobody to tell.
+        # The group must not call back while it stops.
         self._group.service = None
         self._attached, self._detached_because = None, why
 
@@ -204,13 +204,14 @@ class ReplicatedLog:
         producer: ProducerStamp | None = None,
         expected_offset: int | None = None,
     ) -> asyncio.Future[AppendResult]:
-        """Propose to append a block; the order of the calls is the order in the log.
+        """Propose to append a block.  Blocks appear in the log in the order of the calls.
 
-        expected_offset: the only one that its first record may get; the future, or this call, raises OffsetMismatch.
-        Returns a future of the result.  It raises what is refused later: OutcomeUnknown when the record may exist, every
-        other error when it does not.  Raises at once, nothing written: NotLeader, NoLeader, ShuttingDown, Overloaded,
-        StorageFull, TopicNotFound, OutOfSequence, ProducerUnknown, ProducerFenced, InvalidRequest, RecordTooLarge.
-        Hand what it raises at once to `confirmed_refusal` before anybody is told.
+        expected_offset: the offset that the first record must get; otherwise the future or this call raises OffsetMismatch.
+
+        Returns a future of the result.  If it raises OutcomeUnknown, the records may exist; after any other error they do not.  The call
+        itself raises, with nothing written: NotLeader, NoLeader, ShuttingDown, Overloaded, StorageFull, TopicNotFound, OutOfSequence,
+        ProducerUnknown, ProducerFenced, InvalidRequest, RecordTooLarge.  Pass these errors to `confirmed_refusal` before reporting them to
+        a client.
         """
         future: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
         self.propose_append_for(future, log, block, producer, expected_offset)
@@ -224,15 +225,15 @@ class ReplicatedLog:
         producer: ProducerStamp | None = None,
         expected_offset: int | None = None,
     ) -> None:
-        """As `propose_append`, for a `waiter` that gets what the future would.
+        """Like `propose_append`, but give the result or the error to `waiter`.
 
-        A function is called in the step that applies the entry, which is earlier than the callback of a future.
+        If `waiter` is a function, it runs in the step that applies the entry, which is earlier than a future's callback.
         """
         try:
             group = self._attached
             if group is None or self._closing or not group.raft.is_ready_leader:
                 raise self._refusal()
-            # "" and partitions without a name are those of the default topic.
+            # "" and partitions without a topic name refer to the default topic.
             topic = group.state_machine.topic_by_name(log) or self._topic(log)
             command = Append(topic.topic_id, block, producer, expected_offset)
             is_long = group.journal.size >= self._settings.journal_size_max
@@ -279,7 +280,7 @@ class ReplicatedLog:
         return created
 
     async def add_partitions(self, name: str, partition_count: int) -> PartitionsAdded:
-        """Have a topic get more partitions, so that it has `partition_count`.  Raises as `create_topic`, and TopicNotFound."""
+        """Add partitions until the topic has `partition_count`.  Raises TopicNotFound, and as `create_topic` does."""
         added: PartitionsAdded = await self._settled(
             lambda: AddPartitions(self._topic(name).topic_id, partition_count)
         )
@@ -288,28 +289,28 @@ class ReplicatedLog:
     async def configure_topic(
         self, name: str, *, retention_size: int | None, retention_age_ms: int | None
     ) -> TopicConfigured:
-        """Change how much of a topic is kept; None: as it is.  Raises as `create_topic`, and TopicNotFound."""
+        """Change a topic's retention limits; None leaves a limit unchanged.  Raises TopicNotFound, and as `create_topic` does."""
         configured: TopicConfigured = await self._settled(
             lambda: ConfigureTopic(self._topic(name).topic_id, retention_size, retention_age_ms)
         )
         return configured
 
     async def change_settings(self, name: str, change: SettingsChange) -> TopicConfigured:
-        """Change settings of a topic, all together.  Raises as `create_topic`, and TopicNotFound."""
+        """Change settings of a topic atomically.  Raises TopicNotFound, and as `create_topic` does."""
         configured: TopicConfigured = await self._settled(
             lambda: SetTopicSettings(self._topic(name).topic_id, change)
         )
         return configured
 
     async def trim_topic(self, log: str, start_offset: int) -> TopicTrimmed:
-        """Forget the records below `start_offset`.  Raises OffsetOutOfRange, and as `propose_append` and its future do."""
+        """Drop the records below `start_offset`.  Raises OffsetOutOfRange, and as `propose_append` and its future do."""
         trimmed: TopicTrimmed = await self._settled(
             lambda: TrimTopic(self._topic(log).topic_id, start_offset)
         )
         return trimmed
 
     async def delete_topic(self, name: str, topic_id: int = 0) -> None:
-        """Delete a topic with everything in it; with `topic_id` only if the name is still that topic's.
+        """Delete a topic and all its records.  If `topic_id` is given, delete the topic only if it has that id.
 
         Raises TopicNotFound, and as `propose_append` and its future do.
         """
@@ -323,23 +324,23 @@ class ReplicatedLog:
         await self._settled(command)
 
     async def create_topic_by_leader(self, name: str) -> None:
-        """Have the leader create a topic that keeps everything, whichever node this is.
+        """Create a topic with unlimited retention through the leader, from any node.
 
-        Raises as `create_topic`, and OutcomeUnknown when the leader changes.
+        Raises as `create_topic` does, and OutcomeUnknown if the leader changes.
         """
         await self._by_leader(name)
 
     async def open_producer_by_leader(self) -> int:
-        """Have the leader open a Kafka producer, whichever node this is; return its id.  Its epoch is 0.
+        """Open a Kafka producer through the leader, from any node, and return its id.  Its epoch is 0.
 
-        Raises as `open_producer`, and OutcomeUnknown when the leader changes.
+        Raises as `open_producer` does, and OutcomeUnknown if the leader changes.
         """
         return await self._by_leader("")
 
     async def change_settings_by_leader(self, name: str, change: SettingsChange) -> None:
-        """Have the leader change settings of a topic, whichever node this is.
+        """Change settings of a topic through the leader, from any node.
 
-        Raises as `change_settings`, and OutcomeUnknown when the leader changes.
+        Raises as `change_settings` does, and OutcomeUnknown if the leader changes.
         """
         await self._delegate(SetTopicSettings(self._topic(name).topic_id, change))
 
@@ -357,12 +358,12 @@ class ReplicatedLog:
         if not isinstance(refusal, NotLeader):
             raise refusal
         if not self.kafka_address_of(refusal.leader_id):
-            # A released version would not understand.
+            # A leader without a Kafka port may run an older release that does not understand `Delegate`.
             raise no_leader(f"the leader {refusal.leader_id} serves no Kafka clients")
         return await self._group.delegation.ask(topic, command)
 
     async def carry_out(self, topic: str, command: bytes = b"") -> int:
-        """As leader, do what `Delegate` says; return the id, if there is a new one."""
+        """As leader, run a `Delegate` request.  Return the new topic id or producer id, or 0."""
         if command:
             (wanted,) = decode_entry(command).commands
             if not isinstance(wanted, SetTopicSettings | ChangePolicy):
@@ -375,7 +376,7 @@ class ReplicatedLog:
         return (await self.open_producer(kafka=True)).producer_id
 
     async def _settled(self, command: Callable[[], Command]) -> Any:
-        """Propose a command, and return its result; a refusal is confirmed first."""
+        """Propose a command and return its result.  An immediate refusal goes through `confirmed_refusal` before it is raised."""
         self._require_leadership()
         try:
             proposed = self._propose(command())
@@ -384,10 +385,11 @@ class ReplicatedLog:
         return await proposed
 
     async def confirmed_refusal(self, refusal: DistlogError) -> DistlogError:
-        """Return what a client may be told instead of `refusal`, with which a write was refused at once, in this step.
+        """Return the error to give a client whose write was refused immediately.  Call it in the same step as the refusal.
 
-        A leader that was cut off does not know what its successor has accepted, so what it says of topics and producers counts only
-        if it turns out to lead still; NoLeader or NotLeader otherwise.  The caller bounds the time.
+        A leader that is cut off does not know which writes its successor has accepted.  So a refusal that depends on its topics or
+        producers stands only if a read index confirms that it still leads.  Otherwise this returns NoLeader or NotLeader.  The caller must
+        set a timeout.
         """
         if not isinstance(refusal, STALE_IF_DEPOSED):
             return refusal
@@ -404,18 +406,18 @@ class ReplicatedLog:
             raise self._refusal()
 
     def _leading_term(self) -> int:
-        """Return the term in which this node leads.  Raises as `propose_append` does where it does not."""
+        """Return the term in which this node leads.  Raises NotLeader, NoLeader or ShuttingDown if it accepts no writes."""
         self._require_leadership()
         return self._group.raft.term
 
     def ticked(self) -> None:
-        """Look after topics and consumer groups."""
+        """Run the periodic work of retention and consumer groups."""
         self._trimmer.tick()
         if self.is_leader:
             self.groups.tick()
 
     def _refusal(self) -> DistlogError:
-        """Return what a write is told that this node does not take: nothing was written."""
+        """Return the error for a write while this node is stopping or is not a ready leader.  Nothing was written."""
         if self._closing:
             return ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
         raft = self._group.raft
@@ -433,19 +435,19 @@ class ReplicatedLog:
 
     def _check_journal(self, group: Group) -> None:
         journal, limit = group.journal, self._settings.journal_size_max
-        # One entry may be larger than the limit: what is in the checkpoint is not in the way.
+        # A single entry may exceed the limit, so accept writes if the checkpoint covers the whole journal.
         if journal.size >= limit and group.checkpoints.index < journal.last_index:
             raise Overloaded("the journal, which only a checkpoint lets forget,", limit)
 
     def applied(self) -> None:
-        """Answer those whose commands were applied, and wake the readers of the logs that have grown."""
+        """Answer the callers whose commands were applied, and wake the readers of the logs that have grown."""
         self.proposals.answer()
         changed = self._group.state_machine.take_changed()
         if self.tails.waiting:
             self.tails.wake(changed, self._high_watermark)
 
     def leadership_changed(self) -> None:
-        """Give up what this node does not lead any more, and tell who wants to know."""
+        """Fail pending proposals and group requests if this node no longer leads, and call the `on_role_change` callbacks."""
         if not self._group.raft.is_leader:
             cause = "leadership was lost before the append was committed"
             self.proposals.abandon(cause, self._refusal)
@@ -469,7 +471,7 @@ class ReplicatedLog:
         return await self._run(search.run, search.blocking)
 
     def record_size_max(self, log: str) -> int:
-        """Return how large a record of this log may be, as its topic says; 0: it leaves that to the nodes, or is not there."""
+        """Return the record size limit of a log's topic; 0 if the topic uses the node's limit, or does not exist."""
         if self._attached is None:
             return 0
         topic = self._attached.state_machine.topic_by_name(log) or self._find(log)
@@ -503,14 +505,14 @@ class ReplicatedLog:
         return self.topic(name)
 
     def topic_pages(self, count: int) -> Iterator[tuple[TopicDescription, ...]]:
-        """Describe all topics as this node has applied them, sorted by name, `count` at a time: give way between two pages.
+        """Describe all topics as this node has applied them, sorted by name, in pages of about `count` partitions.
 
-        Raises NoLeader, before the first page, while this node has no state.
+        The caller should yield to the event loop between pages.  Raises NoLeader, before the first page, while this node has no state.
         """
         return described_pages(self._state, count)
 
     async def confirm(self) -> None:
-        """Return when everything that was acknowledged before the call is applied here.  Raises NoLeader."""
+        """Wait until this node has applied all writes acknowledged before the call.  Raises NoLeader."""
         await self._group.reads.wait()
 
     async def offset_for_time(
@@ -520,12 +522,13 @@ class ReplicatedLog:
         *,
         consistency: Consistency = Consistency.LINEARIZABLE,
     ) -> OffsetAtTime:
-        """Find the first record whose time is `timestamp_ms` or later; "none" is proven, unless LOCAL.
+        """Find the first record whose timestamp is `timestamp_ms` or later.
 
-        Raises TopicNotFound, NoLeader when nobody can prove it, CorruptBatch.  The caller bounds the time.
+        Unless `consistency` is LOCAL, a read index confirms a result of "not found".  Raises TopicNotFound, CorruptBatch, and NoLeader if
+        no leader can confirm the read.  The caller must set a timeout.
         """
         if self._find(log) is not None:
-            # The first one here is the first one anywhere: a log that lags lacks only what follows.
+            # The first local match is the first on every node: a lagging log lacks only later records.
             position = await self._search_time(log, timestamp_ms)
             if position.found or consistency is Consistency.LOCAL:
                 return position
@@ -541,9 +544,9 @@ class ReplicatedLog:
         return OffsetAtTime(found.offset, found.timestamp_ms is not None, found.timestamp_ms)
 
     async def latest_record(self, log: str) -> OffsetAtTime:
-        """Find the record with the greatest time, of those that this node has applied.
+        """Find the record with the highest timestamp among those that this node has applied.
 
-        Raises TopicNotFound, CorruptBatch.  The caller bounds the time: producers may have written old records for days.
+        Raises TopicNotFound, CorruptBatch.  The caller must set a timeout: the search may cover days of records with old timestamps.
         """
         search, found = self._topic(log).log.plan_latest_search(), None
         while found is None:
@@ -558,10 +561,10 @@ class ReplicatedLog:
         size_max: int,
         consistency: Consistency = Consistency.LINEARIZABLE,
     ) -> list[StoredBatch]:
-        """Return whole batches from the one that holds `offset` on: at least one, about `size_max` bytes.
+        """Return whole batches, starting with the one that holds `offset`: at least one, and about `size_max` bytes.
 
-        Raises OffsetOutOfRange (proven, unless LOCAL), TopicNotFound, NoLeader when nobody can prove it, CorruptBatch.
-        The caller bounds the time.
+        Unless `consistency` is LOCAL, a read index confirms that the topic or the offset does not exist yet.  Raises OffsetOutOfRange,
+        TopicNotFound, CorruptBatch, and NoLeader if no leader can confirm the read.  The caller must set a timeout.
         """
         found = self._find(log)
         if consistency is Consistency.LINEARIZABLE and (
@@ -586,9 +589,9 @@ class ReplicatedLog:
         return await self._read_worker.submit(run) if blocking else run()
 
     async def wait_for(self, log: str, offset: int) -> None:
-        """Return when the high watermark of the log is above `offset`.
+        """Wait until the high watermark of the log exceeds `offset`.  Waiting uses no CPU.
 
-        Raises TopicNotFound, ShuttingDown when this node stops, Overloaded when too many wait.  Costs nothing meanwhile.
+        Raises TopicNotFound, ShuttingDown if this node stops, and Overloaded if too many readers wait.
         """
         found = self._find(log)
         if found is None:
@@ -601,13 +604,13 @@ class ReplicatedLog:
         try:
             await self.tails.wait(found.topic_id, offset)
         except TopicNotFound:
-            # Only its id is known there.
+            # `Tails` knows only the topic's id, so raise the error again with the name.
             raise TopicNotFound(found.name) from None
 
     async def wait_for_any(self, offsets: Mapping[str, int]) -> None:
-        """Return when the high watermark of one of the logs is above its offset, by the name of the log.
+        """Wait until the high watermark of any of the logs exceeds its offset.
 
-        Raises as `wait_for` does, for any of them.
+        offsets: log name -> offset.  Raises as `wait_for` does, for any of the logs.
         """
         waiting = {}
         for name, offset in offsets.items():
@@ -627,7 +630,7 @@ class ReplicatedLog:
         state = self._group.state_machine
         if name and name[0] != SEPARATOR:
             return state.topic_by_name(name)
-        # Partitions of the default topic may be named without it, too.
+        # Clients may omit the topic name for partitions of the default topic.
         return state.topic_by_name(DEFAULT_TOPIC + name)
 
     def _topic(self, name: str) -> Topic:
@@ -639,17 +642,17 @@ class ReplicatedLog:
     # --- Leadership ----------------------------------------------------------------------------
 
     async def transfer_leadership(self, target: str | None = None) -> str:
-        """Hand leadership over to `target`, or to the voter that has most; return the id of the new leader.
+        """Transfer leadership to `target`, or to the most up-to-date voter.  Return the id of the new leader.
 
-        This node may be named: then it goes on leading.  Appends that arrive meanwhile wait, and are then refused with where
-        to go.  Raises LeadershipNotTransferred, and NotLeader, NoLeader, ShuttingDown where this node does not lead.
+        If `target` is this node, it remains the leader.  Appends that arrive during a transfer wait, and are then refused with the new
+        leader's address.  Raises LeadershipNotTransferred, and NotLeader, NoLeader or ShuttingDown if this node does not lead.
         """
         self._require_leadership()
         if target == self._node_id:
             return target
         return await self._group.transfer_leadership(target)
 
-    # --- Role and life -------------------------------------------------------------------------
+    # --- Role and lifecycle --------------------------------------------------------------------
 
     @property
     def is_leader(self) -> bool:
@@ -659,7 +662,7 @@ class ReplicatedLog:
 
     @property
     def has_leader(self) -> bool:
-        """Tell whether this node leads, or hears a node that does."""
+        """Tell whether this node is a ready leader, or has recently heard from the leader."""
         return self._attached is not None and self._attached.raft.is_led
 
     def nodes(self) -> ClusterNodes:
@@ -677,9 +680,9 @@ class ReplicatedLog:
         )
 
     def status(self, *, with_topics: bool = True) -> NodeReport:
-        """Describe this node and what it knows of the others, without asking anybody.
+        """Describe this node and its view of the other members, from local state only.
 
-        with_topics: many take their time; `topic_pages` has them in parts.
+        with_topics: include the topics.  That is slow if there are many; `topic_pages` returns them in pages.
         """
         topics = self.topics() if with_topics and self._attached is not None else ()
         status = describe_node(
@@ -704,7 +707,7 @@ class ReplicatedLog:
         )
 
     async def add_member(self, node_id: str, peer_address: str) -> None:
-        """Greet a node that waits to join, so that it becomes a learner, and a voter when it has caught up.
+        """Dial a node that waits to join.  It becomes a learner, and a voter once it has caught up.
 
         Raises MemberExists, InvalidRequest, NotLeader, NoLeader, ShuttingDown.
         """
@@ -715,10 +718,10 @@ class ReplicatedLog:
     async def remove_member(
         self, node_id: str, *, force: bool = False, cluster_id: str = "", directory_id: str = ""
     ) -> None:
-        """Remove another member; if it is this node, hand leadership over first, and say where it is to be removed.
+        """Remove a member.  If it is this node, transfer leadership instead, and redirect the caller to the new leader.
 
-        cluster_id, directory_id: which cluster and which member is meant, if the caller knows.
-        Raises NotLeader, NoLeader, ShuttingDown, LeadershipNotTransferred, and what Membership.removed and its future do.
+        cluster_id, directory_id: identify the intended cluster and member; "" if the caller does not know them.
+        Raises NotLeader, NoLeader, ShuttingDown, LeadershipNotTransferred, and as `MembershipChanges.removed` and its future do.
         """
         self._require_leadership()
         self._group.membership.check(node_id, cluster_id, directory_id)
@@ -728,19 +731,19 @@ class ReplicatedLog:
         await self._group.remove_member(node_id, force=force)
 
     async def set_target(self, voter_count: int) -> None:
-        """Have the cluster meant for so many voters; 0: whoever joins votes.
+        """Set the target number of voters.  With 0, every node that joins becomes a voter.
 
-        Raises NotLeader, NoLeader, ShuttingDown, and what Membership.targeted and its future do.
+        Raises NotLeader, NoLeader, ShuttingDown, and as `MembershipChanges.targeted` and its future do.
         """
         self._require_leadership()
         await self._group.set_target(voter_count)
 
     def on_role_change(self, callback: Callable[[], None]) -> None:
-        """Have `callback` called whenever leader, term or readiness changed, on the loop."""
+        """Register `callback` to run on the event loop whenever the leader, the term or this node's readiness changes."""
         self._role_callbacks.append(callback)
 
     def refuse_new(self) -> None:
-        """Stop taking writes and waits; what is in flight goes on."""
+        """Refuse new writes and waits, and fail waiting readers and group requests.  Writes in flight continue."""
         self._closing = True
         self.tails.fail(ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S))
         self.groups.abandon(ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S))
@@ -748,7 +751,7 @@ class ReplicatedLog:
             callback()
 
     def close(self) -> None:
-        """Fail what is still in flight: its outcome is unknown."""
+        """Fail all pending writes.  Those that are already proposed get OutcomeUnknown."""
         self.refuse_new()
         if self._attached is not None:
             cause = "this node stopped before the append was committed"
@@ -756,35 +759,33 @@ class ReplicatedLog:
 
 
 # --- Settings -------------------------------------------------------------------------------------
-#
-# What a replicated log is made with.
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicatedLogSettings:
-    """Sizes in bytes, times in seconds."""
+    """The settings of a `ReplicatedLog`.  Sizes in bytes, times in seconds."""
 
     proposals_size_max: int = 64 << 20
     waiting_reads_max: int = 20_000
-    # Beyond this proposals are refused: it forgets in time, unless no checkpoint can be written.
+    # The leader refuses proposals when the journal reaches this size.  Compaction prevents that, unless no checkpoint can be written.
     journal_size_max: int = 256 << 20
-    # Between two looks at what the topics need not keep any more.
+    # The interval between retention checks.
     retention_interval_s: float = 10.0
 
 
-# --- What was read --------------------------------------------------------------------------------
+# --- Read counters --------------------------------------------------------------------------------
 #
-# How much was read from the logs of a node for its clients: plain counts, of whole batches as they are read.
+# These count the reads that a node serves to its clients.  Records and bytes are counted in whole batches, as they are read.
 
 
 class ServedReads:
-    """Counts since the start."""
+    """The reads, records and bytes served since the node started."""
 
     def __init__(self) -> None:
         self.read_count = self.record_count = self.size = 0
 
     def add(self, batches: Sequence[StoredBatch]) -> None:
-        """Take what one read has returned."""
+        """Count one read and the batches that it returned."""
         self.read_count += 1
         for batch in batches:
             self.record_count += batch.record_count

@@ -1,14 +1,14 @@
-"""What the leader does so that topics keep no more than they are configured to: it looks now and then, and proposes trims.
+"""Retention: the leader periodically checks the size and age limits of each topic, and proposes trims.
 
-The leader's clock and its own files decide what to cut; what is cut is a TrimTopic like any other, so every node cuts the
-same, and a later leader with another clock takes nothing back.  For its size a topic is trimmed where a whole segment goes, for its
-age also within one, but not before its oldest record is too old by a tenth: otherwise each look would trim the records of the last
-interval.  The files go on each node after a checkpoint, when nobody reads them.
+The leader decides by its own clock and files, and proposes an ordinary TrimTopic.  So every node trims the same records, and a later leader
+with a different clock cannot undo a trim.  Retention by size trims only whole segments.  Retention by age also trims within a segment, but
+only once the oldest record exceeds the age limit by a tenth.  Otherwise every check would trim one interval's records.  Each node deletes
+the files after a checkpoint, once no reader holds them.
 
-    tick -> a round is due: topics that do not keep everything -> a few of them: plans -> [worker] starts -> TrimTopic
+    tick -> a round is due: list the topics with limits -> plan a few of them -> [worker] find their start offsets -> TrimTopic
 
-Topics are looked at a few at a time, because the first look at a segment opens it.  A topic whose trim is on its way is
-passed over until the outcome is known: what cannot be committed now does not pile up.
+The leader checks only a few topics at a time, because the first check of a segment opens it.  It skips a topic whose trim is in flight
+until the outcome is known, so trims do not pile up while the cluster cannot commit.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ from distlog.storage.log import RetentionPlan
 
 logger = logging.getLogger(__name__)
 
-# Topics looked at in one step of the loop, and by one job of the worker.
+# The number of topics checked in one step of the event loop, and in one job of the worker.
 TOPICS_PER_STEP = 32
-# The part of the age by which the oldest record may exceed it.
+# The oldest record may exceed the age limit by 1 / SLACK_PART of that limit.
 SLACK_PART = 10
 
 
 class Planned(NamedTuple):
-    """The question where a topic should begin."""
+    """A planned search for the new start offset of a topic."""
 
     topic_id: int
     plan: RetentionPlan
 
 
 class Answered(NamedTuple):
-    """Where a topic should begin, or why that could not be found out."""
+    """The new start offset of a topic, or the error with which the search failed."""
 
     topic_id: int
     start_offset: int | DistlogError
 
 
 def plan_topics(topics: Sequence[Topic], now_ms: int) -> list[Planned]:
-    """Return the questions for those of `topics` of which something may go, by what each is to keep at `now_ms`."""
+    """Return a retention plan, as of `now_ms`, for each of `topics` that has records and a retention limit."""
     planned = []
     for topic in topics:
         retention = topic.retention
@@ -64,7 +64,7 @@ def plan_topics(topics: Sequence[Topic], now_ms: int) -> list[Planned]:
 
 
 def answer_plans(planned: Sequence[Planned]) -> list[Answered]:
-    """Answer the questions.  Blocks; one that cannot be answered does not keep the others from it."""
+    """Run the plans.  Blocks.  A plan that fails does not stop the others."""
     answered = []
     for topic_id, plan in planned:
         try:
@@ -87,9 +87,10 @@ class Trimmer:
         propose: Callable[[Command], Any],
         interval_s: float,
     ) -> None:
-        """is_leader(): whether this node may propose now.  propose(command): a future of the result; refuses at once too.
+        """is_leader(): whether this node may propose now.
 
-        interval_s: between the beginnings of two rounds.
+        propose(command): returns a future of the result, or raises immediately.
+        interval_s: the time between the starts of two rounds.
         """
         self._state_machine = state_machine
         self._clock = clock
@@ -99,15 +100,15 @@ class Trimmer:
         self._interval_s = interval_s
         self._due_at = clock.monotonic() + interval_s
         self._clock_watch = ClockWatch(clock)
-        # Ids of the topics that this round has not come to.
+        # Ids of the topics that this round has not checked yet.
         self._round: deque[int] = deque()
-        # Whether the worker has questions of ours.
+        # Whether plans are pending on the worker.
         self._is_asking = False
-        # Ids of the topics whose trim is proposed, and was neither applied nor given up.
+        # Ids of the topics with a proposed trim that has neither been applied nor failed.
         self._in_flight: set[int] = set()
 
     def tick(self) -> None:
-        """Take a step if one is due.  Call it often: it costs nothing otherwise."""
+        """Start a round if one is due, and check its next few topics.  Call it often: it is cheap when there is no work."""
         now = self._clock.monotonic()
         is_due = not self._round and now >= self._due_at
         if is_due:
@@ -142,7 +143,7 @@ class Trimmer:
 
     def _trim(self, answered: Sequence[Answered]) -> None:
         for topic_id, start_offset in answered:
-            # Meanwhile the topic may be gone, or leadership.
+            # The topic may have been deleted meanwhile, or this node may have lost leadership.
             topic = self._state_machine.topic_by_id(topic_id)
             if topic is None or not self._is_leader():
                 continue
@@ -176,12 +177,12 @@ class Trimmer:
             logger.info("trim not confirmed topic=%s problem=%s", topic.name, error)
 
 
-# --- Clocks that are wrong ------------------------------------------------------------------------
+# --- Clock skew -----------------------------------------------------------------------------------
 #
-# Says when the times of the log are ahead of this node's clock: one of the two is wrong.
+# If the log's timestamps are ahead of this node's clock, either this clock or a leader's is wrong.
 #
-# A leader stamps records with its clock, and times in a log never decrease.  So one entry of a leader whose clock is a year ahead gives
-# every later record that time, and retention by age then keeps them all for a year.
+# A leader stamps records with its clock, and timestamps in a log never decrease.  So one entry from a leader whose clock is a year ahead
+# gives every later record that timestamp, and retention by age then keeps them all for a year.
 
 
 # Clocks of a cluster without NTP differ by seconds.
@@ -190,14 +191,14 @@ WARN_INTERVAL_S = 3600.0
 
 
 class ClockWatch:
-    """Compares the two when it is asked to, and warns once an hour."""
+    """Warns, at most once an hour, when the log's timestamps are ahead of this node's clock."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._warn_at = float("-inf")
 
     def look(self, log_ms: int) -> None:
-        """log_ms: the greatest time of an applied entry."""
+        """Compare the clock with `log_ms`, the highest timestamp of any applied entry."""
         ahead_ms = log_ms - self._clock.wall_ms()
         now = self._clock.monotonic()
         if ahead_ms <= AHEAD_MAX_MS or now < self._warn_at:

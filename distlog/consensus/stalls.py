@@ -1,8 +1,8 @@
-"""How long the event loop was kept from everything else: each step of a group is measured, and so is how late its timer comes.
+"""Detects stalls of the event loop, by measuring the duration of each step of a group and the delay of its timer.
 
-A node does everything on one loop, so what takes long there makes everything else late: heartbeats, answers, fsyncs that could have
-begun.  Steps are measured where they happen; a timer that comes late shows what kept the loop busy elsewhere, or kept the whole
-process from running.  What is called a stall is long enough to be felt, and far from an election time-out.
+A node runs on one event loop, so slow work there delays everything else: heartbeats, replies and the start of fsyncs.  Steps are timed
+directly.  A late timer shows that other work blocked the loop, or that the process did not run.  The threshold for a stall is long enough
+for clients to notice, but far below an election timeout.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from distlog.measures import Histogram
 logger = logging.getLogger(__name__)
 
 STALL_S = 0.02
-# Worth a line, and how often.
+# The shortest stall that is logged, and the minimum interval between two log lines.
 LOGGED_S = 0.1
 LOG_INTERVAL_S = 10.0
-# Upper bounds of the lengths of steps.
+# Upper bounds of the histogram buckets for step durations.
 BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
 
 
 @dataclass(frozen=True, slots=True)
 class StallReport:
-    """What was measured since the start."""
+    """Stall statistics since the group started."""
 
-    # The longest, and how many were at least STALL_S long.
+    # The longest delay, and the number of delays of at least STALL_S.
     longest_s: float
     count: int
 
@@ -35,30 +35,30 @@ NO_STALLS = StallReport(0.0, 0)
 
 
 class Stalls:
-    """The numbers of one group.  All times are those of one clock, in seconds."""
+    """Collects the stall statistics of one group.  All times are in seconds, from the same clock."""
 
     def __init__(self) -> None:
-        # Whether long ones are logged: not where the loop belongs to a program that may keep it busy.
+        # Whether to log long stalls.  Off if the event loop belongs to a host program, which may block it.
         self.are_logged = True
         self._longest_s = 0.0
-        # What takes less time is neither the longest nor a stall.
+        # Shorter delays can be ignored: they are neither a new maximum nor a stall.
         self.shortest_s = 0.0
         self._count = 0
-        # Steps of the group by their length.
+        # Durations of the group's steps.
         self.steps = Histogram(BUCKETS_S)
-        # When the last stall that was seen ended, and when one was logged last.
+        # The end of the last stall, and the time of the last log line.
         self._ended_at = float("-inf")
         self._logged_at = float("-inf")
 
     def stepped(self, began_at: float, ended_at: float) -> None:
-        """Take the times of one step."""
+        """Record the duration of one step."""
         duration_s = ended_at - began_at
         self.steps.add(duration_s)
         if duration_s >= self.shortest_s:
             self._take(duration_s, ended_at, "a step of consensus")
 
     def was_due(self, due_at: float, began_at: float) -> None:
-        """Take when a timer or a step was due and when it came: between the two the loop was busy, or the process did not run."""
+        """Record how late a timer or a step began.  During the delay the event loop was busy, or the process did not run."""
         if self._ended_at < due_at:
             self._take(began_at - due_at, began_at, "other work, or the process did not run")
 
@@ -81,5 +81,5 @@ class Stalls:
             )
 
     def report(self) -> StallReport:
-        """Return the numbers as they are now."""
+        """Return the current statistics."""
         return StallReport(self._longest_s, self._count)

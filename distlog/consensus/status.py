@@ -1,6 +1,6 @@
-"""What a node shows of itself: values that `ReplicatedLog` hands out and the services put on the wire.
+"""The status of a node and its topics: values that `ReplicatedLog` returns and the services send to clients.
 
-They are snapshots, taken in one step of the event loop: nothing in them changes afterwards.
+They are immutable snapshots, each taken in one step of the event loop.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from distlog.state.topics import Topic
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
-# What a caller needs to create a topic and to understand a description.
+# Includes re-exports of the types that callers need to create a topic and to read its description.
 __all__ = [
     "KEEP_ALL",
     "NO_SETTINGS",
@@ -55,11 +55,11 @@ __all__ = [
 
 
 class Consistency(Enum):
-    """What a read may answer before it says that an offset does not exist."""
+    """The check that a read makes before it reports that an offset does not exist."""
 
-    # "Not there" is proven with the leader.
+    # Confirm with the leader that the offset does not exist.
     LINEARIZABLE = auto()
-    # What this node has applied; a follower may lag.
+    # Use only this node's applied state; a follower may lag.
     LOCAL = auto()
 
 
@@ -67,21 +67,21 @@ class Consistency(Enum):
 class Standing:
     """Whether a node serves its clients."""
 
-    # One word, of those in `STATES`.
+    # One of `STATES`.
     state: str
-    # It can prove a read, and say where a write goes.
+    # Whether the node can confirm a read, and accept or redirect a write.
     is_ready: bool
-    # Why it is not ready, or what it does not do although it is; "": nothing.
+    # The reason why the node is not ready, or a restriction while it is ready; "" if there is none.
     problem: str
 
     @property
     def text(self) -> str:
-        """Return it as one line for a person."""
+        """Return the standing as one human-readable line."""
         words = f"{'ready' if self.is_ready else 'not ready'}: {self.state}"
         return f"{words}: {self.problem}" if self.problem else words
 
 
-# The states of a node, the two in which it is ready first.
+# The states of a node.  It is ready only in the first two.
 STATES = (
     "leading",
     "following",
@@ -100,7 +100,7 @@ class LogExtent(NamedTuple):
 
     start_offset: int
     high_watermark: int
-    # Another log of the same name has another one.
+    # Distinguishes this log from a deleted or recreated log with the same name.
     log_id: int
 
 
@@ -109,13 +109,13 @@ class PartitionDescription:
     """One log of a topic, and its readable range, [start_offset, high_watermark)."""
 
     partition: int
-    # Of the log: each partition has an id of its own.
+    # The id of the log: each partition has its own.
     topic_id: int
     start_offset: int
     high_watermark: int
-    # Of the last record, milliseconds since the Unix epoch; 0 while the partition is empty.
+    # The timestamp of the last record, in milliseconds since the Unix epoch; 0 while the partition is empty.
     last_timestamp_ms: int
-    # Bytes of store, in whole segments.
+    # Bytes in the store files, counting whole segments.
     size: int
 
 
@@ -127,13 +127,13 @@ class TopicDescription:
     name: str
     start_offset: int
     high_watermark: int
-    # Of the last record, milliseconds since the Unix epoch; 0 while the topic is empty.
+    # The timestamp of the last record, in milliseconds since the Unix epoch; 0 while the topic is empty.
     last_timestamp_ms: int
-    # Bytes of store that all partitions take, in whole segments.
+    # Bytes in the store files of all partitions, counting whole segments.
     size: int
-    # When a segment is full.
+    # The limits at which a segment is full.
     limits: SegmentLimits
-    # How much each partition keeps.
+    # The retention limits, which apply to each partition.
     retention: Retention
     # Partitions 1 and above, in order.
     partitions: tuple[PartitionDescription, ...] = ()
@@ -146,50 +146,50 @@ class TopicDescription:
 
 @dataclass(frozen=True, slots=True)
 class OffsetAtTime:
-    """Where the records from some time on begin."""
+    """The result of a search for a record by timestamp."""
 
-    # The high watermark if there are none.
+    # The offset of the record; the high watermark if none was found.
     offset: int
     found: bool
-    # Of the first record; None if there is none.
+    # The timestamp of the record; None if none was found.
     timestamp_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class CopyStatus:
-    """How far a node is that copies the state of another one."""
+    """The progress of a node that copies another node's state."""
 
-    # The node that is copied from now, and the checkpoint's index; "" and 0 until one was found.
+    # The current source node and the index of its checkpoint; "" and 0 until a source is found.
     source: str
     raft_index: int
-    # Bytes, in all and of which are here; both grow when a newer checkpoint is chosen.
+    # The total bytes, and the bytes that this node already has.  Both grow when it switches to a newer checkpoint.
     size: int
     done_size: int
     # Bytes that came over the network.
     fetched_size: int
-    # What it waits for; "" while it goes on.
+    # The reason why the copy is waiting; "" while it makes progress.
     problem: str
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubStatus:
-    """What a node has found by reading its segments again, since it started."""
+    """The results of rereading and verifying this node's segments, since the node started."""
 
-    # Passes over all segments that came to their end, and bytes that were checked in all.
+    # The number of completed passes over all segments, and the total bytes checked.
     pass_count: int = 0
     checked_size: int = 0
     fault_count: int = 0
     repaired_count: int = 0
-    # What is damaged and not replaced, in words.
+    # Descriptions of the damage that is not repaired yet.
     damaged: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """One member of the cluster, as the node that is asked sees it."""
+    """One member of the cluster, as the reporting node sees it."""
 
     node_id: str
-    # host:port for clients; "" while this node has not heard it yet.
+    # host:port for clients; "" until this node has learned it.
     client_address: str
     is_leader: bool
     # Whether this node has a connection to it; True for itself.
@@ -197,31 +197,31 @@ class MemberStatus:
     # Last raft index that it has acknowledged, and how many entries it is behind: None unless this node is the leader.
     match_index: int | None
     lag: int | None
-    # Its disk is full, as it told this node, which leads, or as this node knows of itself.
+    # Whether the member's disk is full.  A node knows this of itself, and the leader also of its followers.
     is_storage_full: bool = False
-    # False: it is sent everything and becomes a voter when it has caught up.
+    # False for a learner, which receives all entries and becomes a voter once it has caught up.
     is_voter: bool = True
     # host:port where the other nodes reach it; "" while this node does not know it.
     peer_address: str = ""
-    # The highest cluster level that its version knows; 0 while this node is not connected to it.
+    # The highest cluster level that the member supports; 0 while this node is not connected to it.
     level_max: int = 0
 
 
 class KnownNode(NamedTuple):
-    """One member, as far as a client of another protocol needs it."""
+    """One member, with the fields that Kafka clients need."""
 
     node_id: str
     is_leader: bool
     # Whether the answering node has a connection to it; True for itself.
     connected: bool
-    # HOST:PORT for Kafka clients; "": it has none, or this node has not heard it.
+    # HOST:PORT for Kafka clients; "" if the member has none, or this node has not learned it.
     kafka_address: str
 
 
 class ClusterNodes(NamedTuple):
-    """The members by node id, and who leads them."""
+    """The members, sorted by node id, and their leader."""
 
-    # "" while none is known.
+    # "" while no leader is known.
     leader_id: str
     term: int
     members: tuple[KnownNode, ...]
@@ -229,27 +229,27 @@ class ClusterNodes(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PlannedStep:
-    """Something that a leader would do about the members, or deliberately does not."""
+    """A membership change that the leader plans, or deliberately does not make."""
 
     # "add learner", "promote", "locate", "remove", "hand over", "set target" or "keep".
     change: str
     node_id: str
     why: str
-    # What must happen first; "": it is done next.
+    # The condition that the change waits for; "" if it is next.
     waits_for: str
 
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """What one node knows, without asking anybody."""
+    """The status of one node, from its local state only."""
 
     node_id: str
     # "" until the cluster has formed.
     cluster_id: str
-    # "leader", "follower", "candidate", "learner", "removed" or "forming".
+    # "leader", "follower", "candidate", "learner", "removed", "forming" or "copying".
     role: str
     term: int
-    # "" while none is known.
+    # "" while no leader is known.
     leader_id: str
     leader_address: str
     commit_index: int
@@ -259,24 +259,24 @@ class NodeReport:
     journal_size: int
     # 0 while the cluster forms, 1 before the first checkpoint.
     checkpoint_index: int
-    # In the order of their ids; this node is among them.
+    # Sorted by node id; includes this node.
     members: tuple[MemberStatus, ...]
-    # In the order of their names.
+    # Sorted by name.
     topics: tuple[TopicDescription, ...]
     # This node takes no writes until there is space on its disk again.
     is_storage_full: bool = False
-    # How long its event loop was held up since it started.
+    # Stalls of the event loop since the node started.
     stalls: StallReport = NO_STALLS
-    # What an entry must have survived there before it is acknowledged: "fsync" or "os".
+    # "fsync" if the node syncs an entry before acknowledging it; "os" if it only writes it to the operating system.
     durability: str = Durability.FSYNC.value
-    # None while it copies nothing.
+    # None unless the node is copying another node's state.
     copy: CopyStatus | None = None
     scrub: ScrubStatus = ScrubStatus()
-    # How many voters there are meant to be; 0: whoever joins votes.
+    # The target number of voters.  With 0, every node that joins becomes a voter.
     target: int = 0
-    # What is to be done about the members, in that order; nothing unless this node leads.
+    # The planned membership changes, in order.  Empty unless this node is the leader.
     planned: tuple[PlannedStep, ...] = ()
-    # Of the cluster: which features its members may use (consensus/cluster_level.py).
+    # The cluster level, which determines the features that members may use (consensus/cluster_level.py).
     level: int = FIRST_LEVEL
     # Consumer groups, those without members included.
     group_count: int = 0
@@ -284,7 +284,7 @@ class NodeReport:
 
 # --- Describing a node ----------------------------------------------------------------------------
 #
-# What a node says of itself and of the members, as it knows them in this step.
+# A node reports its own state, and its current view of the members.
 
 
 def describe_node(
@@ -295,7 +295,7 @@ def describe_node(
     durability: str,
     is_between_states: bool,
 ) -> NodeReport:
-    """Describe a node; group: None while its cluster is not formed, or while it goes over to another state."""
+    """Describe a node.  `group` is None until its cluster has formed, and while the node switches to a copied state."""
     if group is None:
         return NodeReport(
             node_id=node_id,
@@ -372,20 +372,20 @@ def _member(node_id: str, group: Group, addresses_of: Callable[[str], Addresses]
     )
 
 
-# --- Whether a node is ready ----------------------------------------------------------------------
+# --- Readiness ------------------------------------------------------------------------------------
 #
-# Whether a node serves its clients, and if not, why: what health checks, probes and the status of a node rest on.
+# A standing says whether a node serves its clients, and if not, why.  Health checks, probes and the node's status use it.
 #
-#     starting     its files are opened                            -> not ready
-#     forming      its cluster has not formed, or did not take it  -> not ready
-#     copying      it copies the state of another node             -> not ready
-#     recovering   it has not applied yet what was committed when it came back, or began to lead        -> not ready
-#     leaderless   it hears no leader, or leads and hears no majority               -> not ready
-#     removed      it is no member any more                        -> not ready
-#     stopping     it has been told to stop                        -> not ready
-#     leading, following                                           -> ready, also with a full disk: what is there can be read
+#     starting     not ready: it is opening its files
+#     forming      not ready: its cluster has not formed, or has not added it yet
+#     copying      not ready: it is copying the state of another node
+#     recovering   not ready: it has not yet applied the entries that were committed when it came back or became leader
+#     leaderless   not ready: it hears from no leader, or it leads and hears from no majority
+#     removed      not ready: it is no longer a member
+#     stopping     not ready: it has been told to stop
+#     leading, following   ready, even with a full disk, because it still serves reads
 #
-# A node is ready if it can prove a read and say where a write goes.
+# A node is ready if it can confirm a read, and accept or redirect a write.
 
 
 MIB = 1 << 20
@@ -400,10 +400,10 @@ def standing_of(
     waiting_for: Sequence[str],
     copy: CopyStatus | None,
 ) -> Standing:
-    """Say where a node stands in this step.
+    """Return the current state and readiness of a node.
 
-    group: None while there is none, because its files are opened (opening), it is between two states (detached_because), or its cluster
-    waits for others.
+    group: None while the node opens its files (`opening`), switches to a copied state (`detached_because`), or waits for other nodes to
+    form the cluster (`waiting_for`).
     """
     if is_stopping:
         return _not_ready("stopping", "this node stops")
@@ -453,7 +453,7 @@ def _copying(copy: CopyStatus) -> str:
 
 
 def _leaderless(group: Group) -> str:
-    """Say what is known of a majority: it is what an election lacks."""
+    """Explain why there is no leader, starting with whether this node reaches the majority that an election needs."""
     raft = group.raft
     voters = group.configuration.voters
     own = raft.replicas.node_id
@@ -472,11 +472,11 @@ def _leaderless(group: Group) -> str:
 
 # --- Describing topics ----------------------------------------------------------------------------
 #
-# Topics as a node shows them, all at once or in parts: ten thousand take longer than the event loop should be held up.
+# A node describes its topics all at once or in pages.  Describing ten thousand at once would block the event loop for too long.
 
 
 def describe(topic: Topic) -> TopicDescription:
-    """Return the public view of a topic, by its partition 0."""
+    """Return the description of a topic, given its partition 0."""
     log, others = topic.log, tuple([_describe_partition(each) for each in topic.others])
     return TopicDescription(
         topic_id=topic.topic_id,
@@ -505,9 +505,9 @@ def _describe_partition(topic: Topic) -> PartitionDescription:
 
 
 def described_pages(state: StateMachine, count: int) -> Iterator[tuple[TopicDescription, ...]]:
-    """Yield all topics sorted by name, about `count` partitions at a time, each as it is when its page is asked for.
+    """Yield all topics sorted by name, about `count` partitions per page.  Each page shows the state at the time it is requested.
 
-    A topic that is deleted meanwhile is left out, and one that is created, too.
+    Topics that are deleted or created during the iteration are left out.
     """
     page: list[Topic] = []
     partition_count = 0

@@ -12,22 +12,22 @@ class Tails:
     """The waiting readers of all topics, on one node."""
 
     def __init__(self, waiting_max: int) -> None:
-        """waiting_max: readers of one topic that may wait."""
+        """waiting_max: the maximum number of waiting readers per topic."""
         self._waiting_max = waiting_max
-        # Per topic id: who waits for the high watermark to pass which offset.
+        # Topic id -> each reader's future -> the offset that the high watermark must exceed.
         self.waiting: dict[int, dict[asyncio.Future[None], int]] = {}
 
     async def wait(self, topic_id: int, offset: int) -> None:
-        """Return when the topic's high watermark is above `offset`, which it is not yet.
+        """Wait until the topic's high watermark exceeds `offset`.  The caller must have checked that it does not yet.
 
-        Raises Overloaded when too many wait, TopicNotFound when the topic is deleted, and what `fail` is given.
+        Raises Overloaded if too many readers wait, TopicNotFound if the topic is deleted, and any error passed to `fail`.
         """
         await self.wait_for_any({topic_id: offset})
 
     async def wait_for_any(self, offsets: Mapping[int, int]) -> None:
-        """Return when the high watermark of one of the topics is above its offset, which none is yet.
+        """Wait until the high watermark of any topic exceeds its offset.  The caller must have checked that none does yet.
 
-        offsets: by topic id.  Raises as `wait` does, for any of them.
+        offsets: topic id -> offset.  Raises as `wait` does, for any of the topics.
         """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         try:
@@ -46,17 +46,17 @@ class Tails:
 
     @property
     def count(self) -> int:
-        """How many wait."""
+        """The number of waiting readers.  A reader counts once for each of its topics."""
         return sum(map(len, self.waiting.values()))
 
     def wake_all(self, high_watermark: Callable[[int], int | None]) -> None:
-        """Call when any log may have changed; otherwise as `wake`."""
+        """Run `wake` for all topics.  Call it when any log may have changed."""
         self.wake(list(self.waiting), high_watermark)
 
     def wake(self, topic_ids: Iterable[int], high_watermark: Callable[[int], int | None]) -> None:
-        """Call when the logs with these ids have grown, or are gone.  Other readers are not looked at.
+        """Wake the readers of these logs, which have grown or were deleted.  Readers of other logs are not checked.
 
-        high_watermark(topic_id): None if there is no such log any more.
+        high_watermark(topic_id): returns None if the log no longer exists.
         """
         for topic_id in topic_ids:
             waiting = self.waiting.get(topic_id)
