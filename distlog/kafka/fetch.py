@@ -29,7 +29,7 @@ from distlog.kafka_batches.fetching import kafka_frames
 from distlog.kafka_batches.header import PREFIX_SIZE
 from distlog.partitions import log_name
 from distlog.runtime import Worker
-from distlog.server.deadlines import confirmed_refusal
+from distlog.server.deadlines import confirmed_refusal, expire_now
 from distlog.server.gate import Access
 from distlog.storage.stored_batch import StoredBatch
 
@@ -220,9 +220,8 @@ class FetchService:
             self._wake_all()
 
     def _wake_all(self) -> None:
-        now_s = asyncio.get_running_loop().time()
         for scope in self._waiting:
-            scope.reschedule(now_s)
+            expire_now(scope)
 
 
 def end_of(parts: Parts) -> int:

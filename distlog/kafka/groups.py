@@ -65,6 +65,7 @@ from distlog.security.policy import group_resource
 from distlog.server.deadlines import (
     confirm_leadership,
     confirmed_refusal,
+    expire_now,
     read_deadline,
     write_deadline,
 )
@@ -93,9 +94,8 @@ class MembersService:
 
     def stop(self) -> None:
         """End all waits for other members."""
-        now_s = asyncio.get_running_loop().time()
         for scope in self._waiting:
-            scope.reschedule(now_s)
+            expire_now(scope)
 
     # --- Requests ---
 

@@ -30,6 +30,7 @@ from distlog.errors import DistlogError, InternalError, Overloaded, ShuttingDown
 from distlog.groups.stored import check_group_name
 from distlog.measures import DURATIONS_S, Histogram
 from distlog.security.policy import group_resource
+from distlog.server.deadlines import expire_now
 from distlog.server.gate import CANCELLED, DONE, NEEDS, Access, Gate, On
 from distlog.server.requests import as_named, check_topic, parse
 from distlog.server.traced import begin_call, end_call, is_traced
@@ -297,9 +298,8 @@ class OpenStreams:
     def end_all(self) -> None:
         """End every stream, and every one that would open later."""
         self._ended = True
-        now = asyncio.get_running_loop().time()
         for scope in self._scopes:
-            scope.reschedule(now)
+            expire_now(scope)
 
 
 def snake_case(name: str) -> str:

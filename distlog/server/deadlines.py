@@ -38,6 +38,15 @@ async def write_deadline(timeout_s: float) -> AsyncIterator[None]:
         raise not_confirmed(timeout_s) from None
 
 
+def expire_now(scope: asyncio.Timeout) -> None:
+    """Interrupt the body of `scope`, unless it is interrupted already.
+
+    A task leaves an expired scope only in a later turn of the event loop.  Until then, `reschedule` raises RuntimeError.
+    """
+    if not scope.expired():
+        scope.reschedule(asyncio.get_running_loop().time())
+
+
 def not_confirmed(timeout_s: float) -> OutcomeUnknown:
     """Return the error of a write that no majority confirmed in time."""
     return OutcomeUnknown(cause=f"no majority confirmed it within {timeout_s:g} s")

@@ -34,6 +34,7 @@ from distlog.security.subject import (
     subject_of,
 )
 from distlog.security.users import StoredUser
+from distlog.server.deadlines import expire_now
 
 # "" stands for it in every request.
 DEFAULT_TOPIC = "default"
@@ -302,11 +303,10 @@ class Gate:
         """End the streams of users who are gone, or have another password."""
         self._is_looking_at_users = False
         assert self.logins is not None, "users change only where there are logins"
-        now = asyncio.get_running_loop().time()
         for access, scope in tuple(self._watched.items()):
             if access.user is not None and not self.logins.is_current(access.user):
                 access.refusal = NotAuthenticated(LOGGED_OUT)
-                scope.reschedule(now)
+                expire_now(scope)
 
     async def _ask_again(self) -> None:
         try:
@@ -325,7 +325,7 @@ class Gate:
                     try:
                         access.check_again(topic)
                     except DistlogError:
-                        scope.reschedule(asyncio.get_running_loop().time())
+                        expire_now(scope)
                 if count % QUESTIONS_PER_STEP == 0:
                     await asyncio.sleep(0)
 

@@ -189,7 +189,7 @@ def test_a_fetch_waits_for_any_of_its_partitions() -> None:
 # --- Offsets that are not there ---
 
 
-def test_out_of_range_is_said_only_after_it_was_proven() -> None:
+def test_out_of_range_is_said_only_after_it_was_confirmed() -> None:
     @filled(2)
     async def body(server: Serving, client: Client) -> None:
         server.fake.topics["default"].start_offset = 2
@@ -216,6 +216,24 @@ def test_a_follower_sends_consumers_to_the_leader_also_those_that_wait() -> None
         # It lags: the client is ahead of what it has.
         codes += [(await fetch(client, offset)).error_code for offset in (0, 2, 99)]
         assert codes == [Code.NOT_LEADER_OR_FOLLOWER] * 4
+
+    serve(body)
+
+
+@pytest.mark.parametrize("turn_count", range(5))
+def test_the_role_may_change_while_a_fetch_wakes_up(turn_count: int) -> None:
+    """A deposed leader learns the new term first, and its successor a moment later.  An exception here stops the node."""
+
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        client.send(apis.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
+        await server.fake.until(lambda: len(server.fake.waiting) == 1)
+        server.fake.change_role(is_leader=False, has_leader=False)
+        for _ in range(turn_count):
+            await asyncio.sleep(0)
+        server.fake.change_role(is_leader=False, has_leader=True)
+        (found,) = (await client.receive(apis.FETCH, 12)).responses[0].partitions
+        assert found.error_code == Code.NOT_LEADER_OR_FOLLOWER
 
     serve(body)
 

@@ -15,6 +15,9 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import AdminClient
 
 from distlog.cli.main import main
+from distlog.client import Client
+from distlog.kafka.apis import FETCH
+from distlog.kafka.error_codes import Code
 from tests.kafka.clients import (
     CLIENTS,
     KCAT,
@@ -24,6 +27,8 @@ from tests.kafka.clients import (
     confluent_read,
     confluent_write,
 )
+from tests.kafka.protocol import fetch_values
+from tests.kafka.serving import Client as RawClient
 from tests.processes.conftest import MakeCluster
 from tests.processes.process_cluster import ProcessCluster, until
 
@@ -141,6 +146,35 @@ def test_an_idempotent_producer_outlives_leaders(make_cluster: MakeCluster) -> N
         read = await asyncio.to_thread(confluent_read, address, "numbers", writer.count)
         assert list(read) == [b"%d" % number for number in range(writer.count)]
         assert end_of(address, "numbers") == writer.count
+
+    in_cluster(make_cluster, story)
+
+
+def test_leadership_moves_while_the_waits_of_many_consumers_end(make_cluster: MakeCluster) -> None:
+    values = fetch_values({"default": {0: 0}}, max_wait_s=0.005)
+
+    async def fetch_until_sent_away(consumer: RawClient) -> int:
+        while True:
+            answer = await consumer.call(FETCH, 12, values)
+            if code := answer.responses[0].partitions[0].error_code:
+                return code
+
+    async def story(cluster: ProcessCluster, address: str) -> None:
+        async with Client(cluster.addresses) as client:
+            for _ in range(10):
+                leader = cluster[await cluster.leader()]
+                consumers = [
+                    RawClient(*await asyncio.open_connection(leader.host, leader.kafka_port))
+                    for _ in range(50)
+                ]
+                await asyncio.gather(*(each.call(FETCH, 12, values) for each in consumers))
+                _, *codes = await asyncio.gather(
+                    client.transfer_leadership(), *map(fetch_until_sent_away, consumers)
+                )
+                assert set(codes) == {Code.NOT_LEADER_OR_FOLLOWER}
+                for each in consumers:
+                    each.writer.close()
+        await cluster.terminate()
 
     in_cluster(make_cluster, story)
 
