@@ -1,17 +1,17 @@
-"""The replicated state: what the committed entries of the journal make of topics, producers, groups and users.
+"""The replicated state: the topics, producers, groups and users that result from applying the committed entries.
 
-    commands       what an entry asks for, and its bytes; results: what it came to
+    commands       the commands in an entry, and their encoding; results: the outcome of each command
     machine        applies entries: the only writer of topic logs
-      topics       topics, their partitions and their files; settings: what can be set for a topic
-      producers    which batches of which producer were applied; kafka_producers: the same by Kafka's rules
-      groups       the bytes of consumer groups; access: those of the policy and of users
-    configuration  who the members of the cluster are
+      topics       topics, their partitions and their files; settings: the settings of a topic
+      producers    deduplicates the appends of idempotent producers; kafka_producers: the same for Kafka clients
+      groups       encodes consumer group commands; access: encodes policy rules and users, and holds the user table
+    configuration  the members of the cluster
     checkpoint     the whole state after one entry, as a file
 
 Invariants
-- The same entries give the same state, and the same files, on every node.  Nothing here reads a clock, draws a number or knows a setting
-  of its node.
-- Logs hold committed records only, so nothing in a log is ever taken back.
+- The same entries give the same state, and the same files, on every node.  Applying an entry reads no clock, no random number and no
+  local setting.
+- Logs hold committed records only, so a log is never rolled back.
 
-A change of what an entry does waits for the cluster level (distlog/consensus/cluster_level.py).
+Any change to the effect of an entry requires a new cluster level (distlog/consensus/cluster_level.py).
 """

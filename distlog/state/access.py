@@ -1,9 +1,9 @@
-"""The rules of a policy in entries and in the checkpoint: docs/change/formats.md has the bytes as tables.
+"""The user table, and the encoding of policy rules and users in entries and in the checkpoint (docs/change/formats.md).
 
     rules     rule_count u32; each: kind u8, then its texts: size u16, UTF-8
 
-Little-endian.  A permission is kind 1 with subject, topic and action, a membership kind 2 with subject and role.  A kind that is
-not known was written by a newer version, and stops the node.
+Little-endian.  A permission is kind 1 with subject, topic and action, a membership kind 2 with subject and role.  An unknown kind
+comes from a newer version, and stops the node.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ PERMISSION, MEMBERSHIP = 1, 2
 
 
 def encode_rules(rules: Sequence[Rule]) -> bytes:
-    """Return rules as they stand in an entry and in the checkpoint."""
+    """Encode rules for an entry or the checkpoint."""
     parts = [RULE_COUNT.pack(len(rules))]
     for rule in rules:
         parts.append(KIND.pack(PERMISSION if isinstance(rule, Permission) else MEMBERSHIP))
@@ -37,7 +37,7 @@ def encode_rules(rules: Sequence[Rule]) -> bytes:
 def decode_rules(data: bytes, position: int) -> tuple[tuple[Rule, ...], int]:
     """Return the rules that begin at `position`, and where they end.
 
-    Raises EntryUnknown for a kind of a newer version, and struct.error or ValueError for what no version writes.
+    Raises EntryUnknown for a kind of a newer version, and struct.error or ValueError for malformed data.
     """
     (count,) = RULE_COUNT.unpack_from(data, position)
     position += RULE_COUNT.size
@@ -67,7 +67,7 @@ def encode_change(added: Sequence[Rule], removed: Sequence[Rule]) -> bytes:
 
 
 def decode_change(body: bytes, position: int) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
-    """Return the added and the removed rules of such a body, which stands at `position` of its entry.
+    """Return the added and the removed rules of a policy change.  `position` is the body's place in its entry, for errors.
 
     Raises EntryUnknown and EntryCorrupt.
     """
@@ -83,12 +83,12 @@ def decode_change(body: bytes, position: int) -> tuple[tuple[Rule, ...], tuple[R
 
 # --- Users ----------------------------------------------------------------------------------------
 #
-# The users of the cluster in the replicated state: the table, its changes, and its bytes in entries and in the checkpoint.
+# The replicated table of users, and its encoding in entries and in the checkpoint.
 #
 #     user          name; then credential_count u8 and the credentials
 #     credential    mechanism u8, iterations u32, salt, stored key, server key
 #
-# Texts and bytes are those of consumer groups; docs/change/formats.md has them as tables.  Passwords are nowhere.
+# Texts and byte strings are encoded as for consumer groups (docs/change/formats.md).  Passwords are never stored.
 
 
 CREDENTIAL_COUNT = struct.Struct("<B")
@@ -106,7 +106,7 @@ def encode_user(user: StoredUser) -> bytes:
 
 
 def decode_user(data: bytes) -> StoredUser:
-    """Raises struct.error or ValueError for what no version writes."""
+    """Decode a user.  Raises struct.error or ValueError for malformed data."""
     fields = FieldReader(data)
     name = fields.text()
     credentials = []
@@ -133,9 +133,9 @@ class UserTable:
     """All users, in the order in which they were added."""
 
     def __init__(self, rows: Iterable[bytes] = ()) -> None:
-        """rows: what `rows` was.  Raises struct.error or ValueError for others."""
+        """Restore the table from the result of `rows()`.  Raises struct.error or ValueError for a malformed row."""
         self._users: dict[str, StoredUser] = {}
-        # Of the checkpoint, which takes them as they are.
+        # The encoded users, ready for the checkpoint.
         self._rows: dict[str, bytes] = {}
         for row in rows:
             self._put(decode_user(row))
@@ -153,7 +153,7 @@ class UserTable:
         return self._users.get(name)
 
     def check_set(self, user: StoredUser) -> DistlogError | None:
-        """Tell what refuses to set credentials."""
+        """Return an error if these credentials cannot be set, else None."""
         if problem := problem_of_user(user):
             return InvalidRequest("user", problem)
         if user.name not in self._users and len(self._users) >= USER_COUNT_MAX:
@@ -162,13 +162,13 @@ class UserTable:
         return None
 
     def check_remove(self, name: str, mechanisms: Sequence[Mechanism]) -> DistlogError | None:
-        """Tell what refuses to remove a user, or some of its credentials."""
+        """Return an error if the user or one of these credentials does not exist, else None."""
         found = self._users.get(name)
         if found is None or any(found.credential(each) is None for each in mechanisms):
             return UserNotFound(name)
         return None
 
-    # --- Change: `check_...` has said None ---
+    # --- Changes: call these only after `check_...` has returned None ---
 
     def set(self, user: StoredUser) -> None:
         """Add a user, or replace its credentials for the mechanisms that `user` has."""
@@ -176,7 +176,7 @@ class UserTable:
         self._put(user if found is None else found.changed(user.credentials))
 
     def remove(self, name: str, mechanisms: tuple[Mechanism, ...]) -> None:
-        """Remove these credentials of a user, and with the last one the user; none: all."""
+        """Remove a user's credentials for `mechanisms`, or all if it is empty.  A user with no credentials left is removed."""
         left = self._users[name].without(mechanisms) if mechanisms else None
         if left is None:
             del self._users[name], self._rows[name]

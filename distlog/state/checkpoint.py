@@ -1,11 +1,11 @@
-"""The checkpoint: everything that the entries up to one raft index have led to, except the records themselves.
+"""The checkpoint: a snapshot of the replicated state at one raft index, without the records.
 
-One file, one codec; docs/change/formats.md has it as tables.  The body is replicated state, so nodes at the same index
-have the same body; what concerns one node alone, the journal's durable sequence, is in the header.
+The checkpoint is one file (docs/change/formats.md).  Its body is replicated state, so nodes at the same index have the same body.  The
+header holds the only local value, the journal's durable sequence.
 
-Steps: `StateMachine.capture` on the event loop gives a `CheckpointImage`, which never changes; in a worker
-`sync_logs` makes the logs durable up to its marks, and `write_checkpoint` replaces the file.  A crash at any point leaves
-the old checkpoint whole or the new one, and only a new one that is durable lets the journal forget.
+`StateMachine.capture` returns an immutable `CheckpointImage` on the event loop.  The image's `syncs` then make the logs durable up to their
+marks, and a worker replaces the file with `write_checkpoint`.  A crash at any point leaves either the old or the new checkpoint intact.
+The journal may be compacted only after the new checkpoint is durable.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
 MAGIC = b"distlogC"
-# Version 3 is the first that was released.  Version 4 is written where the configuration has a target, which version 3 does not know, and
-# version 5 where there is a policy.  Version 6 has the cluster's level, and is written above level 1.
+# Version 3 is the first released one.  Version 4 adds the configuration's target, version 5 the policy, and version 6 the cluster level (if
+# above 1).  A node writes the oldest version that can hold its state.
 VERSION, VERSION_WITHOUT_LEVEL, VERSION_WITHOUT_POLICY, VERSION_WITHOUT_TARGET = 6, 5, 4, 3
 FIRST_VERSION = 3
 # magic, version, zero, durable_sequence, body_size, body_crc32c; then the CRC32C of these.
@@ -49,7 +49,7 @@ HEADER_CRC = struct.Struct("<I")
 BODY_HEAD = struct.Struct("<qIIII")
 # raft_index, term, payload size; then the payload.
 ENTRY_HEAD = struct.Struct("<QQQ")
-# The entry that the configuration comes from.
+# The raft index of the configuration's entry.
 CONFIGURATION_HEAD = struct.Struct("<Q")
 STRING_SIZE = struct.Struct("<H")
 # topic_id; limits: store_size_max, row_count_max; mark: start_offset, next_offset, last_timestamp_ms, segment_base_offset,
@@ -61,7 +61,7 @@ LEVEL = struct.Struct("<I")
 # kind, zero, row_count, size of the rows in bytes; then the rows, each with its size before it.
 SECTION_HEAD = struct.Struct("<HHIQ")
 ROW_SIZE = struct.Struct("<I")
-# What the rows of each kind are: consumer groups, their committed offsets, users, and settings of topics.
+# Section kinds: consumer groups, their committed offsets, users, and settings of topics.
 GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS = 1, 2, 4, 5
 SECTIONS = (GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS)
 # Rows joined at once: about 1 MiB, so that the worker never holds the interpreter's lock for milliseconds.
@@ -70,10 +70,10 @@ TEMPORARY_SUFFIX = ".new"
 
 
 class TopicImage(NamedTuple):
-    """One partition: of which topic, and how far its log goes.  A plain tuple: a checkpoint makes thousands at once."""
+    """The checkpointed state of one partition.  It is a plain tuple because a checkpoint creates thousands at once."""
 
     topic_id: int
-    # Of the log: `distlog.partitions`.
+    # The log name (see `distlog.partitions`).
     name: str
     limits: SegmentLimits
     mark: LogMark
@@ -81,7 +81,7 @@ class TopicImage(NamedTuple):
 
     @property
     def has_files(self) -> bool:
-        """Tell whether the log has a directory: the first append makes that of a partition above 0."""
+        """Tell whether the log has a directory.  A partition above 0 gets one with its first append."""
         return self.mark != EMPTY_MARK or SEPARATOR not in self.name
 
 
@@ -102,12 +102,12 @@ class CheckpointImage:
     # Rows of the producer table, the least recently used first.
     producer_rows: Sequence[bytes]
     policy: Policy = NO_POLICY
-    # Of the cluster: which parts of the format its members may write.
+    # The cluster level, which determines the parts of the format that members may write.
     level: int = FIRST_LEVEL
-    # Rows by the kind of their section, at least one; this module does not look into them.
+    # Section kind -> rows.  Each section has at least one row.  The rows are opaque to this module.
     sections: Mapping[int, Sequence[bytes]] = field(default_factory=dict)
-    # What begins to make the logs durable, at least up to their marks: called on the event loop, a few at a time, each returns what
-    # does the rest in a worker.  Nothing in an image that was read from a file.
+    # Functions that start to sync the logs, at least up to their marks.  Call them on the event loop, a few at a time.  Each returns a
+    # function that finishes the sync in a worker.  Empty in an image that was read from a file.
     syncs: Sequence[Callable[[], Callable[[], None]]] = field(default=(), compare=False, repr=False)
 
     @property
@@ -119,7 +119,7 @@ class CheckpointImage:
         return self.last.term
 
     def sync_logs(self) -> None:
-        """Make every log durable up to its mark, where no event loop runs.  Blocks.  A failed sync must stop the process."""
+        """Make every log durable up to its mark, for callers without an event loop.  Blocks.  A failed sync must stop the process."""
         for begin in self.syncs:
             begin()()
 
@@ -130,7 +130,7 @@ class CheckpointImage:
 def write_checkpoint(disk: Disk, path: str, image: CheckpointImage) -> None:
     """Replace the checkpoint by `image`, whose logs are synced.  Blocks; durable on return.
 
-    Raises StorageFull, the old checkpoint being untouched, and DiskFailed, after which the process must stop.
+    Raises StorageFull, which leaves the old checkpoint intact, and DiskFailed, after which the process must stop.
     """
     temporary = path + TEMPORARY_SUFFIX
     _remove_if_there(disk, temporary)
@@ -150,7 +150,7 @@ def write_checkpoint(disk: Disk, path: str, image: CheckpointImage) -> None:
 def read_checkpoint(disk: Disk, path: str) -> CheckpointImage | None:
     """Return the checkpoint, or None if there never was one.
 
-    Raises CorruptCheckpoint if it is not what was written, and FormatUnsupported if a newer version wrote it.
+    Raises CorruptCheckpoint if the file is damaged, and FormatUnsupported if a newer version wrote it.
     """
     if not disk.exists(path):
         return None
@@ -184,7 +184,7 @@ def encode_checkpoint(image: CheckpointImage) -> list[bytes]:
 
 
 def _version(image: CheckpointImage) -> int:
-    """Return the oldest version that says all that there is to say."""
+    """Return the oldest format version that can represent `image`."""
     if image.level > FIRST_LEVEL:
         return VERSION
     if image.policy.rules:
@@ -240,7 +240,7 @@ def _encode_topic(topic: TopicImage) -> bytes:
 
 
 def decode_checkpoint(data: bytes, path: str) -> CheckpointImage:
-    """Parse and check a checkpoint's bytes; `path` is for the errors, which `read_checkpoint` names."""
+    """Parse and check a checkpoint's bytes.  Raises the same errors as `read_checkpoint`, and uses `path` only in them."""
     body_start = HEADER.size + HEADER_CRC.size
     if len(data) < body_start or data[: len(MAGIC)] != MAGIC:
         raise CorruptCheckpoint(path, "it is no checkpoint of distlog")
@@ -289,7 +289,7 @@ def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
 
 
 def _check_partitions(topics: Sequence[TopicImage]) -> None:
-    """Raise ValueError unless the partitions of each topic are there once, in order."""
+    """Raise ValueError unless the partitions of each topic appear exactly once, in order."""
     counts: dict[str, int] = {}
     for topic in topics:
         name, partition = split_log_name(topic.name)
@@ -303,7 +303,7 @@ class _Unknown(Exception):
 
 
 class _Reader:
-    """A cursor over a body.  Raises struct.error or ValueError where the body does not go on as it must."""
+    """A cursor over a body.  Raises struct.error or ValueError if the body is truncated or malformed."""
 
     def __init__(self, body: bytes, version: int) -> None:
         self._body = body
@@ -374,7 +374,7 @@ class _Reader:
         return level
 
     def sections(self) -> dict[int, list[bytes]]:
-        """Return what the rest of the body holds."""
+        """Read the sections in the rest of the body, and return their rows by kind."""
         found: dict[int, list[bytes]] = {}
         while self._position < len(self._body):
             if self._version < VERSION:

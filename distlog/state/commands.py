@@ -1,11 +1,11 @@
-"""What an entry may hold, and its bytes: docs/change/formats.md has them as tables.
+"""The commands that an entry can hold, and their encoding (docs/change/formats.md).
 
     entry     type u8 (100), version u8, kind u8, zero u16, command_count u32, timestamp_ms i64
     command   kind u8, flags u8, zero u16, body_size u32, body
 
 The type byte is pysyncobj's: 100 means that the rest is opaque to it.  Everything is little-endian.  An entry of an unknown
-version, with an unknown kind, or with reserved bits set was written by a newer version: it is never skipped, because a
-node that skips differs from the others for ever.  Nothing here looks at the state: `StateMachine.check` does.
+version, with an unknown kind, or with reserved bits set was written by a newer version.  A node never skips such an entry, because
+its state would diverge permanently.  This module checks only the format; `StateMachine.check` checks commands against the state.
 """
 
 from __future__ import annotations
@@ -48,16 +48,16 @@ from distlog.state.settings import (
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
-# The entry with which a leader begins its term, and every journal: it is pysyncobj's, and has no commands.
+# pysyncobj's no-op entry, which has no commands.  Every journal and every leader's term begins with one.
 NO_OP = b"\x01"
 ENTRY_TYPE_OPAQUE = 100
 ENTRY_VERSION = 1
 ENTRY_KIND_COMMANDS = 1
-# A new producer's id is made of the raft index and the command's position in its entry, which has 16 bits there.
+# A new producer's id combines the raft index with the command's position in the entry, and has 16 bits for the position.
 COMMAND_COUNT_MAX = 1 << 16
 
-# The level of the cluster says which parts of this format its members may write (cluster_level.py).  Level 1 is all that the first
-# release knows.
+# The cluster level determines the parts of this format that members may write (distlog/consensus/cluster_level.py).  The first release
+# supports only level 1.
 FIRST_LEVEL, HIGHEST_LEVEL = 1, 3
 
 APPEND, CREATE_TOPIC, TRIM_TOPIC, DELETE_TOPIC, OPEN_PRODUCER, CONFIGURE_TOPIC, CHANGE_POLICY = (
@@ -69,17 +69,17 @@ SET_USER, REMOVE_USER = 13, 14
 SET_TOPIC_SETTINGS = 15
 # The append carries a producer stamp.
 FLAG_PRODUCER = 1
-# It carries the offset that it must get.  (Bit 1 is for transactions.)
+# The append carries an expected offset.  (Bit 1 is reserved for transactions.)
 FLAG_EXPECTED_OFFSET = 4
-# The creation carries a retention, and the number of partitions if that is not 1.
+# CREATE_TOPIC carries a retention; it carries a partition count other than 1.
 FLAG_RETENTION, FLAG_PARTITIONS = 1, 2
-# The settings are those of a new topic: the body goes on as that of a creation, with its flags.
+# SET_TOPIC_SETTINGS creates a topic: a CREATE_TOPIC body follows the settings, and the CREATE_TOPIC flags apply.
 FLAG_CREATION = 4
-# The configuration changes the retention by size, by age.
+# CONFIGURE_TOPIC changes the retention size; it changes the retention age.
 FLAG_RETENTION_SIZE, FLAG_RETENTION_AGE = 1, 2
 # The producer speaks Kafka's protocol.
 FLAG_KAFKA = 1
-# The change may leave no rule at all, so that everybody may do everything.
+# CHANGE_POLICY may remove the last rule, which gives everybody full access.
 FLAG_OPEN = 1
 # The flags that a command of each kind may have; there are no others.
 FLAGS = {
@@ -104,9 +104,9 @@ ENTRY_HEADER = struct.Struct("<BBBHIq")
 COMMAND_HEADER = struct.Struct("<BBHI")
 APPEND_HEAD = struct.Struct("<Q")
 STAMPED_APPEND_HEAD = struct.Struct("<QQQII")
-# Behind the head, if its flag is set.
+# Follows the head if FLAG_EXPECTED_OFFSET is set.
 EXPECTED_OFFSET = struct.Struct("<Q")
-# Of the limits; then, if its flag is set, each of the next two, and then the name.
+# The segment limits.  RETENTION and PARTITION_COUNT follow, each only if its flag is set, and then the name.
 CREATE_TOPIC_HEAD = struct.Struct("<QQ")
 RETENTION = struct.Struct("<QQ")
 PARTITION_COUNT = struct.Struct("<I")
@@ -125,7 +125,7 @@ KAFKA_SEQUENCE_COUNT = 1 << 31
 
 @dataclass(frozen=True, slots=True)
 class ProducerStamp:
-    """Which append of which instance of a producer this is.  Sequences start at 0 in each epoch and topic."""
+    """Identifies an append by its producer, epoch and sequence.  Sequences start at 0 in each epoch and partition."""
 
     producer_id: int
     epoch: int
@@ -147,7 +147,7 @@ class Append:
     topic_id: int
     block: Block
     producer: ProducerStamp | None = None
-    # The offset that its first record must get, or nothing is appended; None: whichever comes next.
+    # If set, the append succeeds only if its first record gets this offset.
     expected_offset: int | None = None
 
 
@@ -155,7 +155,7 @@ class Append:
 class CreateTopic:
     """Create an empty topic.
 
-    Each partition has an id of its own.  The first id that an entry gives is its raft index, and each further one adds 1 << 48.
+    Each partition has an id of its own.  The first id that an entry assigns is its raft index, and each further one adds 1 << 48.
     """
 
     name: str
@@ -167,7 +167,7 @@ class CreateTopic:
 
 @dataclass(frozen=True, slots=True)
 class AddPartitions:
-    """Give a topic more partitions, so that it has `partition_count`.  Their ids are as those of a creation."""
+    """Give a topic more partitions, so that it has `partition_count`.  Their ids are assigned as in `CreateTopic`."""
 
     topic_id: int
     partition_count: int
@@ -175,7 +175,7 @@ class AddPartitions:
 
 @dataclass(frozen=True, slots=True)
 class ConfigureTopic:
-    """Change how much of a topic is kept: bytes, milliseconds, 0 for everything; None leaves it as it is."""
+    """Change a topic's retention, in bytes and milliseconds.  0 means no limit, and None leaves the value unchanged."""
 
     topic_id: int
     retention_size: int | None
@@ -184,7 +184,7 @@ class ConfigureTopic:
 
 @dataclass(frozen=True, slots=True)
 class SetTopicSettings:
-    """Change settings of a topic, all together."""
+    """Change settings of a topic atomically."""
 
     topic_id: int
     change: SettingsChange
@@ -192,7 +192,7 @@ class SetTopicSettings:
 
 @dataclass(frozen=True, slots=True)
 class TrimTopic:
-    """Forget the records of one partition below `start_offset`."""
+    """Drop the records of one partition below `start_offset`."""
 
     topic_id: int
     start_offset: int
@@ -209,7 +209,7 @@ class DeleteTopic:
 class OpenProducer:
     """Open a new producer (id 0), or begin a new epoch of a known one, which fences its older instances.
 
-    A Kafka producer is always a new one, and the id is the one that it gets.
+    A Kafka producer is always new, and `producer_id` is the id to give it.
     """
 
     producer_id: int
@@ -218,27 +218,27 @@ class OpenProducer:
 
 @dataclass(frozen=True, slots=True)
 class ChangePolicy:
-    """Add rules to the policy, then remove others, all together.  What is there already, or is not there, is no mistake."""
+    """Add rules to the policy and then remove others, atomically.  Adding an existing rule or removing a missing one is not an error."""
 
     added: tuple[Rule, ...]
     removed: tuple[Rule, ...]
-    # Whether no rule may be left, after which everybody may do everything.
+    # Allows the change to remove the last rule, which gives everybody full access.
     may_open: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class RaiseLevel:
-    """Let the members write what `level` adds to the format.  The level never falls."""
+    """Raise the cluster level, so that members may write the parts of the format that `level` adds.  The level never decreases."""
 
     level: int
 
 
 @dataclass(frozen=True, slots=True)
 class CommitOffsets:
-    """Remember how far a consumer group has read."""
+    """Commit offsets for a consumer group."""
 
     group: str
-    # "" and -1: somebody from outside of the group, which has no members then.
+    # member_id "" with generation -1 is a commit from outside the group, allowed only while the group has no members.
     member_id: str
     generation: int
     offsets: tuple[CommittedOffset, ...]
@@ -246,14 +246,14 @@ class CommitOffsets:
 
 @dataclass(frozen=True, slots=True)
 class StoreGroup:
-    """Remember a finished rebalance of a consumer group."""
+    """Store the result of a consumer group's completed rebalance."""
 
     group: StoredGroup
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetOffsets:
-    """Forget what a consumer group has committed for some partitions, each by topic id and number; for none: the whole group."""
+    """Delete a group's committed offsets for the given (topic id, partition) pairs.  With no pairs, delete the whole group."""
 
     group: str
     partitions: tuple[tuple[int, int], ...] = ()
@@ -268,13 +268,13 @@ class SetUser:
 
 @dataclass(frozen=True, slots=True)
 class RemoveUser:
-    """Remove the credentials of a user for some mechanisms, and with the last one the user; for none: all."""
+    """Remove a user's credentials for `mechanisms`, or all if it is empty.  A user with no credentials left is removed."""
 
     name: str
     mechanisms: tuple[Mechanism, ...] = ()
 
 
-# Commands that are a few numbers, and are applied by themselves.
+# Commands whose body is a few fixed-size numbers.  Unlike appends, they are applied one by one.
 SmallCommand = TrimTopic | DeleteTopic | OpenProducer | ConfigureTopic | RaiseLevel | AddPartitions
 GroupCommand = CommitOffsets | StoreGroup | ForgetOffsets
 UserCommand = SetUser | RemoveUser
@@ -309,7 +309,7 @@ def encode_entry(commands: Sequence[Command], timestamp_ms: int) -> bytes:
 
 
 def command_size(command: Command) -> int:
-    """Return the bytes that a command takes in an entry, which itself takes ENTRY_HEADER.size."""
+    """Return the encoded size of a command.  The entry's header adds ENTRY_HEADER.size once."""
     if isinstance(command, Append):
         head = APPEND_HEAD if command.producer is None else STAMPED_APPEND_HEAD
         expected_size = 0 if command.expected_offset is None else EXPECTED_OFFSET.size
@@ -387,10 +387,10 @@ def _encode_create(command: CreateTopic) -> tuple[int, int, bytes]:
 
 
 def decode_entry(payload: bytes) -> Entry:
-    """Parse and check an entry's payload, the type byte included.
+    """Parse and check an entry's payload, including the type byte.
 
-    Raises EntryUnknown for what a newer version wrote and EntryCorrupt for what no version writes.  Either must stop the
-    node before anything of the entry is applied.
+    Raises EntryUnknown if a newer version wrote the entry, and EntryCorrupt if it is malformed.  In both cases the node must stop before it
+    applies any part of the entry.
     """
     if len(payload) < ENTRY_HEADER.size:
         raise EntryCorrupt(position=len(payload), problem="shorter than its header")
@@ -477,7 +477,7 @@ def _decode_create(payload: bytes, start: int, end: int, flags: int) -> CreateTo
         raise EntryCorrupt(position=start, problem="the topic creation is shorter than its header")
     limits = SegmentLimits(*CREATE_TOPIC_HEAD.unpack_from(payload, start))
     retention, partition_count = KEEP_ALL, 1
-    # Without the flag it is the same topic: each command has one form.
+    # Each command has exactly one encoding, so a flag that comes with the default value is corruption.
     if has_retention:
         retention = Retention(*RETENTION.unpack_from(payload, retention_start))
         if retention == KEEP_ALL:

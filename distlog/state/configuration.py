@@ -1,9 +1,10 @@
-"""Who belongs to the cluster: its voters and learners, each bound to one data directory, and where they are reached.
+"""The cluster's membership: its voters and learners, their data directories, and their addresses.
 
-A member is its node id and its directory's random id.  A wiped node comes back with another directory id and is no member any more:
-it must not vote away what the old directory had acknowledged.  For the same reason an identity that was removed never comes back.
+A member's identity is its node id plus the random id of its data directory.  A wiped node returns with a new directory id and is no longer
+a member: its vote could elect a leader that lacks entries which the old directory acknowledged.  For the same reason a removed identity can
+never rejoin.
 
-A configuration is replaced as a whole, by an entry of the log that holds all of it (docs/change/formats.md).
+Each change is one journal entry that holds the whole new configuration (docs/change/formats.md).
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from distlog.state.commands import ENTRY_HEADER, ENTRY_TYPE_OPAQUE, ENTRY_VERSIO
 
 CLUSTER_ID_LENGTH = 16
 MEMBER_COUNT_MAX = 32
-# Of the removed identities the oldest are forgotten beyond this: a directory that once belonged to the cluster cannot join again anyway.
+# Beyond this count the oldest removed identities are dropped.  A directory that once belonged to the cluster cannot rejoin anyway.
 REMOVED_COUNT_MAX = 1024
 STRING_SIZE_MAX = 255
 
@@ -33,7 +34,7 @@ Value = TypeVar("Value")
 
 
 class Addresses(NamedTuple):
-    """HOST:PORT where the other members, and where clients, reach a member; "" if it has not told."""
+    """A member's HOST:PORT for peers and for clients; "" if the member has not announced it."""
 
     peer: str = ""
     client: str = ""
@@ -48,24 +49,24 @@ class Configuration:
 
     cluster_id: str
     voters: Mapping[str, str]
-    # Sent everything, counted for nothing.
+    # Learners receive all entries, but count towards no quorum.
     learners: Mapping[str, str] = field(default_factory=dict)
-    # Of those members that have told; a fixed set has none, since everybody was given them at start.
+    # The addresses that members have announced.  Empty for a fixed set of nodes, which all get the addresses at startup.
     addresses: Mapping[str, Addresses] = field(default_factory=dict)
     # (node id, directory id) of former members, oldest first.
     removed: tuple[tuple[str, str], ...] = ()
-    # The entry that it comes from; 1: it is what the cluster was formed with.
+    # The index of this configuration's entry; 1 for the initial configuration.
     raft_index: int = 1
-    # How many voters there are meant to be: further members learn, and take the place of one that has failed.  0: whoever joins votes.
+    # The desired number of voters.  Further members stay learners until they replace a failed voter.  0: every member becomes a voter.
     target: int = 0
 
     @classmethod
     def form(cls, voters: Mapping[str, str]) -> Configuration:
-        """Return the first configuration of the cluster of these nodes.
+        """Return the initial configuration of a cluster with these voters.
 
-        The cluster's id follows from the voters (the first 16 hex digits of SHA-256 over the sorted lines "id=directory_id"), so
-        nodes that saw the same directories form the same cluster without having to agree on anything else, and nodes
-        that did not are never mistaken for members of one.  Ids hold no white space.
+        The cluster id is derived from the voters: the first 16 hex digits of SHA-256 over the sorted lines "id=directory_id".  Nodes that
+        saw the same directories therefore form the same cluster without further agreement, and nodes that saw different ones get different
+        cluster ids.  Ids contain no white space.
         """
         ordered = dict(sorted(voters.items()))
         lines = "\n".join(f"{node_id}={directory}" for node_id, directory in ordered.items())
@@ -78,18 +79,18 @@ class Configuration:
         return dict(sorted({**self.voters, **self.learners}.items()))
 
     def directory_of(self, node_id: str) -> str | None:
-        """Return the directory id of a member; None if it is none."""
+        """Return the directory id of a member; None if the node is not a member."""
         return self.voters.get(node_id) or self.learners.get(node_id)
 
     def addresses_of(self, node_id: str) -> Addresses:
         return self.addresses.get(node_id, NOWHERE)
 
-    # --- Changes, of which each is one entry ---------------------------------------------------
+    # --- Changes: each takes one entry ---------------------------------------------------------
 
     def with_learner(
         self, node_id: str, directory_id: str, addresses: Mapping[str, Addresses]
     ) -> Configuration:
-        """Return it with one more member, and with the addresses of those that have none in it."""
+        """Return a copy with a new learner.  `addresses` gives the learner's addresses, and fills in those that other members lack."""
         assert self.directory_of(node_id) is None, "a node id has one identity at a time"
         assert (node_id, directory_id) not in self.removed, "an identity is never used again"
         learners = dict(sorted({**self.learners, node_id: directory_id}.items()))
@@ -99,13 +100,13 @@ class Configuration:
         return replace(self, learners=learners, addresses=located)
 
     def with_voter(self, node_id: str) -> Configuration:
-        """Return it with a learner that has become a voter."""
+        """Return a copy in which the learner is promoted to voter."""
         learners = dict(self.learners)
         voters = dict(sorted({**self.voters, node_id: learners.pop(node_id)}.items()))
         return replace(self, voters=voters, learners=learners)
 
     def without(self, node_id: str) -> Configuration:
-        """Return it without a member, whose identity never comes back."""
+        """Return a copy without this member, whose identity can never rejoin."""
         directory_id = self.directory_of(node_id)
         assert directory_id is not None
         removed = (*self.removed, (node_id, directory_id))[-REMOVED_COUNT_MAX:]
@@ -118,18 +119,18 @@ class Configuration:
         )
 
     def at(self, node_id: str, addresses: Addresses) -> Configuration:
-        """Return it with a member that is reached elsewhere."""
+        """Return a copy with new addresses for this member."""
         assert self.directory_of(node_id) is not None
         located = dict(sorted({**self.addresses, node_id: addresses}.items()))
         return replace(self, addresses=located)
 
     def located(self, addresses: Mapping[str, Addresses]) -> Configuration:
-        """Return it with the addresses of members that have none in it."""
+        """Return a copy with missing addresses filled in from `addresses`."""
         known = {**addresses, **self.addresses}
         return replace(self, addresses={each: known[each] for each in sorted(known)})
 
     def meant_for(self, target: int) -> Configuration:
-        """Return it with another number of voters that it is meant to have."""
+        """Return a copy with a new target number of voters."""
         assert 0 <= target <= MEMBER_COUNT_MAX
         return replace(self, target=target)
 
@@ -142,7 +143,7 @@ def _without(known: Mapping[str, Value], node_id: str) -> dict[str, Value]:
 
 
 def encode_configuration_entry(configuration: Configuration, timestamp_ms: int) -> bytes:
-    """Return the payload of the entry by which `configuration` comes into force."""
+    """Return the payload of the entry that puts `configuration` into effect."""
     header = ENTRY_HEADER.pack(*CONFIGURATION_START, 0, configuration.target, timestamp_ms)
     return header + encode_configuration(configuration)
 
@@ -150,7 +151,7 @@ def encode_configuration_entry(configuration: Configuration, timestamp_ms: int) 
 def decode_configuration_entry(payload: bytes, raft_index: int) -> tuple[Configuration, int]:
     """Return the configuration of an entry, and the entry's time.
 
-    Raises EntryUnknown for what a newer version wrote and EntryCorrupt for what no version writes.
+    Raises EntryUnknown if a newer version wrote the entry, and EntryCorrupt if it is malformed.
     """
     if len(payload) < ENTRY_HEADER.size:
         raise EntryCorrupt(position=len(payload), problem="shorter than its header")
@@ -167,7 +168,7 @@ def decode_configuration_entry(payload: bytes, raft_index: int) -> tuple[Configu
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Return the bytes of a configuration, as an entry and the checkpoint have them: all but its raft index and target."""
+    """Encode a configuration for an entry or the checkpoint, without its raft index and target."""
     members, removed = configuration.members, configuration.removed
     parts = [_string(configuration.cluster_id), COUNTS.pack(len(members), len(removed))]
     for node_id, directory_id in members.items():

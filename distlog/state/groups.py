@@ -1,6 +1,6 @@
-"""Commands about consumer groups in entries: docs/change/formats.md has the bytes as tables.
+"""The encoding of consumer group commands (docs/change/formats.md).
 
-Every function that reads raises struct.error or ValueError for what no version writes.
+Every decoder raises struct.error or ValueError for malformed data.
 """
 
 from __future__ import annotations

@@ -1,13 +1,14 @@
-"""Which batches of which Kafka producers were applied: what makes a retry by a Kafka client harmless.
+"""Deduplication for idempotent Kafka producers: a table of applied batches that makes retries safe.
 
-Kafka's clients raise the epoch of a producer by themselves when they hear that a sequence is wrong or that the producer is
-not known, and they do so in one partition after the other.  So the epoch belongs to a window: one for each producer and log,
-with the next sequence and the last 5 batches.  A batch with sequence 0 begins a window, or a new epoch of it.  Opening a
-producer stores nothing: it gets an id, and the id is random.  So a client that has outlived its cluster, and goes on at
-another one, never has the id of a new producer, whose first batches would then look like repeats.
+The table has one window for each producer and log, with the epoch, the next sequence and the last 5 batches.  The epoch belongs to the
+window because Kafka clients bump it on their own, one partition at a time, after an out-of-sequence or unknown-producer error.  A batch
+with sequence 0 starts a window, or a new epoch in it.
 
-The table is replicated state: everything here follows from the entries alone, their time included.  Each window is one
-immutable row of bytes, which is also what a checkpoint holds (docs/change/formats.md).
+Opening a producer stores nothing and only assigns a random id.  A client that outlives its cluster and continues on another one therefore
+does not share its id with a new producer, whose first batches would then look like duplicates.
+
+The table is replicated state: it depends only on the entries and their timestamps.  Each window is one immutable row of bytes, which the
+checkpoint stores unchanged (docs/change/formats.md).
 """
 
 from __future__ import annotations
@@ -28,23 +29,23 @@ from distlog.errors import (
 )
 from distlog.state.commands import KAFKA_SEQUENCE_COUNT, ProducerStamp
 
-# Batches that a window remembers, and so the requests that a producer may have unanswered in one log: Kafka's clients have no more.
+# Batches that a window remembers.  This limits a producer's in-flight requests per log; Kafka clients have the same limit.
 BATCH_COUNT = 5
 # Kafka's epochs are 15 bits wide.  A client whose epoch is the highest one opens a new producer.
 EPOCH_MAX = (1 << 15) - 1
 
 # A row: {producer_id, last_used_ms, epoch, ROW_MARK, log_id, next sequence}; then the batches, the newest last.
 ROW_START = struct.Struct("<QqIIQQ")
-# Where the row of another producer (producers.py) counts its topics: it never has so many.
+# Marks a Kafka row.  A native producer's row (producers.py) has its topic count in this field, which is never this high.
 ROW_MARK = (1 << 32) - 1
-# A batch: {first sequence, record count, first offset}.  One that is not there yet has no records.
+# A batch: {first sequence, record count, first offset}.  An unused slot has a record count of 0.
 BATCH = struct.Struct("<IIQ")
 NO_BATCHES = bytes(BATCH_COUNT * BATCH.size)
 ROW_SIZE = ROW_START.size + len(NO_BATCHES)
 
-# Windows that are dropped for their age each time one is added: bounded, so that no single entry costs milliseconds.
+# Adding a window drops at most this many expired ones, so that no single entry costs milliseconds.
 EXPIRED_AT_ONCE_COUNT = 16
-# {producer_id, log_id}.  Clients choose the first one, and hashes of bytes are the only ones that they cannot foresee.
+# {producer_id, log_id}, packed as bytes.  Clients choose the producer id, and could predict the hash of integers, but not of bytes.
 KEY = struct.Struct("<QQ")
 # Kafka's ids are signed numbers of 64 bits.  distlog's own producers have ids far below 2^62.
 ID_BITS = 63
@@ -52,13 +53,13 @@ ID_BITS = 63
 
 @dataclass(frozen=True, slots=True)
 class KafkaProducerLimits:
-    """Limits of the replicated state: the same on every node, or the nodes differ."""
+    """Limits of the replicated state.  They must be the same on every node, or the replicas diverge."""
 
     window_count_max: int = 200_000
-    # Replicated time after which a window that is not used is forgotten: 7 days.
+    # An unused window expires after this much replicated time: 7 days.
     idle_ms_max: int = 7 * 24 * 3600 * 1000
-    # Until then a client may repeat a batch, so its window stays even when there is no room for another: 10 minutes.  Clients give
-    # up after 2 to 5 minutes, unless they are told otherwise.
+    # A client may retry a batch for this long, so its window is not evicted even if the table is full: 10 minutes.  By default, clients
+    # give up after 2 to 5 minutes.
     retry_ms_max: int = 10 * 60 * 1000
 
 
@@ -66,7 +67,7 @@ LIMITS = KafkaProducerLimits()
 
 
 def new_producer_id(random: Random) -> int:
-    """Return an id that no producer has."""
+    """Return a random id in [2^62, 2^63), where a collision with another producer is very unlikely."""
     return 1 << ID_BITS - 1 | random.getrandbits(ID_BITS - 1)
 
 
@@ -82,7 +83,7 @@ class KafkaProducerTable:
     def restore(
         cls, rows: Iterable[bytes], limits: KafkaProducerLimits = LIMITS
     ) -> KafkaProducerTable:
-        """Return the table whose `capture` gave `rows`."""
+        """Rebuild a table from the rows that `capture` returned."""
         table = cls(limits)
         for row in rows:
             producer_id, _, _, _, log_id, _ = ROW_START.unpack_from(row)
@@ -91,14 +92,14 @@ class KafkaProducerTable:
 
     @property
     def count_max(self) -> int:
-        """How many windows it holds at most."""
+        """The maximum number of windows."""
         return self._limits.window_count_max
 
     def __len__(self) -> int:
         return len(self._rows)
 
     def capture(self) -> list[bytes]:
-        """Return the rows as they are now, the least recently used first; they never change."""
+        """Return a snapshot of the immutable rows, the least recently used first."""
         return list(self._rows.values())
 
     def check(
@@ -110,11 +111,9 @@ class KafkaProducerTable:
         now_ms: int,
         expected: int | None = None,
     ) -> int | DistlogError | None:
-        """Tell what an append with this stamp is: None, the next one; an offset, a repeat of the batch that begins there; or the
-        error that refuses it.
+        """Check an append's stamp.  Return None if it is next in sequence, the original base offset for a duplicate, or an error.
 
-        `now_ms` is replicated time.  `expected` is the sequence after the batches in flight, which the leader knows of and the
-        table does not.
+        `now_ms` is replicated time.  `expected` is the sequence after the batches in flight, which only the leader knows.
         """
         if not _is_possible(stamp):
             return InvalidRequest(
@@ -130,7 +129,7 @@ class KafkaProducerTable:
             return ProducerFenced(stamp.producer_id, epoch)
         if stamp.epoch > epoch:
             next_sequence = 0
-        # The one after the applied ones is right even when later ones are in flight: it was refused before it reached them.
+        # Accept the first unapplied sequence even while later ones are in flight: its first attempt was refused, and this is the retry.
         if stamp.sequence in (next_sequence, expected):
             return None
         if stamp.epoch == epoch:
@@ -144,9 +143,9 @@ class KafkaProducerTable:
     def _check_first(
         self, stamp: ProducerStamp, now_ms: int, expected: int | None
     ) -> DistlogError | None:
-        """Tell what refuses a batch of a producer that has no window in the log."""
+        """Check a batch from a producer that has no window in this log.  Return an error, or None to accept it."""
         if stamp.sequence not in (0, expected):
-            # A client that hears OutOfSequence in place of this may take it for a mistake of its own, and stop for good.
+            # Not OutOfSequence: a client may treat that as its own fatal error, and stop permanently.
             if expected is None:
                 return ProducerUnknown(stamp.producer_id)
             return OutOfSequence(stamp.producer_id, expected, stamp.sequence)
@@ -166,7 +165,7 @@ class KafkaProducerTable:
         *,
         now_ms: int,
     ) -> None:
-        """Remember that the append with this stamp, for which `check` said None, begins at `base_offset`."""
+        """Record that the append with this stamp begins at `base_offset`.  `check` must have returned None for it."""
         key = KEY.pack(stamp.producer_id, log_id)
         row = self._rows.pop(key, None)
         batches = NO_BATCHES
@@ -190,7 +189,7 @@ class KafkaProducerTable:
         )
 
     def _make_room(self, now_ms: int) -> None:
-        """Drop some of the windows that nobody uses, and the oldest one if there is no room for another."""
+        """Drop some expired windows, and the least recently used one if the table is still full."""
         surplus = len(self._rows) + 1 - self._limits.window_count_max
         for key in list(islice(self._rows, EXPIRED_AT_ONCE_COUNT)):
             is_idle = now_ms - _last_used_ms(self._rows[key]) > self._limits.idle_ms_max

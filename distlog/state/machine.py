@@ -1,13 +1,13 @@
-"""What the entries mean: topics, their logs, and the producers that wrote to them.
+"""The Raft state machine: it applies committed entries to topics, producers, consumer groups, users and the policy.
 
 `apply` is the only writer of the logs.  It uses no clock, no randomness and no local setting, so nodes that applied the
-same entries have the same bytes, on disk and in their checkpoints.  What can be refused is refused by one function, `check`:
-the leader asks it before it proposes, and `apply` asks it again, because only there everything before is known.  A refusal is a
-result like any other; an exception out of here means that this node cannot go on.
+same entries have the same bytes, on disk and in their checkpoints.  `check` validates commands.  The leader calls it before it
+proposes, and `apply` calls it again, because only then are all earlier commands applied.  A refusal is returned as an ordinary result.
+An exception from this module means that the node must stop.
 
     entry -> decode_entry -> apply -> check -> logs, producer table -> results
-    capture -> CheckpointImage -> (worker: syncs, write_checkpoint) -> checkpointed -> files go
-    read_checkpoint -> open: logs cut back to their marks -> apply what the journal has beyond
+    capture -> CheckpointImage -> (worker: syncs, write_checkpoint) -> checkpointed -> obsolete files are removed
+    read_checkpoint -> open: logs cut back to their marks -> apply the journal's later entries
 """
 
 from __future__ import annotations
@@ -125,11 +125,11 @@ FIRST_INDEX = 1
 DEFAULT_LIMITS = SegmentLimits(store_size_max=64 << 20, row_count_max=1 << 20)
 # Partitions of all topics.
 PARTITION_COUNT_MAX = 10_000
-# Ids have 63 bits: the first that an entry gives is its raft index, and it gives fewer than 2^15.
+# Ids fit in 63 bits: an entry assigns fewer than 2^15 of them, and the first is its raft index.
 TOPIC_ID_SHIFT = 48
 TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 RECORD_SIZE_MAX = 32 << 20
-# Of a Kafka batch, which has a header and may hold one record of that size.  Nodes refuse smaller ones already, by their own limits.
+# A Kafka batch may hold one record of RECORD_SIZE_MAX plus its header.  Nodes enforce their own lower limits earlier.
 KAFKA_BATCH_SIZE_MAX = RECORD_SIZE_MAX + (64 << 10)
 # Appends of one entry are stored as one batch up to this size.
 BATCH_SIZE_MAX = 4 << 20
@@ -146,7 +146,7 @@ class _Run:
 
 
 class StateMachine:
-    """The state of one group on one node.  All calls on the event loop."""
+    """The state of one Raft group on one node.  Call its methods on the event loop, unless they say otherwise."""
 
     def __init__(
         self,
@@ -161,21 +161,21 @@ class StateMachine:
         self.producers = producers
         self.kafka_producers = kafka_producers
         self.groups = groups
-        # Who may do what.  Replaced as a whole; `policy_changed` is called then.
+        # The access policy.  Each change replaces the whole object and calls `policy_changed`.
         self.policy: Policy = NO_POLICY
         self.policy_changed: Callable[[], None] = _ignore
-        # Who logs in with a password; `users_changed` is called when somebody else may, or with another one.
+        # The users that log in with a password.  Each change of a user or credential calls `users_changed`.
         self.users = UserTable()
         self.users_changed: Callable[[], None] = _ignore
-        # Which parts of the format the members may write; `level_raised` is called when it rises.
+        # The cluster level, which determines the parts of the format that members may write.  Raising it calls `level_raised`.
         self.level = FIRST_LEVEL
         self.level_raised: Callable[[], None] = _ignore
-        # The entry that this is the state after.
+        # The state reflects all entries up to and including this one.
         self.last_applied_index = FIRST_INDEX
         self.last_applied_term = 0
-        # What was appended here since the start, replays of the journal included.
+        # Totals of the appends since this state was opened, including those replayed from the journal.
         self.appended_batch_count = self.appended_record_count = self.appended_size = 0
-        # Of the entry being applied: the batches that it will become, by topic id, and the partitions that it has created.
+        # For the entry being applied: its unwritten batches by topic id, and the number of partitions that it has created.
         self._runs: dict[int, _Run] = {}
         self._created_count = 0
 
@@ -191,13 +191,14 @@ class StateMachine:
         journal_first_index: int,
         tell: Callable[[str], None] = lambda _words: None,
     ) -> StateMachine:
-        """Return the state as the checkpoint has it; None: as it was before the first entry of anybody.
+        """Restore the state from the checkpoint `image`, or return the initial state if `image` is None.
 
-        tell(words): called with how far that is.
+        `tell` receives progress messages.
 
-        Files of anything newer are cut back or removed, to be applied again from the journal, which begins at
-        `journal_first_index` (0: it is empty).  Raises CorruptCheckpoint if they would be lost by that, nothing being
-        removed then, and CorruptBatch if the segment in which a log ends is not what the checkpoint says.
+        Log data newer than the checkpoint is removed, to be applied again from the journal.  The journal begins at `journal_first_index` (0
+        if it is empty).  Raises CorruptCheckpoint, before removing anything, if there is no checkpoint and the journal cannot restore the
+        data.  Also raises CorruptCheckpoint for a malformed section, and CorruptBatch if a log's last segment does not match the
+        checkpoint.
         """
         disk.make_directory(topics_path)
         topics = Topics(disk, topics_path)
@@ -209,7 +210,7 @@ class StateMachine:
         topics.restore(image.topics, tell)
         others = [row for row in image.producer_rows if not is_kafka_row(row)]
         producers = ProducerTable.restore(topics.by_id, others, image.now_ms)
-        # `capture` puts them behind the others.
+        # `capture` puts the Kafka rows last.
         kafka_producers = KafkaProducerTable.restore(image.producer_rows[len(others) :])
         rows = image.sections.get(GROUPS, ()), image.sections.get(COMMITTED_OFFSETS, ())
         try:
@@ -231,16 +232,16 @@ class StateMachine:
         return machine
 
     def close(self) -> None:
-        """Close every log, once.  What is not in a checkpoint is applied again at the next start."""
+        """Close every log, once.  Entries after the last checkpoint are applied again at the next start."""
         if not self._is_closed:
-            # A second time the files may be those of another state already.
+            # By the time of a second call, the files may belong to another state machine.
             self._is_closed = True
             self._topics.close()
 
-    # --- What there is ---------------------------------------------------------------------------
+    # --- Lookups ---------------------------------------------------------------------------------
 
     def topics(self) -> Collection[Topic]:
-        """Return partition 0 of all topics, in the order of their creation; they have the others."""
+        """Return partition 0 of every topic, in creation order.  Each lists its topic's other partitions."""
         return [topic for topic in self._topics.by_id.values() if not topic.partition]
 
     def partitions(self) -> Collection[Topic]:
@@ -249,7 +250,7 @@ class StateMachine:
 
     @property
     def partitions_seen(self) -> tuple[int, int]:
-        """A value that is another one whenever partitions were created or deleted."""
+        """A value that changes whenever the set of partitions changes."""
         return len(self._topics.by_id), next(reversed(self._topics.by_id), 0)
 
     def topic_by_id(self, topic_id: int) -> Topic | None:
@@ -257,11 +258,11 @@ class StateMachine:
         return self._topics.by_id.get(topic_id)
 
     def topic_by_name(self, name: str) -> Topic | None:
-        """Return the partition with this log name: that of a topic is partition 0."""
+        """Return the partition with this log name.  A plain topic name gives partition 0."""
         return self._topics.by_name.get(name)
 
     def _whole_topic(self, topic_id: int) -> Topic | None:
-        """Return the topic with this id; the other partitions have ids that no topic has."""
+        """Return the topic with this id; None if the id is unknown or belongs to a partition above 0."""
         topic = self._topics.by_id.get(topic_id)
         return None if topic is None or topic.partition else topic
 
@@ -270,10 +271,10 @@ class StateMachine:
     def check(
         self, command: Command, expected: int | None = None
     ) -> AppendResult | DistlogError | None:
-        """Tell what applying `command` now would come to: None, it changes the state; an AppendResult, it repeats what was
-        applied already; or the error that refuses it.
+        """Check `command` against the current state.  Return None if it is accepted, an AppendResult for a duplicate, or an error.
 
-        `expected` is the producer's next sequence after those in flight (see `Admission`); `apply` gives none.
+        `expected` is the producer's next sequence after those in flight (see `Admission` in distlog/consensus/proposals.py).  `apply`
+        passes None.
         """
         match command:
             case Append():
@@ -310,14 +311,14 @@ class StateMachine:
     def check_append(
         self, command: Append, expected: int | None = None
     ) -> AppendResult | DistlogError | None:
-        """Tell what `check` does of an append."""
+        """Check an append, with the same results as `check`."""
         block = command.block
         if command.topic_id not in self._topics.by_id:
             return self._not_found(command.topic_id)
         if block.attributes & ~ATTRIBUTES_KNOWN:
             return InvalidRequest("attributes", f"unknown attributes {block.attributes:#x}")
         size_max = KAFKA_BATCH_SIZE_MAX if block.attributes & ATTRIBUTE_KAFKA else RECORD_SIZE_MAX
-        # Only a block that is larger than a frame may be can hold one that is.
+        # A block can hold an oversized frame only if the block itself exceeds the limit.
         if len(block.frames) > size_max + PREFIX_SIZE:
             frame_size = int(block.lengths.max())
             if frame_size > size_max:
@@ -330,8 +331,8 @@ class StateMachine:
                 return found
         if command.expected_offset is None:
             return None
-        # Only now: a repeat of what was written must find it.  Offsets never fall, so this holds as long as the topic is there.  A higher
-        # offset may still come; `_apply_append` decides.
+        # This follows the duplicate check, so that a retry gets its original result.  Offsets never decrease, so an expected offset that is
+        # too low stays too low while the topic exists.  A higher one may still be reached; `_apply_append` decides that.
         next_offset = self._next_offset(command.topic_id)
         if command.expected_offset < next_offset:
             return OffsetMismatch(command.expected_offset, next_offset)
@@ -345,7 +346,7 @@ class StateMachine:
     def _check_producer(
         self, stamp: ProducerStamp, command: Append, expected: int | None
     ) -> int | DistlogError | None:
-        """Tell what the producer's table says: None, an offset for a repeat, or the error that refuses the append."""
+        """Check the stamp in its producer table.  Return None to accept it, the original base offset for a duplicate, or an error."""
         if not stamp.is_kafka:
             return self.producers.check(stamp, command.topic_id, expected)
         if stamp.producer_id in self.producers:
@@ -383,11 +384,11 @@ class StateMachine:
         return self._check_room(command.partition_count)
 
     def _check_room(self, partition_count: int) -> DistlogError | None:
-        """Tell whether so many partitions may be created."""
+        """Return an error if `partition_count` more partitions would exceed the cluster's limit, else None."""
         room = PARTITION_COUNT_MAX - len(self._topics.by_id)
         if partition_count <= room:
             return None
-        # No refusal that clients repeat: only a deletion makes room.
+        # The error must not be retriable: only deleting a topic makes room.
         problem = (
             f"a cluster has at most {PARTITION_COUNT_MAX} partitions, those of all topics together, and there is room "
             f"for {room} more: delete topics, or ask for fewer partitions"
@@ -435,15 +436,15 @@ class StateMachine:
     # --- Apply -----------------------------------------------------------------------------------
 
     def apply_payload(self, raft_index: int, term: int, payload: bytes) -> list[Result]:
-        """Apply a committed entry as the journal has it; a no-op has no results.
+        """Decode and apply a committed journal entry.  No-op and configuration entries have no results.
 
-        Raises EntryUnknown or EntryCorrupt, nothing being applied: the node must stop.
+        Raises EntryUnknown or EntryCorrupt before applying anything.  The node must then stop.
         """
         if payload == NO_OP:
             self.apply_nothing(raft_index, term)
             return []
         if payload.startswith(CONFIGURATION_START):
-            # It has been in force since it was appended.  Its time counts as any entry's.
+            # A configuration takes effect when it is appended.  Applying it only advances replicated time, as other entries do.
             _, timestamp_ms = decode_configuration_entry(payload, raft_index)
             self.apply_nothing(raft_index, term)
             self.producers.advance(timestamp_ms)
@@ -451,14 +452,14 @@ class StateMachine:
         return self.apply(raft_index, term, decode_entry(payload))
 
     def apply_nothing(self, raft_index: int, term: int) -> None:
-        """Pass over an entry that concerns only Raft."""
+        """Advance the applied index and term.  An entry that concerns only Raft needs nothing more."""
         assert raft_index == self.last_applied_index + 1, "entries are applied in order, once"
         self.last_applied_index, self.last_applied_term = raft_index, term
 
     def apply(self, raft_index: int, term: int, entry: Entry) -> list[Result]:
         """Apply the next committed entry and return one result for each command, in order.
 
-        Never raises for anything that an entry can hold.  The disk's errors pass: the node must stop.
+        Invalid commands never raise.  Disk errors propagate, and the node must then stop.
         """
         self.apply_nothing(raft_index, term)
         self.producers.advance(entry.timestamp_ms)
@@ -571,7 +572,7 @@ class StateMachine:
             case RaiseLevel(level):
                 return self._apply_raise(level)
             case CommitOffsets(group, _, _, offsets):
-                # The topic of one may have been deleted meanwhile.
+                # An offset's topic may have been deleted since the commit was proposed.
                 known = [each for each in offsets if each.topic_id in self._topics.by_id]
                 self.groups.commit(group, known, self.producers.now_ms)
                 return OffsetsCommitted()
@@ -591,7 +592,7 @@ class StateMachine:
                 return UsersChanged()
 
     def _new_ids(self, count: int) -> Sequence[int]:
-        """Return ids for further partitions: almost always the raft index is the first one; the others are above any index."""
+        """Return ids for `count` new partitions.  An entry's first id is its raft index, and its further ids are above any raft index."""
         first = self._created_count
         self._created_count += count
         return [
@@ -627,20 +628,20 @@ class StateMachine:
         return self._topics.take_changed()
 
     def close_idle_files(self) -> None:
-        """Close the files that nobody uses at the moment, for want of descriptors.  From any thread."""
+        """Close idle files when the process runs out of descriptors.  Any thread may call this."""
         self._topics.close_idle_files()
 
     def drop_idle_files(self, path: str) -> None:
-        """Close what nobody uses of the segment with this store: its files were replaced.  From any thread."""
+        """Close the idle files of a segment that was replaced on disk.  `path` is its store file.  Any thread may call this."""
         self._topics.drop_idle_files(path)
 
     def take_damaged(self) -> set[str]:
-        """Return the paths of the stores in which a read found a changed batch since the last call."""
+        """Return the paths of the stores in which a read found a damaged batch since the last call."""
         return self._topics.take_damaged()
 
     @property
     def is_short_of_files(self) -> bool:
-        """Tell whether more logs are written to than may have files open before they are synced: a checkpoint is due."""
+        """Tell whether a checkpoint is due because too many unsynced logs need open files."""
         return self._topics.is_short_of_files
 
     # --- Checkpoint ------------------------------------------------------------------------------
@@ -653,9 +654,9 @@ class StateMachine:
         configuration: Configuration,
         durable_sequence: int,
     ) -> CheckpointImage:
-        """Return the state as it is now, after the entry `last`, with `previous` the one before it.
+        """Return a snapshot of the current state.  `last` is the last applied entry, and `previous` is the one before it.
 
-        One at a time: the image is written, or given up, before the next capture.
+        The caller must write or abandon the image before the next capture.
         """
         assert last.raft_index == self.last_applied_index == previous.raft_index + 1
         assert last.term == self.last_applied_term
@@ -682,25 +683,25 @@ class StateMachine:
         )
 
     def checkpointed(self, image: CheckpointImage) -> Callable[[], None]:
-        """Let go of the files that only an older checkpoint needed: `image` is durable.
+        """Release the files that only older checkpoints needed, now that `image` is durable.
 
-        What a reader holds stays until the next time, which may come with the same image; `are_files_held` tells.  Returns a
-        function that unlinks them: run it in a worker, once.
+        Returns a function that unlinks them: run it once, in a worker.  Files that a reader holds stay, and `are_files_held` becomes true.
+        A later call, which may pass the same image, releases them.
         """
         return self._topics.checkpointed(image.raft_index, image.topics)
 
     @property
     def are_files_held(self) -> bool:
-        """Tell whether a reader kept files that the last `checkpointed` would have let go of."""
+        """Tell whether the last `checkpointed` had to keep obsolete files because a reader held them."""
         return self._topics.are_files_held
 
 
 def _ignore() -> None:
-    """Nobody has asked to be told."""
+    """Do nothing: the default for the change callbacks."""
 
 
 def _require_all_entries(disk: Disk, path: str, journal_first_index: int) -> None:
-    """Refuse to begin from nothing where the journal cannot bring back what the logs hold."""
+    """Raise CorruptCheckpoint if the journal alone cannot rebuild the logs."""
     if journal_first_index > FIRST_INDEX:
         problem = f"there is no checkpoint, and the journal begins at entry {journal_first_index}"
         raise CorruptCheckpoint(path, problem)
@@ -724,11 +725,11 @@ def _check_retention(size: int, age_ms: int) -> InvalidRequest | None:
 
 # --- Changes of the policy ------------------------------------------------------------------------
 #
-# Which changes of the replicated policy are accepted: by the leader that proposes them, and by every node that applies them.
+# The leader validates a policy change before proposing it, and every node validates it again when applying it.
 
 
 def check_change(policy: Policy, command: ChangePolicy) -> DistlogError | None:
-    """Tell why a change of the policy is refused; None: it is not."""
+    """Return an error if the policy change is invalid, else None."""
     added, removed = command.added, command.removed
     if not added and not removed:
         return InvalidRequest("rules", "nothing is to be changed: name a rule")

@@ -1,13 +1,14 @@
-"""Which appends of which producers were applied: what makes a retry harmless.
+"""Deduplication for idempotent producers: a table of applied appends that makes retries safe.
 
-For every producer the table keeps its epoch and, for each topic that it wrote to in this epoch, the next sequence and the
-offsets of the last 16.  It is replicated state: everything here follows from the entries alone, their time included.
+For every producer the table keeps the epoch, and a window for each partition written in that epoch.  A window holds the next sequence and
+the base offsets of the last 16 appends.  A topic id here identifies one partition.  The table is replicated state: it depends only on the
+entries and their timestamps.
 
-Each producer is one immutable row of bytes, and the row is also what a checkpoint holds (docs/change/formats.md).  So the
-event loop captures 100,000 producers by copying references, a worker writes them by joining them, and the garbage
-collector, which does not track bytes, never walks them.
+Each producer is one immutable row of bytes, which the checkpoint stores unchanged (docs/change/formats.md).  So the event loop captures
+100,000 producers by copying references, and a worker writes them by joining them.  The garbage collector does not track bytes, so it never
+walks them.
 
-Kafka's producers have rules of their own, and a table of their own: kafka_producers.py.
+Kafka producers follow different rules and have their own table: kafka_producers.py.
 """
 
 from __future__ import annotations
@@ -28,11 +29,10 @@ from distlog.state.commands import ProducerStamp
 from distlog.state.kafka_producers import ROW_MARK as KAFKA_ROW_MARK
 from distlog.state.kafka_producers import ROW_SIZE as KAFKA_ROW_SIZE
 
-# Sequences that a window remembers, and so the requests that a producer may have unanswered: a client that lost 16 answers
-# can repeat all 16 requests.
+# Sequences that a window remembers.  This limits a producer's in-flight requests: a client that lost 16 responses can retry all 16.
 WINDOW_SEQUENCE_COUNT = 16
 EPOCH_MAX = (1 << 32) - 1
-# Overdue producers that are dropped each time another is opened: bounded, so that no single entry costs milliseconds.
+# Opening a producer drops at most this many expired ones, so that no single entry costs milliseconds.
 EXPIRED_AT_ONCE_COUNT = 16
 
 # A row: head {producer_id, last_used_ms, epoch, topic_count}, the topic ids, then a window for each topic.
@@ -46,14 +46,14 @@ LAST_USED_POSITION = 8
 
 @dataclass(frozen=True, slots=True)
 class ProducerLimits:
-    """Limits of the replicated state: the same on every node, or the nodes differ."""
+    """Limits of the replicated state.  They must be the same on every node, or the replicas diverge."""
 
     producer_count_max: int = 100_000
     # Windows of all producers together; most have one.
     window_count_max: int = 200_000
-    # Topics that one producer writes to in one epoch.
+    # Partitions that one producer may write to in one epoch.
     topic_count_max: int = 1_000
-    # Replicated time after which a producer that writes nothing is forgotten: 7 days.
+    # An idle producer expires after this much replicated time: 7 days.
     idle_ms_max: int = 7 * 24 * 3600 * 1000
 
 
@@ -71,7 +71,7 @@ class ProducerTable:
         self._rows: dict[int, bytes] = {}
         # Invariant: the sum of all rows' topic counts, <= window_count_max.
         self._window_count = 0
-        # Replicated time: the highest timestamp of any entry applied.  Never falls, whatever the leaders' clocks do.
+        # Replicated time: the highest timestamp of any entry applied.  Never decreases, whatever the leaders' clocks do.
         self.now_ms = 0
 
     @classmethod
@@ -82,7 +82,7 @@ class ProducerTable:
         now_ms: int,
         limits: ProducerLimits = LIMITS,
     ) -> ProducerTable:
-        """Return the table whose `capture` gave `rows` at replicated time `now_ms`."""
+        """Rebuild a table from the rows that `capture` returned at replicated time `now_ms`."""
         table = cls(topics, limits)
         table.now_ms = now_ms
         for row in rows:
@@ -93,7 +93,7 @@ class ProducerTable:
 
     @property
     def count_max(self) -> int:
-        """How many it holds at most."""
+        """The maximum number of producers."""
         return self._limits.producer_count_max
 
     def __len__(self) -> int:
@@ -103,18 +103,17 @@ class ProducerTable:
         return producer_id in self._rows
 
     def capture(self) -> list[bytes]:
-        """Return the rows as they are now, the least recently used first; they never change."""
+        """Return a snapshot of the immutable rows, the least recently used first."""
         return list(self._rows.values())
 
-    # --- What comes next -------------------------------------------------------------------------
+    # --- Check -----------------------------------------------------------------------------------
 
     def check(
         self, stamp: ProducerStamp, topic_id: int, expected: int | None = None
     ) -> int | DistlogError | None:
-        """Tell what an append with this stamp is: None, the next one; an offset, a repeat of the append that begins there;
-        or the error that refuses it.
+        """Check an append's stamp.  Return None if it is next in sequence, the original base offset for a duplicate, or an error.
 
-        `expected` is the sequence after those in flight, which the leader knows of and the table does not.
+        `expected` is the sequence after the appends in flight, which only the leader knows.
         """
         row = self._rows.get(stamp.producer_id)
         if row is None:
@@ -129,7 +128,7 @@ class ProducerTable:
         sequence = stamp.sequence
         if applied > sequence >= applied - WINDOW_SEQUENCE_COUNT:
             return int(U64.unpack_from(row, _slot_position(position, sequence))[0])
-        # The one after the applied ones is right even when later ones are in flight: it was refused before it reached them.
+        # Accept the first unapplied sequence even while later ones are in flight: its first attempt was refused, and this is the retry.
         if sequence != applied and sequence != expected:
             return OutOfSequence(
                 stamp.producer_id, applied if expected is None else expected, sequence
@@ -145,7 +144,7 @@ class ProducerTable:
         return Overloaded(queue="topics of one producer", limit=limit)
 
     def check_open(self, producer_id: int) -> DistlogError | None:
-        """Tell what refuses to open `producer_id`, which is 0 for a new one."""
+        """Return an error if `producer_id` cannot be opened, else None.  Id 0 requests a new producer."""
         if producer_id == 0:
             return None
         row = self._rows.get(producer_id)
@@ -158,14 +157,14 @@ class ProducerTable:
             return Overloaded(queue="epochs of one producer", limit=EPOCH_MAX)
         return None
 
-    # --- What was applied ------------------------------------------------------------------------
+    # --- Apply -----------------------------------------------------------------------------------
 
     def advance(self, timestamp_ms: int) -> None:
-        """Let replicated time reach an entry's timestamp."""
+        """Advance replicated time to an entry's timestamp, if that is later."""
         self.now_ms = max(self.now_ms, timestamp_ms)
 
     def record(self, stamp: ProducerStamp, topic_id: int, base_offset: int) -> None:
-        """Remember that the append with this stamp, for which `check` said None, begins at `base_offset`."""
+        """Record that the append with this stamp begins at `base_offset`.  `check` must have returned None for it."""
         row = self._rows.pop(stamp.producer_id)
         _, _, _, topic_count = HEAD.unpack_from(row)
         position = _window_position(row, topic_id, topic_count)
@@ -180,7 +179,7 @@ class ProducerTable:
             self._drop_oldest()
 
     def _add_window(self, row: bytes, topic_id: int, topic_count: int) -> tuple[bytes, int]:
-        """Return a row with an empty window for the topic, and the window's position.  Windows of deleted topics go."""
+        """Return a row with an empty window for the topic, and the window's position.  Drops the windows of deleted topics."""
         producer_id, last_used_ms, epoch, _ = HEAD.unpack_from(row)
         windows_start = HEAD.size + U64.size * topic_count
         topic_ids, windows = [], []
@@ -213,7 +212,7 @@ class ProducerTable:
         return producer_id, epoch
 
     def _drop_overdue(self) -> None:
-        # Only memory is at stake here: `check` never accepts an overdue producer, dropped or not.
+        # This only frees memory: `check` refuses an expired producer whether or not it was dropped.
         overdue = []
         for producer_id in islice(self._rows, EXPIRED_AT_ONCE_COUNT):
             _, last_used_ms, _, _ = HEAD.unpack_from(self._rows[producer_id])
@@ -242,7 +241,7 @@ class ProducerTable:
 
 
 def row_size(head: bytes | memoryview, position: int) -> int:
-    """Return the size of the row that begins at `position`, from its head, which must be there whole."""
+    """Return the size of the row that begins at `position`.  The buffer must contain the row's whole head."""
     topic_count = int(HEAD.unpack_from(head, position)[3])
     if topic_count == KAFKA_ROW_MARK:
         return KAFKA_ROW_SIZE

@@ -1,4 +1,4 @@
-"""What applying a command gives: one value for each, in order; a refusal is the error itself."""
+"""The results of applying an entry: one value for each command, in order.  The result of a refused command is its error."""
 
 from __future__ import annotations
 
@@ -14,41 +14,41 @@ class AppendResult:
 
     base_offset: int
     record_count: int
-    # This was a repeat: the offsets are those of the first time, and nothing was written now.
+    # True for a retry: nothing was written, and the offsets are those of the original append.
     duplicate: bool
 
 
 @dataclass(frozen=True, slots=True)
 class TopicCreated:
-    """The topic is there, and empty."""
+    """The topic was created, and is empty."""
 
     topic_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionsAdded:
-    """The topic has so many partitions now."""
+    """The topic now has `partition_count` partitions."""
 
     partition_count: int
 
 
 @dataclass(frozen=True, slots=True)
 class TopicTrimmed:
-    """Records below `start_offset` are gone; it may be higher than what was asked for."""
+    """Records below `start_offset` are gone; it may be higher than the requested offset."""
 
     start_offset: int
 
 
 @dataclass(frozen=True, slots=True)
 class TopicConfigured:
-    """This much of the topic is kept from now on."""
+    """The topic's settings were changed.  `retention` is the retention now in effect."""
 
     retention: Retention
 
 
 @dataclass(frozen=True, slots=True)
 class TopicDeleted:
-    """The topic is gone; one of the same name would be another."""
+    """The topic was deleted.  A new topic with the same name gets a different id."""
 
     topic_id: int
 
@@ -63,7 +63,7 @@ class ProducerOpened:
 
 @dataclass(frozen=True, slots=True)
 class PolicyChanged:
-    """How many rules the policy has now, and how many of the change made a difference."""
+    """The number of rules now in the policy, and the numbers actually added and removed."""
 
     rule_count: int
     added_count: int
@@ -72,31 +72,31 @@ class PolicyChanged:
 
 @dataclass(frozen=True, slots=True)
 class LevelRaised:
-    """The level of the cluster now."""
+    """The cluster level after the command."""
 
     level: int
 
 
 @dataclass(frozen=True, slots=True)
 class OffsetsCommitted:
-    """The group goes on from there, whoever reads for it."""
+    """The offsets were committed.  Any consumer of the group resumes from them."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupStored:
-    """A later leader knows the members of this generation."""
+    """The members of this generation were stored, so a later leader can restore the group."""
 
     generation: int
 
 
 @dataclass(frozen=True, slots=True)
 class OffsetsForgotten:
-    """The group begins anew with these partitions."""
+    """The group's committed offsets for these partitions were deleted."""
 
 
 @dataclass(frozen=True, slots=True)
 class UsersChanged:
-    """The user is as the command has it."""
+    """The user was added, changed or removed."""
 
 
 Result = (

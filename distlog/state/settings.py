@@ -1,10 +1,10 @@
-"""The settings of a topic: how much it keeps, when its segments are full, and how large its records may be.
+"""The settings of a topic: retention, segment limits and maximum record size.
 
-    TopicConfiguration    what holds
-    SettingsChange        what is to change: the body of a command
-    TopicSettings         what level 3 has added: rows of a section of the checkpoint
+    TopicConfiguration    all settings in effect
+    SettingsChange        a change of settings: the body of a command
+    TopicSettings         the settings that cluster level 3 added; they have their own section in the checkpoint
 
-All of it is replicated, the ranges too: nodes that differ in one of them diverge.
+All settings are replicated.  The allowed ranges must also be the same on every node, or the replicas diverge.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ STORE_SIZE_RANGE = range(4 << 10, (1 << 30) + 1)
 ROW_COUNT_RANGE = range(16, (16 << 20) + 1)
 # Bytes and milliseconds: about 4,600 PB, and 146 million years.
 RETENTION_RANGE = range((1 << 62) + 1)
-# 0 is what the nodes take.
+# 0 means that the node's own limit applies.
 RECORD_SIZE_RANGE = range((32 << 20) + 1)
 COPY_COUNT_RANGE = range(1 << 16)
 
-# The values of a change, in the order in which they are encoded, and what each may be.
+# The values of a change in encoding order, with their allowed ranges.
 RANGES = {
     "segment_size_max": STORE_SIZE_RANGE,
     "segment_record_count_max": ROW_COUNT_RANGE,
@@ -37,7 +37,7 @@ RANGES = {
     "copy_count_min": COPY_COUNT_RANGE,
 }
 VALUE_NAMES = tuple(RANGES)
-# Which values a change has, which settings it states, which it does not state any more, and zero; then the values, u64 each.
+# Bit mask of the values present, `Stated` flags to set, `Stated` flags to clear, zero; then the values, u64 each.
 CHANGE_HEAD = struct.Struct("<HHHH")
 VALUE = struct.Struct("<Q")
 # record_size_max, copy_count_min, the stated settings
@@ -45,7 +45,10 @@ SETTINGS = struct.Struct("<QII")
 
 
 class Stated(IntFlag):
-    """Settings by Kafka's names that somebody has set: tools compare them with what they want, also where the value is the usual one."""
+    """Flags for the Kafka topic configs that were set explicitly.
+
+    Admin tools compare these configs with their desired state, even if a value equals the default.
+    """
 
     RETENTION_BYTES = 1
     RETENTION_MS = 2
@@ -62,11 +65,11 @@ NONE_STATED = Stated(0)
 
 
 class TopicSettings(NamedTuple):
-    """What a topic has beside its retention and the limits of its segments."""
+    """A topic's settings other than retention and segment limits."""
 
-    # Bytes of a record, and of a Kafka client's batch; 0: what the nodes take.
+    # The maximum size of a record, or of a Kafka client's batch, in bytes.  0: the node's own limit applies.
     record_size_max: int = 0
-    # Members that have a record before it is acknowledged, at least, as a Kafka client wants it.  A majority always has.  0: nobody asked.
+    # Kafka's min.insync.replicas; 0 if unset.  It is only stored and reported: a majority always has a record before it is acknowledged.
     copy_count_min: int = 0
     stated: Stated = NONE_STATED
 
@@ -84,7 +87,7 @@ class TopicConfiguration(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SettingsChange:
-    """What is to change; None leaves a value as it is."""
+    """A change to a topic's settings.  None leaves a value unchanged."""
 
     retention_size: int | None = None
     retention_age_ms: int | None = None
@@ -92,7 +95,7 @@ class SettingsChange:
     segment_record_count_max: int | None = None
     record_size_max: int | None = None
     copy_count_min: int | None = None
-    # What is stated from now on, and what no more.
+    # The `Stated` flags to set, and those to clear.
     stated: Stated = NONE_STATED
     unstated: Stated = NONE_STATED
 
@@ -102,7 +105,7 @@ class SettingsChange:
         return tuple(getattr(self, name) for name in VALUE_NAMES)
 
     def check(self) -> InvalidRequest | None:
-        """Tell why no topic can be changed like this."""
+        """Return an error if the change is empty or a value is out of range, else None."""
         if self == NO_CHANGE:
             return InvalidRequest("settings", "nothing is to be changed")
         for (name, allowed), value in zip(RANGES.items(), self.values, strict=True):
@@ -139,7 +142,7 @@ def _either(new: int | None, old: int) -> int:
 
 
 def check_configuration(configuration: TopicConfiguration) -> InvalidRequest | None:
-    """Tell why no topic can have these settings."""
+    """Return an error if a setting is out of range, else None."""
     limits, retention, settings = configuration
     change = SettingsChange(
         retention.size,
@@ -169,7 +172,7 @@ def encode_settings_change(change: SettingsChange) -> bytes:
 
 
 def decode_settings_change(data: bytes) -> SettingsChange:
-    """Raises EntryUnknown for what a newer version wrote, struct.error and ValueError for what none writes."""
+    """Decode a change.  Raises EntryUnknown if a newer version wrote it, and struct.error or ValueError if it is malformed."""
     mask, stated, unstated, zero = CHANGE_HEAD.unpack_from(data)
     if mask >> VALUE_COUNT or (stated | unstated) & ~ALL_STATED or zero:
         raise EntryUnknown(
@@ -186,7 +189,7 @@ def decode_settings_change(data: bytes) -> SettingsChange:
 
 
 def decode_settings(data: bytes, position: int = 0) -> TopicSettings:
-    """Raises EntryUnknown for settings of a newer version, and struct.error."""
+    """Decode settings.  Raises EntryUnknown if a newer version wrote them, and struct.error if they are truncated."""
     record_size_max, copy_count_min, stated = SETTINGS.unpack_from(data, position)
     if stated & ~ALL_STATED:
         raise EntryUnknown(found=f"stated settings of a topic {stated:#x}")
@@ -198,7 +201,7 @@ def encode_settings_row(topic_id: int, settings: TopicSettings) -> bytes:
 
 
 def decode_settings_rows(rows: Sequence[bytes]) -> dict[int, TopicSettings]:
-    """Return the settings by the id of their topic.  Raises struct.error, ValueError and EntryUnknown for what is none."""
+    """Return the settings by topic id.  Raises struct.error, ValueError or EntryUnknown for an invalid row."""
     found = {}
     for row in rows:
         (topic_id,) = VALUE.unpack_from(row)

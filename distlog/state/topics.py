@@ -1,10 +1,10 @@
-"""The topics that exist, the logs of their partitions, and which files a checkpoint still needs.
+"""Topics, the logs of their partitions, and the lifetime of their files.
 
-A log is in the directory named by its id, 20 digits, which is never used again; so a topic that is created anew under
-an old name is another one.  Deletion and trim take only names and offsets away.  The files go when a checkpoint without
-them is durable: before that, a crash brings the older state back, which has them.
+Each log's directory is named after its id, in 20 digits.  Ids are never reused, so a topic that is recreated under an old name is a
+different topic.  Deleting or trimming a topic only hides its name or offsets.  The files are removed once a checkpoint that does not need
+them is durable.  Until then a crash would restore the older state, which needs them.
 
-The first append makes the directory of a partition above 0, so that one entry can create thousands of them.
+A partition above 0 gets its directory with its first append, so that one entry can create thousands of partitions.
 """
 
 from __future__ import annotations
@@ -31,54 +31,54 @@ from distlog.storage.segment import SegmentCache
 from distlog.storage.segment_files import SegmentLimits
 
 LOG_NAME = re.compile(r"[0-9]{20}")
-# Logs that give back their reserved space at a stop, those with most of it first.  Each may wait for the file system's journal for
-# 20 ms, and a node has 30 s to stop.
+# At shutdown, at most this many logs release their preallocated space, those with the most first.  Each may wait 20 ms for the file
+# system's journal, and a node has 30 s to stop.
 GIVING_BACK_MAX = 256
 
 
 @dataclass(slots=True, eq=False)
 class Topic:
-    """One partition of a topic that exists: partition 0, which stands for the topic and has the others, or one of these."""
+    """One partition of a topic.  Partition 0 also represents the whole topic, and lists the other partitions."""
 
-    # Of the log: each partition has an id of its own.
+    # The log's id: each partition has its own.
     topic_id: int
-    # Of the log, too: `distlog.partitions`.
+    # The log name (see `distlog.partitions`).
     name: str
     limits: SegmentLimits
     log: Log
     retention: Retention = KEEP_ALL
     settings: TopicSettings = NO_SETTINGS
-    # As a checkpoint keeps it; None since it changed.
+    # The cached image for checkpoints; None if the partition has changed since the last capture.
     image: TopicImage | None = None
     # 0 to partition_count - 1.
     partition: int = 0
-    # Partitions 1 and above, in order.  Empty in those themselves.
+    # Partitions 1 and above, in order.  Only partition 0 has entries here.
     others: list[Topic] = field(default_factory=list)
 
     @property
     def configuration(self) -> TopicConfiguration:
-        """All settings, which every partition has alike."""
+        """All settings.  They are the same for every partition of the topic."""
         return TopicConfiguration(self.limits, self.retention, self.settings)
 
     @property
     def partition_count(self) -> int:
-        """How many partitions the topic has; ask partition 0."""
+        """The topic's number of partitions.  Valid only on partition 0."""
         return 1 + len(self.others)
 
     @property
     def partitions(self) -> Sequence[Topic]:
-        """All partitions of the topic, in order; ask partition 0."""
+        """All partitions of the topic, in order.  Valid only on partition 0."""
         return (self, *self.others)
 
 
 class Topics:
-    """All topics of one group, on one node."""
+    """All topics of one Raft group, on one node."""
 
     def __init__(self, disk: Disk, path: str) -> None:
-        """Begin without any, in a directory that exists."""
+        """Start with no topics.  The directory `path` must exist."""
         self._disk = disk
         self._path = path
-        # Of all logs together, so that many topics do not use up the descriptors.
+        # All logs share one cache, so that many topics do not exhaust the file descriptors.
         self._cache = SegmentCache.within(disk.open_max())
         # Both hold every partition of every topic, in the order of their creation.
         self.by_id: dict[int, Topic] = {}
@@ -87,21 +87,22 @@ class Topics:
         self._dirty: dict[int, int] = {}
         # Ids of the partitions that have grown or were deleted since `take_changed`.
         self._changed_ids: set[int] = set()
-        # (raft index of the deletion, partition) of those whose files a crash may still need, or a reader holds.
+        # (raft index of the deletion, partition) for deleted partitions whose files crash recovery or a reader may still need.
         self._deleted: list[tuple[int, Topic]] = []
-        # A reader kept files that no checkpoint needs, when it was asked last.
+        # True if the last `checkpointed` had to keep obsolete files because a reader held them.
         self.are_files_held = False
-        # Raft index of the last creation whose name in the directory is not durable; 0: there is none.
+        # Raft index at which a log directory was last created, if the parent directory still needs a sync; otherwise 0.
         self._created_at = 0
 
     def restore(
         self, images: Sequence[TopicImage], tell: Callable[[str], None] = lambda _words: None
     ) -> None:
-        """Open the topics of a checkpoint, their logs cut back to it.  Files of all others are removed.
+        """Open the topics of a checkpoint, and cut their logs back to it.  Remove the files of all other logs.
 
-        tell(words): called with how far that is.
+        `tell` receives progress messages.
 
-        Raises CorruptBatch if the segment in which a log ends is not what the checkpoint says; others are set aside in it.
+        Raises CorruptBatch if a log's last segment does not match the checkpoint.  The log sets aside earlier segments that are missing or
+        cut short.
         """
         kept = {image.topic_id for image in images if image.has_files}
         for name in self._disk.list_directory(self._path):
@@ -142,9 +143,9 @@ class Topics:
         retention: Retention = KEEP_ALL,
         settings: TopicSettings = NO_SETTINGS,
     ) -> Topic:
-        """Add an empty topic of one partition, with a new id and a name that is free.
+        """Add an empty topic with one partition.  The id and the name must be unused.
 
-        Nothing waits for the disk: until a checkpoint has the topic, the journal does, and a restart removes what there is of it.
+        This syncs nothing.  Until a checkpoint includes the topic, a restart removes its files and recreates it from the journal.
         """
         path = self._log_path(topic_id)
         log = Log.create(self._disk, path, limits, self._cache, durable=False)
@@ -155,7 +156,7 @@ class Topics:
         return topic
 
     def add_partitions(self, topic: Topic, topic_ids: Sequence[int]) -> None:
-        """Give a topic more partitions, empty and with these new ids.  No file is made."""
+        """Add empty partitions with these new ids to a topic.  This creates no files."""
         for topic_id in topic_ids:
             partition = topic.partition_count
             log = self._log_without_files(topic_id, topic.limits)
@@ -195,7 +196,7 @@ class Topics:
         self._dirty[topic.topic_id] = raft_index
 
     def restore_settings(self, settings: Mapping[int, TopicSettings]) -> None:
-        """Give topics of a checkpoint, by their id, what it says of them beside.  Raises ValueError if one is not there."""
+        """Restore the settings from a checkpoint, by topic id.  Raises ValueError if a topic does not exist."""
         for topic_id, each in settings.items():
             topic = self.by_id.get(topic_id)
             if topic is None or topic.partition:
@@ -204,7 +205,7 @@ class Topics:
                 partition.settings = each
 
     def settings_rows(self) -> list[bytes]:
-        """Return what a checkpoint has of the topics beside their images."""
+        """Return the rows of the checkpoint's settings section, one for each topic that has `TopicSettings`."""
         return [
             encode_settings_row(topic.topic_id, topic.settings)
             for topic in self.by_id.values()
@@ -212,7 +213,7 @@ class Topics:
         ]
 
     def configure(self, topic: Topic, configuration: TopicConfiguration) -> None:
-        """Have every partition of a topic follow these settings from now on."""
+        """Apply these settings to every partition of a topic."""
         limits, retention, settings = configuration
         for each in topic.partitions:
             if limits != each.limits:
@@ -221,7 +222,7 @@ class Topics:
             each.image = None
 
     def delete(self, topic: Topic, raft_index: int) -> None:
-        """Take a topic away with all its partitions; the files stay until `checkpointed`."""
+        """Delete a topic with all its partitions; the files stay until `checkpointed`."""
         for each in topic.partitions:
             del self.by_id[each.topic_id], self.by_name[each.name]
             self._dirty.pop(each.topic_id, None)
@@ -234,7 +235,7 @@ class Topics:
         return changed
 
     def last_name(self, topic_id: int) -> str:
-        """Return the name that a deleted topic had; its id in words if that was long ago.  Another topic may have the name by now."""
+        """Return a deleted topic's name, or "id N" once its files are released.  Another topic may have the name by now."""
         names = (topic.name for _, topic in self._deleted if topic.topic_id == topic_id)
         return next(names, f"id {topic_id}")
 
@@ -246,11 +247,11 @@ class Topics:
         return f"{self._path}/{topic_id:020d}"
 
     def close_idle_files(self) -> None:
-        """Close the files that nobody uses at the moment, for want of descriptors.  From any thread."""
+        """Close idle files when the process runs out of descriptors.  Any thread may call this."""
         self._cache.close_idle()
 
     def drop_idle_files(self, path: str) -> None:
-        """Close what nobody uses of the segment with this store: its files were replaced.  From any thread."""
+        """Close the idle files of a segment that was replaced on disk.  `path` is its store file.  Any thread may call this."""
         self._cache.drop(path)
 
     def take_damaged(self) -> set[str]:
@@ -260,7 +261,7 @@ class Topics:
 
     @property
     def is_short_of_files(self) -> bool:
-        """Tell whether more logs are written to than may have files open before they are synced: a checkpoint is due."""
+        """Tell whether a checkpoint is due because too many unsynced logs need open files."""
         return self._cache.is_short
 
     # --- Checkpoint ------------------------------------------------------------------------------
@@ -268,9 +269,9 @@ class Topics:
     def capture(
         self,
     ) -> tuple[tuple[TopicImage, ...], list[Callable[[], Callable[[], None]]]]:
-        """Return all partitions as they are, and what begins to make their logs durable (see `CheckpointImage.syncs`).
+        """Return the images of all partitions, and the functions that start to sync their logs (see `CheckpointImage.syncs`).
 
-        There may be thousands, and this is one step of the event loop.
+        This must be fast: it handles up to thousands of partitions in one step of the event loop.
         """
         self._cache.begin_checkpoint()
         by_id = self.by_id
@@ -290,10 +291,10 @@ class Topics:
         return tuple(images), syncs
 
     def checkpointed(self, raft_index: int, images: Sequence[TopicImage]) -> Callable[[], None]:
-        """Let go of the files that no checkpoint needs: the one with `images`, at `raft_index`, is durable.
+        """Release obsolete files, now that the checkpoint with `images` at `raft_index` is durable.
 
-        What a reader holds stays until the next time, which may come with the same images; `are_files_held` tells.  Returns a
-        function that unlinks them: run it in a worker, once.
+        Returns a function that unlinks them: run it once, in a worker.  Files that a reader holds stay, and `are_files_held` becomes true.
+        A later call, which may pass the same images, releases them.
         """
         unlinks: list[Callable[[], None]] = []
         self.are_files_held = False
@@ -330,7 +331,7 @@ class Topics:
         return unlink
 
     def close(self) -> None:
-        """Close every log.  What is not in a checkpoint is applied again at the next start."""
+        """Close every log.  Entries after the last checkpoint are applied again at the next start."""
         logs = [topic.log for topic in self.by_id.values()]
         logs.sort(key=lambda log: log.spare_size, reverse=True)
         for number, log in enumerate(logs):
@@ -340,9 +341,9 @@ class Topics:
 
 
 def synced_log(disk: Disk, path: str) -> str | None:
-    """Return the path of a log, below the directory of the topics, that was synced with records in it; None if there is none.
+    """Return the path of any log under `path` that was synced with records in it; None if there is none.
 
-    Only a checkpoint syncs a log, and only after the journal: such a log without either has outlived both.
+    Only a checkpoint syncs a log, and by then the journal has its entries.  If such a log exists without either, both were lost.
     """
     for name in disk.list_directory(path):
         if not LOG_NAME.fullmatch(name):
