@@ -1,14 +1,14 @@
-"""Raft's log on disk: the entries, the term and the vote of one voter, as one stream of operations that is only appended to.
+"""Raft's log on disk: the entries, term and vote of one voter, as one append-only stream of operations.
 
-    journal     entries in memory and in files; what may be promised, what is durable
-    format      the bytes of an operation (docs/change/formats.md)
-    recovery    what a start finds in the files, and what a crash may have left of them
-    sync        when the journal is written and synced, and who is told
-    durability  what a promise rests on: a sync, or the operating system
+    journal     entries in memory and in files; tracks which operations are durable, and which the node may acknowledge
+    format      the encoding of an operation (docs/change/formats.md)
+    recovery    reads the files at startup, and distinguishes a torn tail from corruption
+    sync        schedules writes and syncs, and reports their completion
+    durability  the setting that decides whether an acknowledgement waits for the fsync
 
 Invariants
 - Nothing is overwritten.  A truncation is an operation, too.
-- After a crash there is every operation up to some point, and nothing after it.  That point is never before one that was durable.
+- After a crash the journal holds a prefix of its operations.  This prefix includes every durable operation.
 
-Deliberately absent: what an entry means (distlog/state), and who may promise what (distlog/raft).
+Deliberately absent: the meaning of entries (distlog/state), and the rules for votes and acknowledgements (distlog/raft).
 """

@@ -1,4 +1,4 @@
-"""What an entry must have survived before it is promised to anybody: a setting of each node."""
+"""The per-node setting that decides how durable an entry must be before the node acknowledges it."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from enum import Enum
 
 
 class Durability(Enum):
-    """The value is how an operator writes it."""
+    """The values of `--durability`."""
 
-    # Its fsync: a power cut leaves it.
+    # Acknowledge after the fsync.  The entry survives a power cut.
     FSYNC = "fsync"
-    # Its write into the system's page cache: a kill of the process leaves it.
+    # Acknowledge after the write to the page cache.  The entry survives a kill of the process, but a power cut can lose it.
     OS = "os"

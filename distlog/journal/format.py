@@ -1,5 +1,4 @@
-"""The bytes of the journal: operations, one after the other, in files that are only ever appended
-to.
+"""The journal's file format: a sequence of operations in append-only files.
 
 An operation is a header of 48 bytes and a payload, and begins on an 8-byte boundary:
 
@@ -9,13 +8,12 @@ An operation is a header of 48 bytes and a payload, and begins on an 8-byte boun
     kind u32               see OperationKind (one byte in use; the other three are zero)
     sequence u64           from 1, one more for each operation, also from file to file
     durable_sequence u64   operations up to here were known to be durable when this one was written
-    raft_index u64         entry: its index; truncate_from: the first index that goes; term_vote: 0
+    raft_index u64         entry: its index; truncate_from: the first index removed; term_vote: 0
     term u64               entry: its term; truncate_from: 0; term_vote: the current term
     payload                entry: its bytes; truncate_from: none; term_vote: size u16 and the vote
 
-The file `%020d.journal` is named by the sequence of its first operation, which is a term_vote:
-dropping the files before it loses neither.  docs/change/formats.md has the tables and says what
-recovery makes of them.
+A file is named `%020d.journal` after the sequence of its first operation.  That operation is a term_vote, so deleting older files loses
+neither term nor vote.  docs/change/formats.md has the tables and describes recovery.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ import google_crc32c
 
 HEADER = struct.Struct("<IIIIQQQQ")
 SIZE_AND_CRC = struct.Struct("<II")
-# What the checksum covers of the header.
+# The header fields that the checksum covers.
 REST = struct.Struct("<IIQQQQ")
 ALIGNMENT = 8
 PADDING = tuple(bytes(count) for count in range(ALIGNMENT))
@@ -42,9 +40,9 @@ FILE_DIGITS = 20
 
 
 class OperationKind(IntEnum):
-    """What an operation does to the list of entries, the term and the vote."""
+    """The effect of an operation on the entries, the term and the vote."""
 
-    # Appends an entry: its index is one more than the last, or any if there is none.
+    # Appends an entry.  Its index follows the last entry's; an empty journal accepts any index.
     ENTRY = 1
     # Removes every entry from `raft_index` on; 0 removes all.
     TRUNCATE_FROM = 2
@@ -97,7 +95,7 @@ def padding(payload_size: int) -> bytes:
 
 
 def decode_operation(data: bytes, start: int, file_sequence: int, position: int) -> Operation | str:
-    """Return the operation whose header starts at `data[start]`, or what is wrong with it.
+    """Return the operation whose header starts at `data[start]`, or a string that says why it is invalid.
 
     `data` must reach to the end of the operation, or the end of the file.
     """

@@ -1,37 +1,35 @@
 """Raft's journal: entries, term and vote as one stream of operations, never overwritten.
 
-    append, truncate_from, set_term_vote    loop: change what is in memory, queue an operation
-    begin_sync -> ticket                    loop: takes everything queued
+    append, truncate_from, set_term_vote    loop: update the state in memory, queue an operation
+    begin_sync -> ticket                    loop: takes all queued operations
     ticket.run()                            worker: one write and one sync for each file it touches;
                                             or ticket.write() on the loop, and one sync by the kernel
-    finish_sync(ticket)                     loop: what rests on it may now be promised
+    finish_sync(ticket)                     loop: the ticket's operations become promisable
 
-Operations are numbered by `sequence`; whoever promises something waits until `promisable_sequence` has
-reached the sequence of that moment.  Truncation is an operation too, so one sync covers everything
-in order.  After a power cut every operation up to some point is there, that point is at or after
-`durable_sequence`, and nothing else is (recovery.py).
+Operations are numbered by `sequence`.  An operation is *promisable* once the node may send a vote or an acknowledgement that depends on
+it.  A sender notes the current `sequence`, and waits until `promisable_sequence` reaches it.  Truncation is an operation too, so one sync
+covers all changes in order.  After a power cut the journal holds a prefix of its operations, at least up to `durable_sequence`
+(recovery.py).
 
-What may be promised is what is durable, unless `durability` is OS.  Then it is what the system has in its page cache, which any
-kill leaves: a ticket is only written, without a sync of its own.  But for a term and a vote, and for a new file; a ticket with one
-of these is synced, and everything before it.  What is written otherwise is synced behind it:
+With durability FSYNC, promisable means durable.  With durability OS it means written to the page cache, which survives a kill of the
+process.  A ticket then syncs only if it changes the term or vote, or begins a new file; that sync also covers all earlier operations.
+A background flush syncs the other writes:
 
-    begin_flush -> flush                    loop: takes what is written; its file is to be synced
-    finish_flush(flush)                     loop: that much is durable
+    begin_flush -> flush                    loop: takes the written operations; the caller syncs the file
+    finish_flush(flush)                     loop: these operations are durable
 
-No two syncs may be under way at a time: the system reports a failed write once, to one of them.
+Only one sync may run at a time, because the kernel reports a failed write only once, to one of the syncs.
 
-Files: a new one begins when the last has `file_size_max` bytes, and with the first operation after
-`open`, so that a torn tail is left as it is.  Before anything goes to a new file the old one is
-fully synced and the new name is durable.  It begins with term and vote, so that the files before
-can go (`compact`).
+Files: a new file begins when the last has `file_size_max` bytes, and with the first operation after `open`, so that a torn tail stays
+untouched.  Before the journal writes to a new file, it syncs the old file and the directory.  Each file begins with the term and vote,
+so that `compact` can delete older files.
 
-If `ticket.run()` (or `write`) raises StorageFull or DescriptorsExhausted, nothing is lost: run it again when there
-is space, it goes on where it was.  If it raises DiskFailed, stop the process: what the disk holds is not known any more.
-Until it has returned nothing that rests on it may be promised, and no further sync can begin.
+If `ticket.run()` (or `write`) raises StorageFull or DescriptorsExhausted, nothing is lost.  Run it again later, and it resumes where it
+stopped.  If it raises DiskFailed, stop the process, because the contents of the disk are unknown.  Until the ticket succeeds, its
+operations are not promisable, and no other ticket can begin.
 
-Memory: 24 bytes an entry, and the payloads of the newest: those not yet durable, and others up to
-`cache_size_max`.  Older ones are read from their file, which is the one blocking call that the loop
-makes.
+Memory: 24 bytes per entry, plus the newest payloads: all that are not promisable yet, and others up to `cache_size_max`.  The journal
+reads older payloads from their files, which blocks the loop.
 """
 
 from __future__ import annotations
@@ -68,19 +66,18 @@ FILE_SIZE_MAX = 64 << 20
 CACHE_SIZE_MAX = 32 << 20
 # Positions in a file are kept in 32 bits; the last operation may begin just before the limit.
 FILE_SIZE_LIMIT = 1 << 30
-# No limit to what is read at once.
+# The default for `Journal.entries`: in effect no limit.
 ENTRIES_SIZE_MAX = 1 << 62
-# What is written to the page cache on the loop, in some microseconds, instead of by the worker.
+# Writes up to this size run on the loop instead of the worker.  They reach the page cache in microseconds.
 LOOP_WRITE_MAX = 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
 class SyncTicket:
-    """A sync under way: once `run`, called in a worker, has returned, every operation up to
-    `sequence` is durable.
+    """A sync in progress.  Call `run` in a worker; when it returns, every operation up to `sequence` is durable.
 
-    Where `write` is not None it may be called instead, on the loop: it writes what is little, and every operation is
-    durable when the file that it returns is synced.  Without `syncs` both only write, and nobody waits for a sync.
+    A small ticket also has `write`, which the loop may call instead.  The operations are then durable once the caller has synced the file
+    that `write` returns.  If `syncs` is False, both functions only write, and the ticket needs no sync.
     """
 
     run: Callable[[], None]
@@ -92,15 +89,16 @@ class SyncTicket:
 
 
 class Flush(NamedTuple):
-    """What is written and not synced: once `file` is synced, every operation up to `sequence` is durable."""
+    """A sync of operations that are already written.  Once `file` is synced, every operation up to `sequence` is durable."""
 
     file: DiskFile
     sequence: int
 
 
 class Journal:
-    """The journal of one Raft group.  All of it but `SyncTicket.run` and what `compact` returns
-    belongs to one thread.
+    """The journal of one Raft group.
+
+    Use it from one thread.  Only `SyncTicket.run` and the function that `compact` returns run in a worker.
     """
 
     def __init__(
@@ -117,7 +115,7 @@ class Journal:
         self.durability = durability
         self._file_size_max = file_size_max
         self._cache_size_max = cache_size_max
-        # As last set; durable once promisable_sequence >= vote_sequence.
+        # The current term and vote.  They are durable once promisable_sequence >= vote_sequence.
         self.term = 0
         self.vote: str | None = None
         # The operation that last changed term or vote.
@@ -127,19 +125,19 @@ class Journal:
         # The last operation queued, and the last that a finished sync covers.
         self.sequence = 0
         self.durable_sequence = 0
-        # The last entry that a finished sync covers as it is now; 0 if there is none.
+        # The last entry that is synced and has not been truncated since; 0 if there is none.
         self.durable_index = 0
-        # The last operation, and the last entry as it is now, that promises may rest on.  Invariant: every term and vote up to there
-        # is durable.
+        # The last promisable operation, and the last promisable entry that has not been truncated since.  Invariant: every term and vote up
+        # to promisable_sequence is durable.
         self.promisable_sequence = 0
         self.promisable_index = 0
-        # Bytes of the files that are kept, those queued included.
+        # The size of the retained files, including queued operations.
         self.size = 0
-        # Bytes that are written and no finished sync covers.
+        # Bytes that are written but not yet synced.
         self.unsynced_size = 0
-        # What recovery found that an operator should know, in sentences.
+        # Notes from recovery for the operator, as sentences.
         self.recovery: list[str] = []
-        # What promisable_index becomes when the ticket under way finishes, and durable_index when the flush does.
+        # The value of promisable_index after the current ticket finishes, and of durable_index after the current flush.
         self._syncing_index = 0
         self._flushing_index = 0
         # Bytes of the ticket under way, and unsynced bytes that the flush covers.
@@ -148,12 +146,11 @@ class Journal:
         self._under_way: SyncTicket | None = None
         self._flush: Flush | None = None
         self._table = EntryTable()
-        # Oldest first.  Invariant: all but the last are durable, or will be before anything is
-        # written behind them.
+        # Oldest first.  Invariant: each file is durable before anything is written to the next.
         self._files: deque[JournalFile] = deque()
         # The file that operations are queued for; None until the first one after `open`.
         self._tail: JournalFile | None = None
-        # What no sync has taken yet.
+        # Operations that no ticket has taken yet.
         self.queue: list[PendingWrite] = []
         self._writer = JournalWriter(disk, directory)
         # For entries that are not in memory.
@@ -174,12 +171,13 @@ class Journal:
         cache_size_max: int = CACHE_SIZE_MAX,
         durability: Durability = Durability.FSYNC,
     ) -> Self:
-        """Read the journal in `directory`, which is made if missing.  Blocks.
+        """Read the journal in `directory`, and create the directory if it is missing.  Blocks.
 
-        `known_durable_sequence` is a sequence that was durable once, as a checkpoint knows it.  Entries
-        below the index of the last `compact` may be back.  Raises CorruptJournal, with every file
-        left as it was, if an operation is missing that was durable: the node may have promised it
-        and must not act as the member that it was.
+        `known_durable_sequence` is a sequence that a checkpoint recorded as durable.  Entries below the index of the last `compact` may
+        reappear.
+
+        Raises CorruptJournal, and changes no file, if a durable operation is missing.  The node may have acknowledged that operation, so it
+        must not continue as the same member.
         """
         disk.make_directory(directory)
         journal = cls(disk, directory, file_size_max, cache_size_max, durability)
@@ -194,7 +192,7 @@ class Journal:
         return journal
 
     def _replay(self, operation: Operation) -> None:
-        """Do again what a recovered operation says.  Raises ValueError if it cannot be done."""
+        """Replay a recovered operation.  Raises ValueError if it is invalid."""
         if operation.kind == OperationKind.ENTRY:
             self._replay_entry(operation)
         elif operation.kind == OperationKind.TRUNCATE_FROM:
@@ -214,7 +212,7 @@ class Journal:
         self._table.evict(self._cache_size_max, self._table.end)
 
     def _adopt(self, reader: OperationReader) -> None:
-        """Go on behind what the reader found, once it is durable."""
+        """Make the recovered operations durable, and continue after them."""
         if reader.files:
             last = file_path(self._directory, reader.files[-1].first_sequence)
             if reader.last_file_is_void:
@@ -223,8 +221,8 @@ class Journal:
                 reader.notes.append(f"{last} holds no whole operation: removed")
                 reader.files.pop()
             else:
-                # A killed process leaves in the page cache what a power cut would still take away,
-                # and if its sync had failed, only what is written again is written at all.
+                # A killed process can leave unsynced operations in the page cache, which a power cut would lose.  If its sync had failed,
+                # those pages reach the disk only if they are written again.
                 file = self._disk.open(last)
                 rewrite(file, *reader.doubtful_bytes)
                 file.sync()
@@ -255,8 +253,8 @@ class Journal:
     def entry(self, raft_index: int) -> JournalEntry:
         """Return an entry that the journal holds.
 
-        Reads it from its file if it is not in memory: raises CorruptJournal if that is not what was
-        written, DiskFailed if it cannot be read.
+        Reads the entry from its file if it is not in memory.  Raises CorruptJournal if the stored entry is damaged, and DiskFailed if
+        the read fails.
         """
         assert self.first_index <= raft_index <= self.last_index
         entry = self._table.chunks[raft_index >> CHUNK_BITS].entries[raft_index & CHUNK_MASK]
@@ -268,7 +266,7 @@ class Journal:
     def entries(
         self, start: int, stop: int, size_max: int = ENTRIES_SIZE_MAX
     ) -> list[JournalEntry]:
-        """Return the entries [start, stop), which the journal holds: the first, and those behind it up to `size_max` bytes in all.
+        """Return the entries [start, stop) up to `size_max` bytes in total, but at least the first.  The journal must hold them.
 
         Raises as `entry` does.
         """
@@ -285,7 +283,7 @@ class Journal:
     # --- Changes --------------------------------------------------------------------------------
 
     def append(self, payload: bytes, raft_index: int, term: int) -> None:
-        """Add an entry: behind the last one, or with any index from 1 if the journal is empty."""
+        """Append an entry after the last one.  An empty journal accepts any index from 1."""
         assert len(payload) <= PAYLOAD_SIZE_MAX
         assert raft_index == self._table.end or (raft_index > 0 and not len(self._table))
         place = self._enqueue(Queued(OperationKind.ENTRY, raft_index, term, payload))
@@ -296,8 +294,7 @@ class Journal:
     def truncate_from(self, raft_index: int) -> None:
         """Remove the entries from `raft_index`, which the journal holds, to the last."""
         assert self.first_index <= raft_index <= self.last_index
-        # Recovery may know entries before the first of ours; they must not be left over when ours
-        # all go.
+        # Recovery may bring back compacted entries before `first_index`.  Truncating all entries must remove those too.
         removes_all = raft_index == self.first_index
         self._enqueue(Queued(OperationKind.TRUNCATE_FROM, 0 if removes_all else raft_index, 0, b""))
         self._table.truncate(raft_index)
@@ -319,7 +316,7 @@ class Journal:
         self.term, self.vote, self.vote_sequence = term, vote, self.sequence
 
     def _enqueue(self, operation: Queued) -> EntryPlace:
-        """Number an operation and give it its place."""
+        """Queue an operation under the next sequence, and return its place in the file."""
         tail = self._tail
         if tail is None or tail.size >= self._file_size_max:
             tail = self._begin_file()
@@ -334,7 +331,7 @@ class Journal:
         return place
 
     def _begin_file(self) -> JournalFile:
-        """Begin a file, with the term and the vote of this moment."""
+        """Begin a new file with the current term and vote."""
         self.sequence += 1
         self._tail = JournalFile(self.sequence, 0)
         self._files.append(self._tail)
@@ -348,14 +345,16 @@ class Journal:
 
     @property
     def must_sync(self) -> bool:
-        """Tell whether what is queued is to be synced, and not only written."""
+        """Tell whether the queued operations need a sync, and not just a write."""
         return self.durability is Durability.FSYNC or (
             self.vote_sequence > self.durable_sequence
             or any(batch.position == 0 for batch in self.queue)
         )
 
     def begin_sync(self) -> SyncTicket | None:
-        """Take what is queued; None if nothing is.  One ticket is under way at a time, and with `must_sync` no flush.
+        """Return a ticket for the queued operations, or None if there are none.
+
+        No other ticket may be in progress, and no flush either if `must_sync` is true.
 
         Run the ticket in the worker, and when that has returned call `finish_sync`.
         """
@@ -379,7 +378,7 @@ class Journal:
         return self._under_way
 
     def finish_sync(self, ticket: SyncTicket) -> None:
-        """Count what a ticket wrote as durable, or as written.  Only after its `run` has returned."""
+        """Mark a ticket's operations as promisable, and as durable if it synced.  Call only after its I/O has completed."""
         assert ticket is self._under_way
         self._under_way = None
         self.promisable_sequence = ticket.sequence
@@ -392,7 +391,7 @@ class Journal:
         self._table.evict(self._cache_size_max, self.promisable_index + 1)
 
     def begin_flush(self) -> Flush | None:
-        """Take what is written and not synced; None if nothing is.  No other sync may be under way.
+        """Return a flush for the written but unsynced operations, or None if there are none.  No other sync may be in progress.
 
         Sync its file, and when that is done call `finish_flush`.
         """
@@ -404,7 +403,7 @@ class Journal:
         return self._flush
 
     def finish_flush(self, flush: Flush) -> None:
-        """Count what was written when the flush began as durable.  Only after its file's sync has returned."""
+        """Mark the operations written before the flush began as durable.  Call only after the sync of its file has returned."""
         assert flush is self._flush
         self._flush = None
         self.durable_sequence, self.durable_index = flush.sequence, self._flushing_index
@@ -413,14 +412,15 @@ class Journal:
     # --- Compaction and close -------------------------------------------------------------------
 
     def size_from(self, raft_index: int) -> int:
-        """Return the bytes of the files from the one on that has an entry, which the journal holds."""
+        """Return the total size of the file that holds entry `raft_index` and all later files.  The entry must exist."""
         first_sequence = self._table.place(raft_index).file_sequence
         return sum(file.size for file in self._files if file.first_sequence >= first_sequence)
 
     def index_within(self, size_max: int) -> int:
-        """Return the first entry of the newest files that have `size_max` bytes or less together.
+        """Return the index of the first entry in the newest files that together have at most `size_max` bytes.
 
-        The last entry where that would be less than the last file; there is an entry.
+        The last file always counts, even if it is larger.  If these files hold no entry, return the last index.  The journal must not be
+        empty.
         """
         size, first_sequence = 0, self._files[-1].first_sequence
         for file in reversed(self._files):
@@ -435,15 +435,13 @@ class Journal:
         return entries[min(number, len(entries) - 1)]
 
     def compact(self, raft_index: int) -> Callable[[], None] | None:
-        """Forget the entries before `raft_index`, which the journal holds and a durable checkpoint
-        contains.
+        """Drop the entries before `raft_index`.  The journal must hold that entry, and a durable checkpoint must cover it.
 
-        Returns what removes the files that nobody needs any more, None if there are none: call it
-        in the worker that runs the tickets, as removing blocks and files must go in their order.
-        If it is never called or fails, the files stay and do no harm.
+        Returns a function that deletes the obsolete files, or None if there are none.  Call it in the worker that runs the tickets, because
+        deleting blocks and must happen in order.  If it fails or is never called, the files stay and do no harm.
         """
-        # Until the entry is durable, what a restart finds may need any file: a truncation before it
-        # may not have happened.  Once it is, the file that it is in has restated term and vote.
+        # Until the entry is durable, recovery may need any file, because a crash could undo an earlier truncation.  Once it is durable, so
+        # are the term and vote at the start of its file.
         may_remove = raft_index <= self.durable_index
         oldest_needed = self._table.place(raft_index).file_sequence if may_remove else 0
         self._table.drop_before(raft_index)
@@ -458,8 +456,7 @@ class Journal:
         return self._remove_files if self._removable else None
 
     def _remove_files(self) -> None:
-        # One after the other, each removal durable before the next: a crash must leave no hole
-        # between files.
+        # Each removal is durable before the next begins, so that a crash leaves no gap between files.
         while self._removable:
             path = self._removable[0]
             if self._disk.exists(path):
@@ -468,22 +465,21 @@ class Journal:
             self._removable.popleft()
 
     def close(self) -> None:
-        """Close the files, when no sync is under way.  What no sync took is lost: nobody was
-        promised anything on it.
-        """
+        """Close the files.  No sync may be in progress.  Queued operations are lost, which is safe: none of them was promisable."""
         self._reader.close()
         self._writer.close()
 
 
-# --- The file that is written ---------------------------------------------------------------------
+# --- Writing --------------------------------------------------------------------------------------
 #
-# The end of the journal that is written: queued operations are encoded on the loop, and written and synced in a worker.
+# The loop encodes the queued operations, and a worker writes and syncs them.
 #
-# encode -> writes        loop, in the order of the operations
-# write, write_small      worker; or, what is little, the loop
+# encode         on the loop, in the order of the operations
+# write          in the worker
+# write_small    on the loop, instead of `write`, for small writes
 
 
-# Payloads up to this size are copied behind their header, which is cheaper than one more part.
+# Payloads up to this size are joined with their header, because the copy is cheaper than a separate buffer.
 JOINED_SIZE_MAX = 4096
 
 
@@ -516,24 +512,24 @@ class Write(NamedTuple):
 
 
 class JournalWriter:
-    """The file at the end of a journal."""
+    """Encodes operations and writes them to the journal's last file."""
 
     def __init__(self, disk: Disk, directory: str) -> None:
         self._disk = disk
         self._directory = directory
         # The checksum of the last operation encoded.
         self.crc32c = 0
-        # Open on the last file; belongs to whoever writes.
+        # The open last file.  It belongs to the thread that is currently writing.
         self._file: DiskFile | None = None
 
     @property
     def file(self) -> DiskFile:
-        """Return the file that is written, while nobody begins another."""
+        """Return the current file.  It is valid only until a write begins a new file."""
         assert self._file is not None, "the first operation after `open` begins a file"
         return self._file
 
     def encode(self, batch: PendingWrite, durable_sequence: int) -> Write:
-        """Encode a batch; what is durable by now is said in each operation."""
+        """Encode a batch, and record `durable_sequence` in each operation's header."""
         parts: list[bytes] = []
         crc32c = self.crc32c
         for sequence, queued in enumerate(batch.operations, batch.first_sequence):
@@ -556,12 +552,12 @@ class JournalWriter:
         return self._file
 
     def write(self, writes: deque[Write], syncs: bool, is_unsynced: bool) -> None:
-        """Write and, with `syncs`, sync batches in their order: none begins before the one before is durable.
+        """Write the batches in order.  With `syncs`, each batch is durable before the next begins.
 
-        What is done leaves `writes`.  A write that found no space may be there in part: the next
-        one writes the same bytes to the same place, before anything is promised of them.
+        Finished batches are removed from `writes`.  A write that ran out of space may be partial.  The retry writes the same bytes to the
+        same position, before any of them are promisable.
 
-        is_unsynced: the file that is open has bytes that were only written.
+        is_unsynced: the open file has bytes that are written but not synced.
         """
         while writes:
             write = writes[0]
@@ -572,7 +568,7 @@ class JournalWriter:
                     file = self._disk.open(write.path, create=True)
                     self.close()
                     self._file = file
-                # Also when this is repeated: it may be what was refused.
+                # Sync the directory on a retry too, because this may be the call that failed.
                 self._disk.sync_directory(self._directory)
             self.file.write_at(write.position, write.parts)
             if syncs:
@@ -586,18 +582,18 @@ class JournalWriter:
             self._file = None
 
 
-# --- Where each entry is --------------------------------------------------------------------------
+# --- The entry table ------------------------------------------------------------------------------
 #
-# Where each entry of the journal is: term, file, position and size, and the newest payloads.
+# The table holds the term, file, position and size of each entry, and caches the newest payloads.
 #
-# Twenty-four bytes an entry, in chunks of fixed columns: appending, truncating and dropping cost what
-# they add or remove and nothing else, and what was dropped is gone from memory with its chunk.
+# It takes 24 bytes per entry, in chunks of fixed-size columns.  Appending, truncating and dropping take time proportional to the entries
+# added or removed.  Dropping a chunk frees its memory.
 
 
 CHUNK_BITS = 10
 CHUNK_SIZE = 1 << CHUNK_BITS
 CHUNK_MASK = CHUNK_SIZE - 1
-# What an entry in memory costs beside its payload: two objects and their numbers.
+# The memory that a cached entry takes besides its payload: two objects and their integers.
 ENTRY_OVERHEAD = 200
 # Files that are held open to read entries back.
 OPEN_FILE_COUNT_MAX = 4
@@ -612,7 +608,7 @@ class JournalEntry(NamedTuple):
 
 
 class EntryPlace(NamedTuple):
-    """Where an entry's operation is."""
+    """The location of an entry's operation on disk."""
 
     # The file, by the sequence of its first operation.
     file_sequence: int

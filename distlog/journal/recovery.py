@@ -1,22 +1,19 @@
-"""Reads the operations of a journal directory in order, and tells a torn tail from corruption.
-Changes nothing.
+"""Reads the operations of a journal directory in order, and distinguishes a torn tail from corruption.  It changes no file.
 
-Operations are replayed while each is whole and continues the one before.  Where that ends:
+The reader yields operations as long as each is whole (complete, with a valid checksum) and follows the previous one.  The meaning of a
+damaged or missing operation depends on its location:
 
-- before the last file: the file was fully synced before the next one began, so what is missing was
-  durable: CorruptJournal.  (A file that has a successor is read up to the sequence in the
-  successor's name only.  What follows there is the torn tail of an earlier crash: recovery leaves
-  such bytes alone and goes on in a new file.)
-- in the last file, at an operation that something proves durable: CorruptJournal.  The proof is a
-  durable sequence at or above the bad operation's own: the one that a whole operation beyond the
-  bad one carries, or the checkpoint's.  Being whole proves nothing: pages that were not synced reach
-  the disk in any order.
-- in the last file otherwise: the operation was not synced when the node stopped, and it is the end.  Nobody was promised
-  anything on it; or a node with durability OS promised it, and a power cut took it, which is what was agreed on.
+- Before the last file: CorruptJournal.  Each file was fully synced before the next began, so the operation was durable.  (The reader
+  stops at the sequence in the next file's name.  Any further bytes are the torn tail of an earlier crash, after which recovery left
+  them alone and continued in a new file.)
+- In the last file, if the operation is known to have been durable: CorruptJournal.  The evidence is a durable sequence at or above the
+  operation's own, in the checkpoint or in a later whole operation.  A later whole operation alone is no evidence, because unsynced
+  pages reach the disk in any order.
+- In the last file otherwise: the journal ends here.  The operation was not synced when the node stopped, so the node never acknowledged
+  it.  A node with durability OS may have, but that setting accepts such a loss in a power cut.
 
-An operation that is whole but does not fit (another sequence, another predecessor, an unknown kind,
-an entry that leaves a gap) was not torn by a crash, which leaves no whole one in a wrong place:
-CorruptJournal.
+A whole operation that does not fit also raises CorruptJournal: a wrong sequence, a wrong predecessor, an unknown kind, or an entry that
+leaves a gap.  A crash never leaves a whole operation in the wrong place.
 """
 
 from __future__ import annotations
@@ -53,7 +50,7 @@ class JournalFile:
 
     # The sequence of its first operation, which is also its name.
     first_sequence: int
-    # Bytes, what follows the last whole operation included.
+    # The size in bytes, including any torn tail.
     size: int
 
 
@@ -69,7 +66,7 @@ class _NotWhole(Exception):
 def read_operations(disk: Disk, directory: str) -> Iterator[Operation]:
     """Yield the operations of a journal that no process has open.
 
-    Raises CorruptJournal, after what lies before, if one is missing that was durable.
+    If a durable operation is missing, yields the operations before it and then raises CorruptJournal.
     """
     return iter(OperationReader(disk, directory))
 
@@ -87,9 +84,9 @@ class OperationReader:
         self.crc32c: int | None = None
         # The files so far, oldest first.
         self.files: list[JournalFile] = []
-        # What an operator should know, in sentences.
+        # Notes for the operator, as sentences.
         self.notes: list[str] = []
-        # (sequence, first byte) of the operations of the last file that nothing shows to be durable.
+        # (sequence, position) of the operations in the last file that are not known to be durable.
         self._doubtful: deque[tuple[int, int]] = deque()
         # One past the last byte of the last whole operation of the last file.
         self._whole_size = 0
@@ -100,7 +97,7 @@ class OperationReader:
             self.sequence = firsts[0] - 1
             self.crc32c = 0 if firsts[0] == 1 else None
             if firsts[0] > 1:
-                # The files before went away only after the first operation of this one was durable.
+                # Compaction deleted the earlier files only after this file's first operation was durable.
                 self._known_durable_sequence = max(self._known_durable_sequence, firsts[0])
         elif self._known_durable_sequence:
             raise CorruptJournal(self._directory, 0, "the journal's files are missing")
@@ -110,7 +107,7 @@ class OperationReader:
 
     @property
     def doubtful_bytes(self) -> tuple[int, int]:
-        """Where the last file's whole operations are that may be in the page cache only: first byte, one past the last."""
+        """Return the byte range [start, end) of the last file's whole operations that may exist only in the page cache."""
         first = self._doubtful[0][1] if self._doubtful else self._whole_size
         return first, self._whole_size
 
@@ -186,7 +183,7 @@ class OperationReader:
         raise CorruptJournal(path, operation.position, problem)
 
     def _end_in(self, file: DiskFile, position: int, problem: str) -> None:
-        """Make out what the end of the last file's operations means."""
+        """Classify the end of the last file: raise CorruptJournal if a durable operation is missing, or else note any torn tail."""
         tail = file.read_at(position, self.files[-1].size - position)
         durable = max(self._known_durable_sequence, durable_sequence_in(tail, self.sequence))
         if durable > self.sequence:
@@ -224,8 +221,8 @@ def _whole_operations(file: DiskFile, file_sequence: int, size: int) -> Iterator
 def durable_sequence_in(tail: bytes, sequence: int) -> int:
     """Return the highest durable sequence that a whole operation in `tail` carries; 0 if none does.
 
-    `tail` begins where operation `sequence + 1` should and is not.  An operation counts only if the
-    bytes before it have room for those that it follows.
+    `tail` starts at the position of the missing operation `sequence + 1`.  An operation counts only if all its predecessors from
+    `sequence + 1` on would fit in the bytes before it.
     """
     slots = len(tail) // ALIGNMENT
     candidate_count = slots - HEADER.size // ALIGNMENT + 1
@@ -252,7 +249,7 @@ def durable_sequence_in(tail: bytes, sequence: int) -> int:
     highest = end = 0
     for slot in np.flatnonzero(plausible).tolist():
         start = slot * ALIGNMENT
-        # What lies inside a whole operation is its payload, whatever it looks like.
+        # Bytes inside a whole operation are payload, even if they look like a header.
         if start < end:
             continue
         size, crc32c = SIZE_AND_CRC.unpack_from(tail, start)

@@ -1,13 +1,13 @@
-"""The group fsync: what is queued in the journal goes to the disk as one write, and what arrives meanwhile shares the next one.
+"""Group commit: all queued journal operations share one write and one fsync.  Operations that arrive meanwhile share the next.
 
     start -> ticket -> [worker] write + fdatasync -> promisable() -> start again -> finished()
 
-With durability OS a ticket is mostly written only, on the loop and at once where it is little.  What is written is synced
-behind it: after `FLUSH_INTERVAL_S`, when it has become much, and when somebody asks.
+With durability OS most tickets only write, and small ones do so at once on the loop.  A background flush syncs the written data after
+`FLUSH_INTERVAL_S`, when it reaches `FLUSH_SIZE`, or on request.
 
     first unsynced write -> timer -> flush -> [worker] fdatasync -> durable
 
-No two syncs are under way at a time: the system reports a write that failed once, to one of them.
+Only one sync runs at a time, because the kernel reports a failed write only once, to one of the syncs.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ logger = logging.getLogger("distlog.consensus.journal_sync")
 
 # On a full disk: the pause before the journal's write is tried again.
 SPACE_RETRY_DELAY_S = 0.5
-# With durability OS: how long a write waits for its sync to begin, if no other one is under way; and how much may wait.
+# With durability OS, a flush begins after this delay or at this many unsynced bytes, unless another sync is running.
 FLUSH_INTERVAL_S = 0.5
 FLUSH_SIZE = 16 << 20
 
 
 class JournalSync:
-    """Brings one journal to its disk."""
+    """Schedules the writes and syncs of one journal."""
 
     def __init__(
         self,
@@ -44,9 +44,10 @@ class JournalSync:
         finished: Callable[[], None],
         now: Callable[[], float],
     ) -> None:
-        """now() is a clock in seconds.  guarded(action) runs what a callback of the loop does, and stops the node if it raises.
+        """now() is a clock in seconds.  guarded(action) runs the body of a loop callback, and stops the node if it raises.
 
-        promisable is called whenever more may be promised, and finished after that if it was not from within `start`.
+        promisable() is called whenever more operations become promisable.  finished() follows, unless the ticket completed synchronously on
+        the loop.
         """
         self._journal = journal
         self._worker = worker
@@ -59,19 +60,19 @@ class JournalSync:
         self.durations = measures.Histogram(measures.DURATIONS_S)
         self.sizes = measures.Histogram(measures.SIZES)
         self._began_at = 0.0
-        # The ticket under way and the worker's future of it; None: none is.
+        # The ticket in progress and the worker's future for it, or None.
         self._ticket: SyncTicket | None = None
         self._writing: asyncio.Future[None] | None = None
         # The ticket's write found no space, and is tried again.
         self.lacks_space = False
-        # The flush under way and the worker's future of it; and the timer of the next one.
+        # The flush in progress, the worker's future for it, and the timer for the next flush.
         self._flush: Flush | None = None
         self._flushing: asyncio.Future[None] | None = None
         self._flush_timer: asyncio.TimerHandle | None = None
         self._is_closed = False
 
     def close(self) -> None:
-        """Do nothing more, whatever is under way."""
+        """Stop scheduling work, and ignore the results of any I/O in progress."""
         self._is_closed = True
         if self._flush_timer is not None:
             self._flush_timer.cancel()
@@ -79,10 +80,10 @@ class JournalSync:
     # --- Tickets --------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Begin to write what is queued, unless something is being written."""
+        """Begin to write the queued operations, unless a ticket is already in progress."""
         while self._ticket is None and self._journal.queue:
             if self._flush is not None and self._journal.must_sync:
-                # Its end starts this again.
+                # `_finish_flush` calls `start` again.
                 return
             self._ticket = self._journal.begin_sync()
             if self._ticket is None:
@@ -109,7 +110,7 @@ class JournalSync:
         self._writing.add_done_callback(lambda done: self._guarded(partial(self._finish, done)))
 
     def _write_later(self, error: DistlogError) -> None:
-        # Nothing that waits for this write is promised to anybody.
+        # A retry is safe: the node has acknowledged nothing that depends on this write.
         if not self.lacks_space:
             logger.warning(
                 "the journal cannot be written: free space on its disk, or raise the limit of open files, and it goes on by itself "
@@ -118,7 +119,7 @@ class JournalSync:
             )
         self.lacks_space = True
         self._loop.call_later(SPACE_RETRY_DELAY_S, self._guarded, self._write_again)
-        # What other tickets wrote does not wait with this one.
+        # The data of earlier tickets must still be flushed on time.
         self._flush_in_time()
 
     def _write_again(self) -> None:
@@ -127,7 +128,7 @@ class JournalSync:
             self._loop.call_later(SPACE_RETRY_DELAY_S, self._guarded, self._write_again)
             return
         self._write()
-        # It may have been written at once, and more is queued since.
+        # The write may have completed synchronously, and more operations may be queued by now.
         self.start()
 
     def _finish(self, done: asyncio.Future[None]) -> None:
@@ -136,7 +137,7 @@ class JournalSync:
             return
         self._writing = None
         try:
-            # A write or an fsync that failed: the page cache no longer says what the disk holds, so the process must stop.
+            # After a failed write or fsync the page cache may differ from the disk, so the process must stop.
             done.result()
         except (StorageFull, DescriptorsExhausted) as error:
             self._write_later(error)
@@ -156,7 +157,7 @@ class JournalSync:
         if not ticket.syncs:
             self._flush_in_time()
 
-    # --- What is written and not synced ---------------------------------------------------------
+    # --- Background flush -----------------------------------------------------------------------
 
     def _flush_in_time(self) -> None:
         if self._journal.unsynced_size >= FLUSH_SIZE:
@@ -170,7 +171,7 @@ class JournalSync:
             self._guarded(self._begin_flush)
 
     def _begin_flush(self) -> None:
-        """Begin to sync what is written, unless a sync is under way."""
+        """Begin to sync the written operations, unless a sync is in progress."""
         if self._flush is not None or (
             self._writing is not None and self._ticket is not None and self._ticket.syncs
         ):
@@ -185,7 +186,7 @@ class JournalSync:
         if self._is_closed or done.cancelled():
             return
         self._flush = self._flushing = None
-        # A failed sync stops the process, also where the promise was made without it.
+        # A failed sync stops the process, even though no acknowledgement waited for it.
         done.result()
         self.durations.add(self._now() - began_at)
         self._journal.finish_flush(flush)
@@ -195,14 +196,14 @@ class JournalSync:
     # --- Waiting --------------------------------------------------------------------------------
 
     async def flush(self) -> None:
-        """Return when all that may be promised now is durable."""
+        """Wait until all operations that are promisable now are durable."""
         sequence = self._journal.promisable_sequence
         while self._journal.durable_sequence < sequence and not self._is_closed:
             self._begin_flush()
             await self._ended()
 
     async def drain(self) -> None:
-        """Return when everything is durable, or there is no space for it."""
+        """Wait until all operations are durable, except those that cannot be written for lack of space."""
         journal = self._journal
         while journal.durable_sequence < journal.sequence and not self._is_closed:
             self.start()
@@ -213,7 +214,7 @@ class JournalSync:
             await self._ended()
 
     async def _ended(self) -> None:
-        """Wait for one of what is under way; what follows from its end has happened then."""
+        """Wait until the current write or flush has completed and its callback has run."""
         under_way = [each for each in (self._writing, self._flushing) if each is not None]
-        # `_finish` and `_finish_flush` were the first to ask for it.
+        # `_finish` and `_finish_flush` were registered first, so they run before this wait returns.
         await asyncio.wait(under_way, return_when=asyncio.FIRST_COMPLETED)

@@ -1,21 +1,22 @@
 """One voter of a Raft group: messages and time go in, messages and committed entries come out.
 
     voter               the entry point: receive a message, tick, propose, apply
-      rules             what pysyncobj does not do and Raft needs, each with the failure that it prevents
-      pysyncobj_adapter the only module that names the library
-      progress          what a leader knows of each follower: how far it is, what it was sent, whether it has space
-      elections         when a voter asks for votes
-      space             the disk: which entries a node can still promise to apply, and what it does when its disk is full
-    messages            what voters tell each other, and the bytes of it
-    read_index          proves that a read misses nothing; transfer: hands leadership over
-    entry_traces        follows single entries for OpenTelemetry
+      rules             the Raft guarantees that pysyncobj lacks, each with the failure that it prevents
+      pysyncobj_adapter the only module that imports the library
+      progress          the leader's view of each follower: match index, next index, disk space
+      elections         the election timer and pre-vote
+      space             disk space accounting for unapplied entries, and the handling of a full disk
+    messages            the messages between nodes, and their encoding
+    read_index          confirms that a read sees every acknowledged write
+    transfer            leadership transfer
+    entry_traces        OpenTelemetry spans for single entries
 
 Invariants
-- No message that promises something leaves before the journal operation that it rests on is durable (`PersistenceGate`), and the leader
-  counts itself only up to what is durable on its own disk (`CommitGate`).
-- Nobody raises its term unless a majority would vote for it (`PreVote`), or its leader hands over.
+- A node sends a vote or an acknowledgement only after the journal operations that it depends on are durable (`PersistenceGate`).  The
+  leader counts its own copy of an entry only once it is durable (`CommitGate`).  With durability OS, entries need only be written.
+- A voter starts an election only if a majority would vote for it (`PreVote`), or if the leader transfers leadership to it.
 - The newest configuration in the journal is in force, committed or not (`ConfigurationLog`).
-- A voter takes an entry only while its reserve of disk space pays for everything that it has not applied yet.
+- A voter accepts an entry only while its reserve of disk space covers all its unapplied entries.  `Space.admissible` has the exceptions.
 
 Deliberately absent: sockets, timers, threads, and files other than the journal.
 """

@@ -1,10 +1,13 @@
-"""When this voter campaigns: after silence of the leader, at once when the connection to it is lost, and never without a pre-vote.
+"""Decides when this voter starts an election.
 
-    silence, connection lost -> questions to all -> a majority would vote -> the library's election
-                  TimeoutNow of a leader that hands over ----------------->
+The voter starts a pre-vote after an election timeout, or almost at once when it loses the connection to the leader.  Only a leadership
+transfer skips the pre-vote.
 
-The library never campaigns by itself: its own time-outs are out of reach.  All times here are the library's, which count a process
-that was held up itself for a tenth of a second at most.
+    timeout, connection lost -> pre-vote requests -> a majority grants -> the library's election
+    TimeoutNow from the leader ----------------------------------------->
+
+The library never campaigns by itself, because its own timeouts are set too high to expire.  All times here are on the library's clock,
+which counts a stall of this process as `RaftSettings.step_time_max_s` at most.
 """
 
 from __future__ import annotations
@@ -18,10 +21,10 @@ from distlog.raft.progress import Replicas
 from distlog.raft.pysyncobj_adapter import Library, Owner, RaftSettings
 from distlog.raft.rules import PreVote
 
-# A lost connection mostly means a dead process, which all others see at the same moment: the first of them asks after a random part of
-# this, and who is asked meanwhile holds back.
+# A lost connection usually means that the leader died, and all followers notice at the same moment.  Each waits a random time up to this
+# limit before its pre-vote.  A follower that grants another's request meanwhile postpones its own.
 LEADER_LOST_DELAY_MAX_S = 0.05
-# A question that was not answered by a majority is asked again after so long.  It changes nothing, so it may be often.
+# The delay before a pre-vote without a majority is repeated.  A pre-vote changes no term or vote, so the delay can be short.
 ASK_AGAIN_MIN_S = 0.1
 ASK_AGAIN_MAX_S = 0.2
 
@@ -51,12 +54,12 @@ class Elections:
         self._timeout_min_s = settings.election_timeout_min_s
         self._timeout_max_s = settings.election_timeout_max_s
         self._send = send
-        # The last sign of a leader.  A voter that has just started does not know whom it heard before, so that counts as one.
+        # When this voter last heard from a leader.  Startup counts, because the voter may have heard one just before it restarted.
         self._heard_at = library.now
-        # When to ask the others next, and how long after the last sign of a leader that is.
+        # When the next pre-vote is due, and the current randomized election timeout.
         self._due_at = library.now
         self._patience_s = self._timeout_max_s
-        # How often it has campaigned.
+        # The number of elections that this voter has started.
         self.campaign_count = 0
         # The term whose leader told this voter to campaign.
         self._told_in = 0
@@ -64,7 +67,10 @@ class Elections:
             self.wait_for_leader()
 
     def tick(self) -> None:
-        """As no leader, ask the others if it is time, and have the library campaign if a majority would vote; its tick must follow."""
+        """Start a pre-vote if one is due, and an election after a won pre-vote or a TimeoutNow.
+
+        Call only on a node that is not the leader, and call `Library.tick` right afterwards.
+        """
         is_due = self._library.now >= self._due_at
         if not (is_due or self._must_campaign) or not self._replicas.is_candidate:
             return
@@ -82,7 +88,7 @@ class Elections:
 
     @property
     def _can_campaign(self) -> bool:
-        # The library would keep in mind that it must, and do so much later without a question.
+        # Without a connection the library would remember the request, and campaign much later without a pre-vote.
         return bool(self._replicas.reachable) or not self._replicas.voters
 
     @property
@@ -91,7 +97,7 @@ class Elections:
 
     @property
     def has_leader(self) -> bool:
-        """Tell whether a leader was heard as lately as a leader that hears nobody goes on leading."""
+        """Tell whether this voter heard from a leader within the time after which an isolated leader steps down."""
         return self._library.now < self._heard_at + 2 * self._timeout_max_s
 
     @property
@@ -109,39 +115,39 @@ class Elections:
         for voter in sorted(self._replicas.counting):
             self._send(voter, request)
 
-    # --- What happens --------------------------------------------------------------------------
+    # --- Events --------------------------------------------------------------------------------
 
     def leader_heard(self) -> None:
-        """A leader of this term, or of a newer one, has sent something."""
+        """Reset the election timer after a message from a leader of this term or a newer one."""
         self._heard_at = self._library.now
         self._due_at = self._heard_at + self._patience_s
         self._pre_vote.abandon()
 
     def leader_lost(self) -> None:
-        """The connection to the leader is lost: nobody has to wait for its silence."""
+        """Schedule a pre-vote without waiting for the election timeout: the connection to the leader is lost."""
         self._heard_at = float("-inf")
         self._due_at = min(self._due_at, self._after(0.0, LEADER_LOST_DELAY_MAX_S))
 
     def wait_for_leader(self) -> None:
-        """Ask nobody for an election time-out: the role of this voter changed, or it has voted."""
+        """Restart the election timer with a new random timeout, after a role change or a vote."""
         self._pre_vote.abandon()
         self._patience_s = self._random.uniform(self._timeout_min_s, self._timeout_max_s)
         self._due_at = self._library.now + self._patience_s
 
     def voters_changed(self) -> None:
-        """The set of voters is another one: whoever became a voter waits for the leader, and who is alone for nobody."""
+        """Restart the election timer after a membership change.  A sole voter campaigns at once."""
         self.wait_for_leader()
         if not self._replicas.voters:
             self._due_at = self._library.now
 
     def term_adopted(self) -> None:
-        """The others were found to be in a newer term: what was asked in the older one is asked again."""
+        """Restart a running pre-vote, because this voter has adopted a newer term."""
         if self._pre_vote.is_asking:
             self._pre_vote.abandon()
             self._due_at = self._after(0.0, LEADER_LOST_DELAY_MAX_S)
 
     def receive_request(self, sender: str, request: PreVoteRequest) -> None:
-        """Say whether this voter would vote for `sender`; a refusal is silence."""
+        """Grant the pre-vote if this voter would vote for `sender`.  A refusal sends no reply."""
         last_index, last_term = self._log_end
         if not self._pre_vote.grants(
             request,
@@ -152,18 +158,18 @@ class Elections:
         ):
             return
         if sender < self._replicas.node_id:
-            # Of two that ask at the same moment one goes on: each would vote for itself, and nobody would win.
+            # If two voters ask at once, only the lower id continues.  Otherwise each would vote for itself and split the vote.
             self._pre_vote.abandon()
         self._due_at = max(self._due_at, self._after(ASK_AGAIN_MIN_S, ASK_AGAIN_MAX_S))
         self._send(sender, PreVoteReply(self._voter.term, request.number))
 
     def receive_reply(self, sender: str, reply: PreVoteReply) -> None:
-        """Count a voter that would vote."""
+        """Count a granted pre-vote."""
         if self._replicas.counts(sender):
             self._pre_vote.take(sender, reply)
 
     def receive_timeout_now(self, sender: str, message: TimeoutNow) -> None:
-        """The leader hands over to this voter; of an older term, or not from the leader, that is over."""
+        """Accept a leadership transfer, but only from the current leader in the current term."""
         if sender == self._voter.leader and message.sender_term == self._voter.term:
             self._told_in = message.sender_term
 

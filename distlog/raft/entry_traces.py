@@ -1,10 +1,10 @@
-"""What is traced of entries on their way through this node: nothing of it is in an entry, and nothing depends on it.
+"""Records tracing spans for entries as they pass through this node.  Entries store no trace data, and Raft does not depend on it.
 
     leader    proposed -> numbered: append ... -> sending: replicate ... -> synced | acknowledged -> applying: apply
     follower              received: append ...                           -> replied               -> applying: apply
 
-An entry holds proposals of many traces.  The first few get spans of their own; the others point to the first one's, and the work that they
-share is seen there.  So an entry costs no more than so many spans, however many proposals it has.
+An entry holds proposals from many traces.  The first `PER_ENTRY_MAX` get child spans.  The others link to the first proposal's span, which
+shows the shared work.  This bounds the spans per entry, however many proposals it has.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from distlog.raft.messages import (
 )
 from distlog.tracing.spans import NO_TRACER, Attributes, Span, SpanKind, Tracer
 
-# Traces of one entry that are seen to its end.
+# The number of traces per entry that get child spans.
 PER_ENTRY_MAX = 4
-# Entries that are followed at a time, and messages whose answers are awaited: beyond them the oldest are let go.
+# Limits on traced entries and on unanswered messages.  Beyond them, the spans of the oldest end early.
 ENTRY_COUNT_MAX = 256
 MESSAGE_COUNT_MAX = 256
 # Why a span ended early.
@@ -38,15 +38,15 @@ LET_GO, NOT_TAKEN, DISCONNECTED, ROLE_CHANGED = (
 
 @dataclass(slots=True)
 class _Entry:
-    """One entry that is followed."""
+    """The spans of one traced entry."""
 
     term: int
-    # What is applied is a part of these: proposals on the leader, appends on a follower.
+    # Parents of the apply spans: the proposal spans on the leader, the append spans on a follower.
     parents: Sequence[Span]
-    # Of the leader: until they are in its journal, and by follower until it acknowledges.
+    # Leader only.  Append spans end when the entry is promisable here; a follower's replicate spans end when it acknowledges.
     appending: list[Span] = field(default_factory=list)
     replicating: dict[str, list[Span]] = field(default_factory=dict)
-    # Those followers, and the ones that have acknowledged.
+    # The followers in `replicating`, and those that have already acknowledged.
     sent_to: set[str] = field(default_factory=set)
     is_applied: bool = False
 
@@ -55,7 +55,7 @@ class _Entry:
         return self.is_applied and not self.appending and not self.replicating
 
     def let_go(self, problem: str) -> None:
-        """End what is open of it."""
+        """End the entry's open spans with `problem`."""
         for spans in (self.appending, *self.replicating.values()):
             _end(spans, problem)
         self.appending = []
@@ -63,23 +63,26 @@ class _Entry:
 
 
 class EntryTraces:
-    """The traces of one node's entries.  Call its methods only while `is_on`, and all but those that begin only while `is_following`."""
+    """The traces of one node's entries.
+
+    Call `proposed` and `received` only while `is_on`, and the other methods only while `is_following`.
+    """
 
     def __init__(self, tracer: Tracer = NO_TRACER) -> None:
         self._tracer = tracer
         self.is_on = tracer.is_on
-        # Whether an entry or an answer is awaited: all that costs anything asks this first.
+        # Whether any entry or reply is being traced.  Callers check this first, so that untraced work stays cheap.
         self.is_following = False
-        # Packed in this step, without a raft index yet.
+        # Entries that were packed in this step and have no raft index yet.
         self._proposed: list[tuple[bytes, Sequence[Span]]] = []
-        # By raft index; and by (leader, number) the appends of an AppendEntries that is not answered yet.
+        # Traced entries by raft index, and the append spans of each unanswered AppendEntries by (leader, number).
         self._entries: dict[int, _Entry] = {}
         self._answers: dict[tuple[str, int], list[Span]] = {}
 
     # --- The leader -----------------------------------------------------------------------------
 
     def proposed(self, payload: bytes, spans: Sequence[Span]) -> None:
-        """An entry was packed, in which there are proposals with these spans: at least one."""
+        """Begin to trace a packed entry.  `spans` are the spans of its proposals, and must not be empty."""
         for span in spans[PER_ENTRY_MAX:]:
             span.link(spans[0])
         self._proposed.append((payload, spans[:PER_ENTRY_MAX]))
@@ -88,7 +91,7 @@ class EntryTraces:
     def numbered(
         self, entries: Sequence[tuple[bytes, object]], first_index: int, term: int
     ) -> None:
-        """These are about to be appended by this leader, from `first_index` on."""
+        """Start the append spans of entries that this leader is about to append, from `first_index` on."""
         proposed, self._proposed = self._proposed, []
         for position, (payload, _) in enumerate(entries):
             for known, spans in proposed:
@@ -100,7 +103,7 @@ class EntryTraces:
         self._look()
 
     def sending(self, follower: str, entries: Sequence[EntryTuple]) -> list[EntryTrace]:
-        """Return what a follower is told of the traces of these entries."""
+        """Start the replicate spans of these entries, and return the span contexts to send to `follower`."""
         told: list[EntryTrace] = []
         for _, raft_index, term in entries:
             entry = self._entries.get(raft_index)
@@ -112,12 +115,12 @@ class EntryTraces:
                 entry.replicating[follower] = [
                     span.child("replicate", SpanKind.CLIENT, about) for span in entry.parents
                 ]
-            # What is sent again is another part of the same.
+            # A retransmission reuses the spans of the first attempt.
             told += [(raft_index, span.context) for span in entry.replicating.get(follower, ())]
         return told[:TRACE_COUNT_MAX]
 
     def acknowledged(self, follower: str, next_index: int) -> None:
-        """A follower has every entry below `next_index`."""
+        """End the replicate spans of `follower` for all entries below `next_index`."""
         for raft_index, entry in list(self._entries.items()):
             if raft_index < next_index and follower in entry.replicating:
                 _end(entry.replicating.pop(follower))
@@ -127,7 +130,7 @@ class EntryTraces:
     # --- A follower -----------------------------------------------------------------------------
 
     def received(self, leader: str, message: AppendEntries) -> None:
-        """A leader has sent entries with traces."""
+        """Start the append spans for the traces in a leader's message."""
         terms = {raft_index: term for _, raft_index, term in message.entries}
         spans: dict[int, list[Span]] = {}
         for raft_index, context in message.traces:
@@ -143,14 +146,14 @@ class EntryTraces:
             self._await(leader, message.number, [each for own in spans.values() for each in own])
 
     def replied(self, leader: str, reply: AppendReply) -> None:
-        """The answer to an AppendEntries leaves, and with it what it promises."""
+        """End the append spans of an AppendEntries when its reply leaves the node."""
         spans = self._answers.pop((leader, reply.number), None)
         if spans is not None:
             _end(spans, "" if reply.success else NOT_TAKEN)
             self._look()
 
     def _await(self, leader: str, number: int, spans: list[Span]) -> None:
-        # A leader counts its messages, and none comes twice.
+        # A leader numbers its messages, so a number should not repeat.
         _end(self._answers.pop((leader, number), ()), LET_GO)
         while len(self._answers) >= MESSAGE_COUNT_MAX:
             _end(self._answers.pop(next(iter(self._answers))), LET_GO)
@@ -160,7 +163,7 @@ class EntryTraces:
     # --- Every node -----------------------------------------------------------------------------
 
     def synced(self, promisable_index: int) -> None:
-        """The journal has everything up to an index as durable as it is to be."""
+        """End the leader's append spans for all entries up to `promisable_index`."""
         for raft_index, entry in list(self._entries.items()):
             if entry.appending and raft_index <= promisable_index:
                 _end(entry.appending)
@@ -170,7 +173,7 @@ class EntryTraces:
 
     @contextmanager
     def applying(self, raft_index: int, term: int) -> Iterator[None]:
-        """The body applies an entry."""
+        """Record apply spans around the `with` body, which applies the entry."""
         entry = self._entries.get(raft_index)
         if entry is None or entry.term != term:
             yield
@@ -184,7 +187,7 @@ class EntryTraces:
         self._look()
 
     def disconnected(self, peer: str) -> None:
-        """The connection to a peer is gone: nothing is heard of it any more that was awaited."""
+        """End the spans that wait for a peer whose connection is lost."""
         for raft_index, entry in list(self._entries.items()):
             entry.sent_to.discard(peer)
             _end(entry.replicating.pop(peer, ()), DISCONNECTED)
@@ -195,7 +198,7 @@ class EntryTraces:
         self._look()
 
     def role_changed(self) -> None:
-        """What this node was about to do for others is not awaited any more."""
+        """End all open spans: they belong to this node's previous role."""
         for entry in self._entries.values():
             entry.let_go(ROLE_CHANGED)
         self._entries.clear()

@@ -1,8 +1,8 @@
-"""What the voters of a group tell each other, as typed messages, and their encoding on the peer channel.
+"""The typed messages between the nodes of a Raft group, and their encoding on the peer channel.
 
-Every message carries `sender_term`: the sender's current term when it was sent.  pysyncobj's own messages lack it, and
-several rules need it (`AcknowledgementFilter`).  The encoding is msgpack by msgspec, checked against the types on
-arrival; nothing on this path can execute what it reads, and malformed bytes are refused as a whole.
+Every message carries `sender_term`, the sender's term at the time of sending.  pysyncobj's own append replies lack it, and several rules
+need it (`AcknowledgementFilter`).  msgspec encodes the messages as msgpack and checks their types on arrival.  The decoder never executes
+its input, and rejects a malformed message as a whole.
 """
 
 from __future__ import annotations
@@ -17,19 +17,18 @@ from distlog.errors import EntryCorrupt, EntryUnknown, PeerRefused
 from distlog.state.configuration import CONFIGURATION_START, decode_configuration_entry
 from distlog.tracing.spans import CONTEXT_SIZE
 
-# How far ahead of this node's own a peer's term may be.  No cluster holds so many elections while a node is away; terms that are used up
-# could not be given back, and with the last one no leader could follow.
+# How far a peer's term may be ahead of this node's.  No cluster holds this many elections while a node is away.  Terms never decrease, so
+# without a limit one message could use them up, and the cluster could never elect another leader.
 TERM_JUMP_MAX = 1 << 32
 
 Unsigned = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-# Characters of a name in a command that a follower delegates.
+# The maximum number of characters in the topic name or the error reason of a delegation.
 DELEGATED_TEXT_MAX = 1000
-# Bytes of such a command: a thousand rules of the policy, as people name subjects.
+# The maximum size of a delegated command: enough for a thousand policy rules with typical subject names.
 DELEGATED_SIZE_MAX = 1 << 18
 # One entry: payload, raft_index, term.
 EntryTuple = tuple[bytes, Unsigned, Unsigned]
-# Traces in one message, and what is told of one: raft_index, and the context of a span that the entry's way through the receiver is
-# a part of.
+# The limit on traces per message.  A trace is an entry's raft_index, and the context of the parent of the receiver's spans for it.
 TRACE_COUNT_MAX = 16
 EntryTrace = tuple[
     Unsigned,
@@ -41,15 +40,15 @@ class AppendEntries(msgspec.Struct, array_like=True, tag=1, gc=False):
     """The leader's entries after (previous_index, previous_term); without entries a heartbeat."""
 
     sender_term: Unsigned
-    # Counts the AppendEntries of this leader to anybody; the reply repeats it.
+    # The leader numbers its AppendEntries with one counter for all followers.  The reply repeats the number.
     number: Unsigned
     commit_index: Unsigned
     previous_index: Unsigned
     previous_term: Unsigned
-    # Every voter has every entry below this one in its fsynced journal: the receiver may forget them.
+    # Every member has acknowledged every entry below this index, so the receiver may compact them.
     retain_from: Unsigned
     entries: list[EntryTuple] = []
-    # Of entries in it, where somebody records them: for who looks at traces, and for nothing else.
+    # The span contexts of traced entries in this message.  Only tracing uses them.
     traces: Annotated[list[EntryTrace], msgspec.Meta(max_length=TRACE_COUNT_MAX)] = []
 
 
@@ -57,9 +56,9 @@ class AppendReply(msgspec.Struct, array_like=True, tag=2, gc=False):
     """The answer to AppendEntries `number`.
 
     success: the sender's log equals the leader's below `next_index`, durably.
-    reset: the leader must go back to `next_index` and send from there; with success, since only a part was taken.
-    is_full: the sender's disk is full, so it takes no entries for now.
-    lacks_space: its reserve is not whole, so it could propose nothing if it led; it may still take entries.
+    reset: the leader must go back to `next_index` and send from there.  With `success`, the sender accepted only some of the entries.
+    is_full: the sender's disk is full, so it accepts no entries for now.
+    lacks_space: the sender has used part of its reserve, so it would refuse writes as a leader.  It may still accept entries.
     """
 
     sender_term: Unsigned
@@ -80,34 +79,34 @@ class VoteRequest(msgspec.Struct, array_like=True, tag=3, gc=False):
 
 
 class VoteReply(msgspec.Struct, array_like=True, tag=4, gc=False):
-    """A vote for the receiver in `sender_term`.  A refusal is silence."""
+    """A vote for the receiver in `sender_term`.  A voter that refuses sends no reply."""
 
     sender_term: Unsigned
 
 
 class LeadershipQuery(msgspec.Struct, array_like=True, tag=5, gc=False):
-    """The leader of `sender_term` asks whether it still is one (read index, rules in read_index.py)."""
+    """The leader of `sender_term` asks a voter to confirm its leadership (read_index.py)."""
 
     sender_term: Unsigned
     number: Unsigned
 
 
 class LeadershipReply(msgspec.Struct, array_like=True, tag=6, gc=False):
-    """The sender's term is `sender_term`: if that is the leader's own, no other leader existed when this was sent."""
+    """The reply to a LeadershipQuery.  If `sender_term` equals the leader's term, the sender knew of no newer leader."""
 
     sender_term: Unsigned
     number: Unsigned
 
 
 class ReadIndexRequest(msgspec.Struct, array_like=True, tag=7, gc=False):
-    """A follower asks the leader up to where it must have applied before it may say "not there"."""
+    """A follower asks the leader which index it must apply before it may report that something does not exist."""
 
     sender_term: Unsigned
     number: Unsigned
 
 
 class ReadIndexReply(msgspec.Struct, array_like=True, tag=8, gc=False):
-    """The raft index to wait for; None: the receiver is not a leader that can tell."""
+    """The raft index to wait for, or None if the sender cannot provide a read index now."""
 
     sender_term: Unsigned
     number: Unsigned
@@ -124,28 +123,28 @@ class PreVoteRequest(msgspec.Struct, array_like=True, tag=9, gc=False):
 
 
 class PreVoteReply(msgspec.Struct, array_like=True, tag=10, gc=False):
-    """The sender would vote for the receiver, and hears no leader.  A refusal is silence, or a TermNotice."""
+    """The sender would vote for the receiver, and hears no leader.  A voter that refuses sends nothing, or a TermNotice."""
 
     sender_term: Unsigned
     number: Unsigned
 
 
 class TermNotice(msgspec.Struct, array_like=True, tag=11, gc=False):
-    """The sender got a message of an older term, and ignored it: the receiver must take the newer one over."""
+    """The sender ignored a message from an older term.  The receiver must adopt `sender_term`."""
 
     sender_term: Unsigned
 
 
 class TimeoutNow(msgspec.Struct, array_like=True, tag=12, gc=False):
-    """The leader of `sender_term` hands over: the receiver has its whole log and begins an election at once."""
+    """The leader of `sender_term` transfers leadership.  The receiver has the leader's whole log, and starts an election at once."""
 
     sender_term: Unsigned
 
 
 class CheckpointNeeded(msgspec.Struct, array_like=True, tag=13, gc=False):
-    """The leader of `sender_term` has no entry any more that the receiver needs next, and goes on keeping those from `first_index` on.
+    """The leader of `sender_term` has compacted the entries that the receiver needs next.  It keeps entries from `first_index` on.
 
-    The receiver copies a checkpoint at that index or a later one, from anybody who has it.
+    The receiver copies a checkpoint at that index or a later one, from any node that has one.
     """
 
     sender_term: Unsigned
@@ -153,21 +152,21 @@ class CheckpointNeeded(msgspec.Struct, array_like=True, tag=13, gc=False):
 
 
 class Delegate(msgspec.Struct, array_like=True, tag=14, gc=False):
-    """A follower has the leader carry out `command`, or create this topic, or open a Kafka producer if both are empty
-    (consensus/delegation.py).
+    """A follower asks the leader to run `command`, to create `topic`, or, if both are empty, to open a Kafka producer.
 
-    Released versions close the connection at it: it is sent only to a member that has told where Kafka's clients reach it.
+    See consensus/delegation.py.  Versions that do not know this message close the connection, so a follower sends it only to a member that
+    has advertised a Kafka address.
     """
 
     sender_term: Unsigned
     number: Unsigned
     topic: Annotated[str, msgspec.Meta(max_length=DELEGATED_TEXT_MAX)]
-    # As an entry of its own.
+    # Encoded as an entry with this one command.
     command: Annotated[bytes, msgspec.Meta(max_length=DELEGATED_SIZE_MAX)] = b""
 
 
 class Delegated(msgspec.Struct, array_like=True, tag=15, gc=False):
-    """The id of the topic or producer, or the reason of the error that the leader has refused it with, and its fields."""
+    """The reply to Delegate: the id of the topic or producer, or the reason and fields of the leader's error."""
 
     sender_term: Unsigned
     number: Unsigned
@@ -193,7 +192,7 @@ Message = (
     | Delegate
     | Delegated
 )
-# What voter.py takes; consensus/delegation.py takes the next, and read_index.py the others.
+# voter.py handles RAFT_MESSAGES, consensus/delegation.py handles DELEGATION_MESSAGES, and read_index.py handles the rest.
 RAFT_MESSAGES = (
     AppendEntries,
     AppendReply,
@@ -207,9 +206,9 @@ RAFT_MESSAGES = (
 )
 DELEGATION_MESSAGES = (Delegate, Delegated)
 
-# An entry of this size is not worth a copy for each voter.
+# A payload of this size or more is sent as a separate buffer, to avoid one copy per follower.
 PART_SIZE_MIN = 64 << 10
-# Of msgpack: an empty array, an array of three, the heads of an array and of bytes with four bytes of size.
+# msgpack markers: an empty array, an array of three, and the headers of array 32 and bin 32.
 NO_ENTRIES, ENTRY_OF_THREE = b"\x90", b"\x93"
 ARRAY32, BIN32 = struct.Struct(">BI"), struct.Struct(">BI")
 
@@ -225,12 +224,12 @@ def encode(message: Message) -> bytes:
 
 
 def encode_in_parts(message: Message) -> Sequence[bytes]:
-    """Return the bytes of one message, in which large entries are parts of their own and not copied."""
+    """Encode one message as a sequence of buffers, without copying large payloads."""
     if not isinstance(message, AppendEntries) or not any(
         len(entry[0]) >= PART_SIZE_MIN for entry in message.entries
     ):
         return (_encoder.encode(message),)
-    # Only the traces are behind the entries: an array of entries, each an array of three, in msgpack.
+    # Splice the entries into the encoded message as a msgpack array of three-element arrays.  Only the traces follow them.
     head = _encoder.encode(msgspec.structs.replace(message, entries=[]))
     tail = _encoder.encode(message.traces)
     assert head.endswith(NO_ENTRIES + tail), "the traces follow the entries"
@@ -255,14 +254,14 @@ def decode(payload: bytes, sender: str) -> Message:
 
 
 def check_term(message: Message, own_term: int, sender: str) -> None:
-    """Raise PeerRefused if a message is of a term that no election can have led to."""
+    """Raise PeerRefused if the message's term is too far ahead to result from real elections."""
     if message.sender_term > own_term + TERM_JUMP_MAX:
         problem = f"term {message.sender_term} is too far beyond this node's {own_term}"
         raise PeerRefused(peer=sender, problem=problem)
 
 
 def _check_entries(message: AppendEntries, sender: str) -> None:
-    """Refuse entries that do not follow each other: the journal asserts that they do."""
+    """Reject entries that are not consecutive, because the journal asserts that they are."""
     index, term = message.previous_index, message.previous_term
     for payload, raft_index, entry_term in message.entries:
         index += 1
@@ -280,9 +279,9 @@ def _check_entries(message: AppendEntries, sender: str) -> None:
 
 
 def _check_configuration(payload: bytes, raft_index: int, sender: str) -> None:
-    """Refuse a configuration that cannot be read: it comes into force before it is applied.
+    """Reject a corrupt configuration entry on arrival, because a configuration takes effect before it is applied.
 
-    One of a newer version is for the journal, with which the node stops.
+    An entry from a newer version passes: the node stops when it appends that entry to its journal.
     """
     try:
         decode_configuration_entry(payload, raft_index)

@@ -1,7 +1,7 @@
-"""What a leader knows of the other voters and the learners: how far each is, when it answered, what it was sent and told.
+"""The leader's view of each follower's progress (`Followers`), and any node's view of its peers (`Replicas`).
 
-All of it is of one term and comes from acknowledgements of that term; a change of leader clears it.  What a voter has acknowledged counts
-as long as the connection that said it: with durability OS it may be lost with the voter's power.
+Progress belongs to one term and comes from that term's acknowledgements.  A change of leader clears it.  An acknowledgement counts only
+while its connection lasts: with durability OS, a follower can lose acknowledged entries in a power cut.
 """
 
 from __future__ import annotations
@@ -18,29 +18,29 @@ class Followers:
     """The other members, as one leader sees them."""
 
     def __init__(self) -> None:
-        # The entry to send next.  Of one that is not here nothing was sent in this term.
+        # The next entry to send to each follower.  A follower without a key has been sent nothing in this term.
         self.next_index: dict[str, int] = {}
-        # Highest raft index that each has acknowledged over the connection that there is.
+        # The highest raft index that each follower has acknowledged on its current connection.
         self.matched: dict[str, int] = {}
-        # What it was last, also of those that are away: where to go on when they come back; no promise rests on it.
+        # The last value of `matched`, kept after a disconnect.  It only says where to resume, and never counts towards a commit.
         self.last_matched: dict[str, int] = {}
-        # When each answered last.
+        # When each follower last replied.
         self._heard: dict[str, float] = {}
-        # The commit index that each connected one was told last.
+        # The commit index last sent to each connected follower.
         self.told: dict[str, int] = {}
-        # Those whose disk is full, as they said last: they take no entries, and get none.
+        # Followers that last reported a full disk.  The leader sends them no entries.
         self.full: set[str] = set()
-        # Those that could propose something if they led, and those that could not, as they said last.
+        # Followers that last reported enough space to accept writes as a leader, and followers that reported too little.
         self.with_space: set[str] = set()
         self.lacking_space: set[str] = set()
-        # Those whose last refusal asked for entries before the first kept one.
+        # Followers whose last rejection asked for entries that the journal has compacted.
         self._far_behind: set[str] = set()
-        # Those that seem to lack entries which the journal does not keep any more, and must copy a checkpoint.  What is known of them may
-        # be old, so first a heartbeat asks; the value tells whether one has.
+        # Followers that seem to need compacted entries, and so must copy a checkpoint.  The leader's view may be stale, so it first probes
+        # with a heartbeat.  The value is True once it has sent that heartbeat.
         self.stranded: dict[str, bool] = {}
 
     def heard(self, follower: str, now: float, reply: AppendReply) -> None:
-        """Take that a follower has answered, whether it has space for entries, and whether it has enough to lead."""
+        """Record the time of a follower's reply, and the disk space that it reports."""
         self._heard[follower] = now
         if reply.lacks_space:
             self.lacking_space.add(follower)
@@ -62,7 +62,7 @@ class Followers:
         return sorted(each for each in connected if self.told.get(each, 0) < commit_index)
 
     def matched_at(self, follower: str, raft_index: int) -> None:
-        """Take what a follower has acknowledged; only ever more."""
+        """Record a follower's acknowledgement.  This never lowers its match index."""
         self._far_behind.discard(follower)
         if raft_index > self.matched.get(follower, 0):
             self.matched[follower] = self.last_matched[follower] = raft_index
@@ -70,22 +70,22 @@ class Followers:
             self.next_index[follower] = raft_index + 1
 
     def rewound(self, follower: str, reply: AppendReply, first_index: int) -> None:
-        """A follower takes nothing of what was sent, or only a part: go on where it says.
+        """Rewind the next index to the follower's hint, after it rejected some or all of the entries.
 
-        first_index: that of the first entry that there is.
+        first_index: the first entry in the leader's journal.
         """
         next_index = reply.next_index
         if next_index <= first_index and not reply.success and follower not in self._far_behind:
-            # Its guess goes too far back, perhaps: try the first entry that there is, once.
+            # The hint may go too far back, so try once from the start of the journal.
             self._far_behind.add(follower)
             next_index = first_index + 1
-        # An old refusal says nothing of what was confirmed since.
+        # A stale rejection must not rewind past entries that the follower has acknowledged since.
         self.next_index[follower] = max(next_index, self.matched.get(follower, 0) + 1)
 
     def came_back(self, follower: str, next_index: int) -> None:
-        """There is a new connection to a follower: go on behind what it had.
+        """Resume after the last entry that a reconnected follower acknowledged.
 
-        next_index: where to begin with one that has told nothing in this term.
+        next_index: where to start with a follower that is new in this term.
         """
         if follower in self.last_matched:
             self.next_index[follower] = self.last_matched[follower] + 1
@@ -93,18 +93,18 @@ class Followers:
             self.next_index.setdefault(follower, next_index)
 
     def drop(self, follower: str) -> None:
-        """Forget what a lost connection makes doubtful."""
+        """Forget the state that is valid only while the follower's connection lasts."""
         self._far_behind.discard(follower)
         self.full.discard(follower)
         self.with_space.discard(follower)
         self.lacking_space.discard(follower)
         self.stranded.pop(follower, None)
         self.told.pop(follower, None)
-        # It may come back without what it had only written, or as another process that has lost it.
+        # The follower may restart and come back without the entries that it had written but not synced.
         self.matched.pop(follower, None)
 
     def forget(self, follower: str) -> None:
-        """Forget all of one that is no member any more."""
+        """Forget all state of a node that is no longer a member."""
         self.drop(follower)
         self.next_index.pop(follower, None)
         self.last_matched.pop(follower, None)
@@ -117,11 +117,11 @@ class Followers:
 
 # --- The other nodes ------------------------------------------------------------------------------
 #
-# The other nodes as one node sees them: who is connected, who of them is a member, and what the library was told of it.
+# `Replicas` tracks which peers are connected and which of them are members, and keeps the library informed.
 #
-# The newest configuration of the journal says who the members are (`ConfigurationLog`).  Whenever it changes, the library's
-# set of voters is changed with it, in the same step: its own membership commands are not used.  A learner is sent everything and counted
-# for nothing, so the library does not know of it.
+# The newest configuration in the journal defines the members (`ConfigurationLog`).  When it changes, `Replicas` updates the library's
+# voters in the same step, without the library's own membership commands.  Learners receive all entries but count towards no quorum, so
+# the library does not know about them.
 
 
 class Replicas:
@@ -132,35 +132,35 @@ class Replicas:
         self.directory_id = directory_id
         self._rules = rules
         self._library: Library | None = None
-        # Directory id of every node that there is a connection to, in the order in which they connected.
+        # The directory id of each connected node, in connection order.
         self.connected: dict[str, str] = {}
         # The highest cluster level that each of them knows.
         self.levels: dict[str, int] = {}
-        # Those of them that are members under the identity that they have, in the same order.
+        # The connected nodes whose node id and directory id match a member, in the same order.
         self.reachable: dict[str, None] = {}
-        # The other voters and learners, as the library knows them.
+        # The other voters and learners.  The library knows only the voters.
         self.voters: frozenset[str] = frozenset()
         self.learners: frozenset[str] = frozenset()
-        # Both.
+        # The union of `voters` and `learners`.
         self.others: frozenset[str] = frozenset()
-        # Called after each change with those that are members no more, or others under the same name.
+        # Called after each change with the nodes that were removed, or whose directory id changed.
         self.changed: Callable[[frozenset[str]], None] = lambda _gone: None
-        # What `voters` and `learners` were taken from.
+        # The configuration that `voters` and `learners` come from.
         self._known = self.configuration
         self._take(self._known)
 
     def steer(self, library: Library) -> None:
-        """Keep the voters of `library`, which was made with these, up to date from now on."""
+        """Keep the voters of `library` up to date from now on.  It must have been created with `self.voters`."""
         self._library = library
 
     @property
     def configuration(self) -> Configuration:
-        """Return the one that is in force here, committed or not."""
+        """Return the configuration in force on this node, committed or not."""
         return self._rules.configuration_log.newest
 
     @property
     def is_candidate(self) -> bool:
-        """Tell whether this node may ever ask for votes."""
+        """Tell whether this node is eligible to campaign."""
         return self._rules.candidacy.may_campaign(
             self.configuration, self.node_id, self.directory_id
         )
@@ -171,13 +171,13 @@ class Replicas:
         return {each: None for each in self.reachable if each in self.voters}
 
     def counts(self, node_id: str) -> bool:
-        """Tell whether what a connected node says counts for majorities: it is a voter, under the identity that it has."""
+        """Tell whether a node counts towards a quorum: it is a connected voter with the expected directory id."""
         return node_id in self.voters and node_id in self.reachable
 
-    # --- What happens --------------------------------------------------------------------------
+    # --- Events --------------------------------------------------------------------------------
 
     def connect(self, node_id: str, directory_id: str, level: int) -> None:
-        """There is a connection to a node with this directory, which knows the cluster level `level`."""
+        """Record a connection to a node that supports cluster levels up to `level`."""
         self.connected[node_id] = directory_id
         self.levels[node_id] = level
         if self._is_member(node_id):
@@ -185,7 +185,7 @@ class Replicas:
             self._tell_connected(node_id)
 
     def disconnect(self, node_id: str) -> None:
-        """There is none any more."""
+        """Record that the connection to a node is lost."""
         self.connected.pop(node_id, None)
         self.levels.pop(node_id, None)
         self._lose(node_id)
@@ -208,7 +208,7 @@ class Replicas:
         for node_id in sorted(self.others - kept):
             if node_id in self.voters:
                 self._library.add_voter(node_id)
-        # In the order in which they connected, as it was.
+        # Rebuilding from `connected` preserves the connection order.
         self.reachable = {each: None for each in self.connected if self._is_member(each)}
         for node_id in self.reachable:
             if node_id not in kept:
@@ -235,12 +235,12 @@ class Replicas:
 
     def _tell_connected(self, node_id: str) -> None:
         assert self._library is not None
-        # It knows of no learners.
+        # The library does not know about learners.
         if node_id in self.voters:
             self._library.connected(node_id)
 
     def _lose(self, node_id: str) -> None:
-        """Take a node for disconnected."""
+        """Mark a node as unreachable, here and in the library."""
         if self.reachable.pop(node_id, self) is self:
             return
         assert self._library is not None

@@ -1,6 +1,6 @@
-"""pysyncobj, and every hook into it: the only module that imports it.
+"""The adapter for pysyncobj.  No other module imports the library or hooks into it.
 
-The library decides who leads and what is committed.  It gets no socket, file, thread or timer.  The voter that it is part of (`Owner`,
+The library elects the leader and advances the commit index.  It gets no socket, file, thread or timer.  Its `Owner` (`Raft` in
 voter.py) writes and applies the entries, and sends them to the followers.
 
     Owner -> Library.tick, receive, acknowledged -> pysyncobj decides -> term, commit_index, is_leader, leader of the Owner
@@ -10,8 +10,8 @@ voter.py) writes and applies the entries, and sends them to the followers.
 The hooks:
 - `pysyncobj.syncobj.createJournal` and `PIPE_NOTIFIER_ENABLED` are replaced once, so that the library takes a journal object as it is and
   opens no pipe.
-- `pysyncobj.syncobj.monotonicTime` and `random` are set to this node's at every entry.  The time stands still until the library returns, so
-  that no time budget inside it can end a loop half-way.
+- `Library.enter` points `pysyncobj.syncobj.monotonicTime` and `random` at this node's clock and generator.  Time is frozen until the
+  library returns, so that none of its time budgets can end a loop half-way.
 - Overridden: `__getEntries`, `__getCurrentLogIndex`, `__getCurrentLogTerm` and `__deleteEntriesFrom`, which read the journal;
   `__sendAppendEntries`, `__applyLogEntries`, `_checkCommandsToApply` and `__tryLogCompaction`, which are the voter's work.
 - Called: `_onTick`; `_onMessageReceived`, `_onNodeConnected` and `_onNodeDisconnected` of its transport; `__doChangeCluster`, which keeps
@@ -19,8 +19,8 @@ The hooks:
 - Read: `__raftCurrentTerm`, `__raftCommitIndex`, `__raftState`, `__raftLeader`.
 - Written: `__raftMatchIndex` and `__lastResponseTime`, by which it counts majorities; `__newAppendEntriesTime`.
 
-Private names change without notice, so this module refuses any other source than the pinned one (`check_library`), and
-tests/consensus/contract holds each hook against it.
+Private names change without notice, so this module accepts only the pinned source (`check_library`).  The tests in
+tests/consensus/contract verify each hook against that source.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ from distlog.journal.journal import Journal
 from distlog.raft.messages import AppendEntries, VoteReply, VoteRequest
 from distlog.runtime import Clock
 
-# --- The version that is pinned -------------------------------------------------------------------
+# --- The pinned version ---------------------------------------------------------------------------
 #
-# Which pysyncobj the rules were proven with, to the byte.
+# The rules were tested with exactly this source of pysyncobj.
 #
-# The rules correct what one version does wrong, by its private names: another version, or a copy that somebody has mended, may do the
-# wrong thing elsewhere.  tests/consensus/contract says what changed when another one is tried.
+# They correct the defects of one version, through its private names.  Another version or a patched copy may have different defects.
+# Run tests/consensus/contract with a new version to see what changed.
 
 
 VERSION = "0.3.17"
@@ -74,7 +74,7 @@ SHA256 = {
 
 
 def check_library(version: str, read: Callable[[str], bytes]) -> None:
-    """Hold an installed pysyncobj against the pinned one.  read(name) returns the source of a module.
+    """Verify that the installed pysyncobj is the pinned one.  read(name) returns the source of a module.
 
     Raises LibraryUnsuitable, which says what to install.
     """
@@ -94,7 +94,7 @@ def _unsuitable(problem: str) -> LibraryUnsuitable:
     return LibraryUnsuitable(library=f"pysyncobj {VERSION}", problem=problem, install=install)
 
 
-# --- What the library asks of a voter -------------------------------------------------------------
+# --- The interfaces that the library uses ---------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,25 +103,25 @@ class RaftSettings:
 
     election_timeout_min_s: float = 0.6
     election_timeout_max_s: float = 1.2
-    # Between two heartbeats of a leader, and between two ticks of a node that has nothing else to do.
+    # The interval between a leader's heartbeats, and between the ticks of an idle node.
     heartbeat_interval_s: float = 0.15
     entry_size_max: int = 8 << 20
     in_flight_size_max: int = 8 << 20
-    # Time between two entries into the library counts up to this: a process that was held up itself, with its whole machine
-    # perhaps, must not take its own absence for the leader's.
+    # The library's clock advances by at most this much per `Library.enter`.  If this process or its machine stalls, the node must not
+    # mistake the stall for a silent leader.
     step_time_max_s: float = 0.2
 
 
 class Owner(Protocol):
-    """The voter that the library is part of.
+    """The voter that owns the library.
 
-    What the library has decided is written into these four whenever it returns, and before it calls a method.
+    The adapter copies the library's state into these four attributes when the library returns, sends a message or changes its role.
     """
 
     term: int
     commit_index: int
     is_leader: bool
-    # Who leads in this term, this node included; None: the library does not know.
+    # The leader of this term, which may be this node.  None if the library knows of no leader.
     leader: str | None
 
     def append(self, payload: bytes, raft_index: int, term: int) -> None:
@@ -134,14 +134,14 @@ class Owner(Protocol):
         """Send a vote, a request for one, or the answer to an AppendEntries.  Must not call the library again."""
 
     def heartbeat_due(self) -> None:
-        """The followers must hear of their leader soon."""
+        """Schedule a heartbeat to the followers."""
 
     def state_changed(self) -> None:
-        """The role changed; nothing was sent in the new one yet."""
+        """Handle a role change, before the library sends anything in the new role."""
 
 
 class JournalView:
-    """The journal, as the library opens it: term and vote, and entries at its end."""
+    """The journal interface that the library expects: it reads and sets term and vote, and appends entries."""
 
     def __init__(self, journal: Journal, owner: Owner, applied_index: int) -> None:
         """applied_index: the last entry of the checkpoint."""
@@ -162,7 +162,7 @@ class JournalView:
         return self._journal.vote
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        # Not kept: after a restart everything behind the checkpoint is confirmed again by a leader.
+        # The commit index is not stored.  After a restart, a leader confirms the entries after the checkpoint again.
         return
 
     def getRaftCommitIndex(self) -> int:
@@ -177,7 +177,7 @@ class JournalView:
 ROLES = ("follower", "candidate", "leader")
 LEADER = ROLES.index("leader")
 
-# Beyond the reach of its clock: when to campaign is not left to the library (elections.py).
+# A timeout that never expires.  elections.py decides when to campaign, not the library.
 NEVER_S = 1e9
 
 
@@ -195,7 +195,7 @@ def _take_journal_as_it_is(journal: JournalView) -> JournalView:
 
 library.createJournal = _take_journal_as_it_is
 library.PIPE_NOTIFIER_ENABLED = False
-# What the library has to say is either checked here, or is about files and sockets that it is not given.
+# Silence the library's log.  It reports only conditions that distlog checks itself, or files and sockets that it does not get here.
 logging.getLogger("pysyncobj").addHandler(logging.NullHandler())
 logging.getLogger("pysyncobj").propagate = False
 
@@ -222,7 +222,7 @@ class Library:
         self._nodes = {voter: _Node(voter) for voter in sorted(other_voters)}
         self._transport = _Transport(owner, self._tell)
         self._step_time_max_s = settings.step_time_max_s
-        # The time that the library sees, and the clock's when it was set.
+        # The library's time, and the reading of the node's clock when it was last advanced.
         self.now = self._entered_at = clock.monotonic()
         self.enter()
         conf = _configuration(
@@ -233,7 +233,7 @@ class Library:
         self._tell()
 
     def _tell(self) -> None:
-        """Write what the library has decided into the owner."""
+        """Copy the library's term, commit index, role and leader to the owner."""
         syncobj, owner = self._syncobj, self._owner
         leader = syncobj._SyncObj__raftLeader
         owner.term = syncobj._SyncObj__raftCurrentTerm
@@ -250,20 +250,20 @@ class Library:
         return ROLES[self._syncobj._SyncObj__raftState]
 
     def enter(self) -> None:
-        """Make the library see this node's time, standing still, and this node's random numbers."""
+        """Give the library this node's random generator and time.  The time stays frozen until the next call."""
         before, self._entered_at = self._entered_at, self._clock.monotonic()
         self.now += min(self._entered_at - before, self._step_time_max_s)
-        # It asks for the time very often: this answers without a call of Python.
+        # The library reads the time very often, and `repeat` avoids a Python function call.
         library.monotonicTime = repeat(self.now).__next__
         library.random = self._random
 
     def tick(self) -> None:
-        """Commit what a majority has, step down for lack of answers, and campaign if `campaign` was called."""
+        """Advance the commit index, step down if no majority replies, and start an election if `campaign` was called."""
         self._syncobj._onTick()
         self._tell()
 
     def receive(self, sender: str, message: AppendEntries | VoteRequest | VoteReply) -> None:
-        """Hand over a message that went through the rules."""
+        """Pass the library a message that the rules have admitted."""
         self._receive(sender, _translated(message))
 
     def _receive(self, sender: str, message: dict[str, Any]) -> None:
@@ -271,61 +271,61 @@ class Library:
         self._tell()
 
     def _node(self, node_id: str) -> _Node:
-        # Also of nodes that are no members: a leader may be one that this node has not heard of yet.
+        # Non-members need an object too: the leader may be a new member that this node does not know yet.
         node = self._nodes.get(node_id)
         if node is None:
             node = self._nodes[node_id] = _Node(node_id)
         return node
 
     def campaign(self) -> None:
-        """Begin an election at the tick that must follow at once, as if the leader had asked for it."""
-        # Whom the library takes for the leader, None included: it checks no more than that.
+        """Request an election by simulating a TimeoutNow from the leader.  Call `tick` right afterwards to start it."""
+        # The library only requires that the sender equals its current leader, even if that is None.
         leader = self._syncobj._SyncObj__raftLeader
         message = {"type": "timeout_now", "term": self._owner.term}
         self._transport._onMessageReceived(leader, message)
 
     def adopt_term(self, sender: str, term: int) -> None:
-        """Take over a newer term of another voter, and follow whoever leads it."""
-        # A request that cannot get the vote.
+        """Adopt another voter's newer term, and become a follower."""
+        # A vote request with an impossibly old log raises the term without winning the vote.
         log_end = {"last_log_index": -1, "last_log_term": -1}
         self._receive(sender, {"type": "request_vote", "term": term, **log_end})
 
-    # --- What a leader tells it of the others ---------------------------------------------------
+    # --- Follower progress, on the leader -------------------------------------------------------
 
     def acknowledged(self, voter: str, raft_index: int) -> None:
-        """A follower has every entry up to this one, and so has this leader."""
+        """Record that both the follower and this leader have every entry up to `raft_index`."""
         matched, node = self._syncobj._SyncObj__raftMatchIndex, self._node(voter)
-        # Learners count for nothing.
+        # Learners are not in `matched`, and must not count towards a quorum.
         if raft_index > matched.get(node, raft_index):
             matched[node] = raft_index
         self._syncobj._SyncObj__lastResponseTime[node] = self.now
 
     def heard(self, voter: str) -> None:
-        """A follower has answered: a leader that hears no majority steps down."""
+        """Record that a follower has replied.  A leader steps down if no majority replies."""
         self._syncobj._SyncObj__lastResponseTime[self._node(voter)] = self.now
 
     def forget_match(self, voter: str) -> None:
-        """Count a voter for nothing that it acknowledged before and that is not committed: it has to acknowledge it again."""
-        # What is committed stays: the library looks only at what follows it.
+        """Reset a voter's match index, so that it must acknowledge uncommitted entries again."""
+        # Committed entries stay committed: the library examines only entries after the commit index.
         matched = self._syncobj._SyncObj__raftMatchIndex
         if self._node(voter) in matched:
             matched[self._node(voter)] = 0
 
-    # --- Who votes ------------------------------------------------------------------------------
+    # --- Membership -----------------------------------------------------------------------------
 
     def connected(self, voter: str) -> None:
-        """There is a connection to a voter: without one, no election begins."""
+        """Report a connection to a voter.  If there are other voters, the library needs a connection to start an election."""
         self._transport._onNodeConnected(self._node(voter))
 
     def disconnected(self, voter: str) -> None:
         self._transport._onNodeDisconnected(self._node(voter))
 
     def add_voter(self, voter: str) -> None:
-        """Count a node from now on."""
+        """Add a node to the library's voters."""
         self._syncobj._SyncObj__doChangeCluster(["add", voter])
 
     def remove_voter(self, voter: str) -> None:
-        """Count a node no more, which is taken for disconnected."""
+        """Remove a node from the library's voters.  The caller has already reported it as disconnected."""
         self._syncobj._SyncObj__doChangeCluster(["rem", voter])
 
 
@@ -359,7 +359,7 @@ def _configuration(
         autoTick=False,
         appendEntriesUseBatch=True,
         commandsWaitLeader=False,
-        # A little less than what lies between two ticks: a timer that comes early must not leave a heartbeat out.
+        # Slightly less than the tick interval, so that a timer that fires early does not skip a heartbeat.
         appendEntriesPeriod=0.8 * settings.heartbeat_interval_s,
         raftMinTimeout=NEVER_S,
         raftMaxTimeout=2 * NEVER_S,
@@ -373,7 +373,7 @@ def _configuration(
 
 
 class _SyncObj(SyncObj):  # type: ignore[misc]
-    """pysyncobj without its own ways to read the journal, to apply and to send."""
+    """SyncObj with overrides for reading the journal, applying entries and sending them."""
 
     def __init__(
         self,
@@ -386,7 +386,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
     ) -> None:
         self._journal = journal
         self._owner = owner
-        # It asks for this very often, too.
+        # The library calls this very often, and `partial` avoids a Python function call.
         self._SyncObj__getCurrentLogIndex = partial(attrgetter("last_index"), journal)
         SyncObj.__init__(self, node, others, conf, nodeClass=_Node, transport=transport)
         # The library has no sockets: there is nothing to wait for.
@@ -396,7 +396,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
         return self._journal.term_at(self._journal.last_index)
 
     def _SyncObj__getEntries(self, first: int, count: int | None = None) -> list[Any]:
-        """Return an entry without its payload, and None if more follow: nothing else is looked at."""
+        """Return entry `first` without its payload, and a None placeholder if more follow.  The library needs nothing else."""
         term = self._journal.term_at(first)
         if term is None:
             return []
@@ -412,14 +412,14 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
         )
         self._owner.heartbeat_due()
 
-    # The voter does these itself (voter.py).  `bool` does nothing, and is no call of Python.
+    # The voter does this work itself (voter.py).  `bool` is a no-op that avoids a Python function call.
     _SyncObj__applyLogEntries = staticmethod(bool)
     _checkCommandsToApply = staticmethod(bool)
     _SyncObj__tryLogCompaction = staticmethod(bool)
 
 
 class _Transport(LibraryTransport):  # type: ignore[misc]
-    """The library's seam to other nodes."""
+    """Passes the library's outgoing messages to the owner."""
 
     def __init__(self, owner: Owner, tell: Callable[[], None]) -> None:
         LibraryTransport.__init__(self, None, None, [])
@@ -433,7 +433,7 @@ class _Transport(LibraryTransport):  # type: ignore[misc]
 
 
 class _Node(int, LibraryNode):  # type: ignore[misc]
-    """A voter by its id, as a number: sets of them keep their order from run to run, and looking one up calls no Python."""
+    """A node id as an int, so that sets of nodes have the same order in every run, and lookups run no Python code."""
 
     def __new__(cls, id: str) -> _Node:
         return int.__new__(cls, int.from_bytes(id.encode(), "little"))

@@ -1,8 +1,8 @@
-"""Read index: what a node must have applied before it may say "not there" (Raft thesis, section 6.4).
+"""The read index: the entry that a node must apply before it may report that something does not exist (Raft thesis, section 6.4).
 
-The leader remembers its commit index, asks all voters whether its term is still theirs, and when a majority says yes no later leader can
-have committed anything before the question was asked.  A follower asks the leader to do that.  Nothing is written and no
-clock is trusted.  All reads that wait when a round begins are served by it.
+The leader notes its commit index and asks all voters to confirm its term.  If a majority confirms, no newer leader can have committed
+anything before the round began.  A follower asks the leader to run such a round.  The protocol writes nothing and relies on no clock.  One
+round serves all reads that are waiting when it begins.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ RETRY_DELAY_S = 0.1
 
 @dataclass(slots=True)
 class _Round:
-    """One question to all voters."""
+    """One round of leadership confirmation."""
 
     number: int
     term: int
@@ -48,15 +48,15 @@ class ReadIndex:
         self._next: list[Callable[[int | None], None]] = []
         # The round under way; None: the next read begins one.
         self._round: _Round | None = None
-        # Questions of this follower to the leader, by number; and who was asked.
+        # This follower's pending requests by number, each with the leader that it went to.
         self._asked: dict[int, tuple[str, asyncio.Future[int]]] = {}
-        # (raft index to have applied, future) of reads whose index is known.
+        # (read index, future) of the reads that wait until their index is applied.
         self._applying: list[tuple[int, asyncio.Future[int]]] = []
 
     async def wait(self) -> int:
         """Return a raft index that is applied here and covers everything acknowledged before the call.
 
-        Raises NoLeader when no leader can tell now, Overloaded when too many wait.  The caller bounds the time.
+        Raises NoLeader if no leader can provide a read index now, and Overloaded if too many reads wait.  The caller sets the timeout.
         """
         if len(self._next) + len(self._asked) + len(self._applying) >= WAITING_MAX:
             raise Overloaded(queue="reads waiting for a read index", limit=WAITING_MAX)
@@ -71,7 +71,7 @@ class ReadIndex:
 
     def _read_as_leader(self, answer: Callable[[int | None], None]) -> None:
         if not self._raft.is_ready_leader:
-            # Until an entry of its own term is committed a leader does not know what is.
+            # A leader does not know the commit index until it has committed an entry of its own term.
             answer(None)
             return
         self._next.append(answer)
@@ -113,14 +113,14 @@ class ReadIndex:
         self._number += 1
         number = self._number
         self._asked[number] = (leader, future)
-        # Whatever ends the wait, the question must not stay behind.
+        # Remove the request however the wait ends, including by cancellation.
         future.add_done_callback(lambda _: self._asked.pop(number, None))
         self._transmit(leader, ReadIndexRequest(self._raft.term, number))
 
     # --- Events --------------------------------------------------------------------------------
 
     def receive(self, sender: str, message: Message) -> None:
-        """Take a message of another voter."""
+        """Handle a read index message from another node."""
         match message:
             case LeadershipQuery():
                 # Equal terms confirm; another term in the reply denies.
@@ -151,7 +151,7 @@ class ReadIndex:
                     self._known(asked[1], message.raft_index)
 
     def progressed(self) -> None:
-        """Call after each step: entries may be applied, leadership may be lost."""
+        """Complete or fail waiting reads.  Call after each step, which may have applied entries or lost leadership."""
         if not (self._round or self._next or self._asked or self._applying):
             return
         self._check_round()
@@ -170,14 +170,14 @@ class ReadIndex:
                     self._applying.append((index, future))
 
     def ask_again(self) -> None:
-        """Call once in a while: a question may be lost, or was answered by a voter that did not know the term yet."""
+        """Resend unconfirmed queries.  Call periodically: a query can be lost, or reach a voter that does not know the term yet."""
         current = self._round
         if current is not None:
             for voter in sorted(self._raft.connected - current.confirmed):
                 self._transmit(voter, LeadershipQuery(current.term, current.number))
 
     def close(self) -> None:
-        """Fail all who wait."""
+        """Fail all waiting reads."""
         for _, future in [*self._asked.values(), *self._applying]:
             if not future.done():
                 future.set_exception(no_leader("this node is stopping"))
@@ -193,7 +193,7 @@ class ReadIndex:
             answer(None)
 
     def _refuse_unanswerable(self) -> None:
-        """Fail the questions to a leader that is gone."""
+        """Fail the requests to a leader that has disconnected or been replaced."""
         for leader, future in list(self._asked.values()):
             gone = leader != self._raft.leader_id or leader not in self._raft.connected
             if gone and not future.done():

@@ -1,13 +1,13 @@
-"""What must be put around pysyncobj 0.3.17 so that it keeps Raft's promises, one part a duty.
+"""The rules that make pysyncobj 0.3.17 keep Raft's guarantees, one class per rule.
 
     election   Candidacy, PreVote -> pysyncobj
     incoming   Identity -> VoteFilter | AcknowledgementFilter, CommitGate | AppendFilter -> pysyncobj
     outgoing   entries -> SendWindow; every message -> PersistenceGate -> peers
     members    OneChange, CaughtUp -> journal -> ConfigurationLog -> pysyncobj's set of voters
 
-Each part is a small class on typed messages; it knows nothing of pysyncobj, asyncio or sockets, and its docstring names the
-failure that it prevents.  `Rules` composes them: the product has one composition and no switch.  A test builds a node with one
-part replaced by a part that does nothing, and must see that node break its promise.
+Each rule works on typed messages and knows nothing of pysyncobj, asyncio or sockets.  Its docstring names the failure that it prevents.
+`Rules` combines them, and no setting disables one.  Tests build a node with one rule replaced by a no-op, and check that the node then
+violates the guarantee.
 
 Deliberately absent: rules for snapshots, which the library never sends (distlog/catch_up copies files instead).
 """
@@ -42,26 +42,24 @@ from distlog.state.configuration import Configuration
 
 
 class ConsensusViolated(Exception):
-    """Raft's own promises do not hold: the node must stop at once and keep its files."""
+    """A Raft safety guarantee is violated.  The node must stop at once and keep its files."""
 
 
 @dataclass(frozen=True, slots=True)
 class Filtered:
-    """What pysyncobj may see of an AppendEntries."""
+    """An AppendEntries that is safe to pass to pysyncobj."""
 
     message: AppendEntries
-    # What the reply must say on success; None: what pysyncobj says is right.
+    # The `next_index` for a successful reply.  None if pysyncobj's own value is correct.
     verified_next_index: int | None
 
 
 class AppendFilter:
-    """Rewrites AppendEntries so that pysyncobj's unconditional deletion deletes nothing that matches.
+    """Rewrites AppendEntries so that a follower deletes only conflicting entries, and acknowledges only entries that the message verifies.
 
-    Delete journal entries only on a real conflict, and acknowledge only what a message proves.
-
-    pysyncobj deletes everything behind `previous_index` before it appends, although the entries may be the very ones that it is
-    given: an AppendEntries that was sent again, split differently, cuts entries that are already acknowledged, and with
-    them acknowledged records.  Raft (section 5.3 of the paper) deletes from the first entry whose term differs, and so does this filter.
+    pysyncobj deletes all entries after `previous_index` before it appends, even if they match the leader's.  A retransmission that is split
+    differently would then delete acknowledged entries, and lose acknowledged records.  Raft (section 5.3 of the paper) deletes from the
+    first entry whose term differs, and so does this filter.
     """
 
     def admit(
@@ -73,7 +71,7 @@ class AppendFilter:
         last_applied: int,
         term_at: Callable[[int], int | None],
     ) -> Filtered:
-        """Return the equivalent message whose deletion is the right one.
+        """Return an equivalent message that makes pysyncobj delete only conflicting entries.
 
         Raises ConsensusViolated if the leader disagrees about an entry that is applied here.
         """
@@ -95,7 +93,7 @@ class AppendFilter:
     ) -> Filtered:
         entries = message.entries
         verified_end = message.previous_index + len(entries)
-        # Entries behind the proven end are not verified by this message, so it must not commit them.
+        # This message does not verify the entries after `verified_end`, so it must not commit them.
         commit_index = min(message.commit_index, verified_end)
         if (
             entries
@@ -135,14 +133,14 @@ class AppendFilter:
 
 
 class AcknowledgementFilter:
-    """Knows, per voter, from which AppendEntries number on a refusal is news.
+    """Drops replies from other terms, and lets the leader rewind only once per gap in a follower's log.
 
-    Believe only acknowledgements of this term, and rewind once per gap.
+    This prevents two failures.  First, pysyncobj's replies carry no term.  A delayed acknowledgement from an older term would count in a
+    newer one, and could commit an entry that only two of five voters have.
 
-    Two failures of pysyncobj end here.  Its replies carry no term, so an acknowledgement delayed since an older term counts in a newer
-    one, and an entry that two of five have is committed.  And it pipelines: when a follower refuses the first of several
-    AppendEntries, the refusals of the others, all sent before the rewind, undo the rewind again and again, and a follower whose last entry
-    conflicts never catches up.
+    Second, AppendEntries are pipelined.  A follower that rejects one also rejects the others in flight.  These stale rejections would undo
+    the rewind again and again, and a follower whose last entry conflicts would never catch up.  So the filter keeps, per voter, the number
+    of the first AppendEntries after the last rewind.
     """
 
     def __init__(self) -> None:
@@ -151,15 +149,16 @@ class AcknowledgementFilter:
     def admit(
         self, voter: str, reply: AppendReply, *, term: int, voters: Set[str], sent: int
     ) -> AppendReply | None:
-        """Return what pysyncobj may see of the reply, None for nothing.
+        """Return the reply as the leader should process it, or None to drop it.
 
-        term: this leader's; sent: the number of the last AppendEntries that this leader sent to anybody.
+        term: this leader's term.
+        sent: the number of this leader's last AppendEntries to any follower.
         """
         if reply.sender_term != term or voter not in voters:
             return None
         if reply.reset:
             if reply.number < self._news_from.get(voter, 0):
-                # The answer to an AppendEntries from before the rewind: a refusal only shows that the voter lives.
+                # This rejects an AppendEntries from before the rewind, so it only shows that the voter is alive.
                 return msgspec.structs.replace(reply, reset=False)
             self._news_from[voter] = sent + 1
         return reply
@@ -174,36 +173,32 @@ class AcknowledgementFilter:
 
 
 class Candidacy:
-    """Says who may ask for votes.
+    """Lets a node campaign only if it is a voter in the newest configuration of its own log.
 
-    Let nobody campaign that is no voter in the newest configuration of its own log.
-
-    pysyncobj campaigns whenever it misses a leader, and a node that knows no others needs nobody's vote: a node that was started empty, to
-    join later, elects itself, and leads a cluster of its own beside the one that it was meant for.
+    pysyncobj campaigns whenever it hears no leader, and a node that knows no others needs no votes.  A node that was started empty, to join
+    later, would elect itself and form a second cluster.
     """
 
     def may_campaign(self, configuration: Configuration, node_id: str, directory_id: str) -> bool:
-        """Tell whether this node votes, under the identity that it has, in the newest configuration of its log."""
+        """Tell whether `configuration` has a voter with this node id and directory id."""
         return configuration.voters.get(node_id) == directory_id
 
 
-# Entries that are on their way under load do not count as lag.
+# The number of entries that a learner may lag, because under load some are always in flight.
 LAG_MAX = 100
-# A learner that only reaches the end of a short log for a moment has not shown that it keeps up.
+# How long a learner must stay within LAG_MAX.  Reaching the end of a short log for a moment does not show that it keeps up.
 STEADY_S = 0.25
 
 
 class CaughtUp:
-    """Watches how far behind each learner is, as one leader knows it.
+    """Tracks each learner's lag, so that the leader promotes a learner only after it has caught up.
 
-    Make a voter of a learner only when it has what the voters have.
-
-    A voter that lacks the log counts for the majority and cannot acknowledge anything before it has caught up: a cluster of one that takes
-    such a second voter takes no writes until then, and one of three has lost the failure that it could have stood.
+    A voter without the log counts towards the quorum size, but cannot acknowledge new entries until it has caught up.  Until then, a
+    cluster of one that adds such a voter accepts no writes, and a cluster of three tolerates no failure.
     """
 
     def __init__(self) -> None:
-        # Since when each is close behind.
+        # The time since which each learner has stayed caught up.
         self._close_since: dict[str, float] = {}
 
     def watch(
@@ -216,11 +211,11 @@ class CaughtUp:
         last_index: int,
         now: float,
     ) -> bool:
-        """Take how far a learner is; tell whether it may vote.
+        """Record a learner's progress, and tell whether it may become a voter.
 
-        is_silent: it has answered nothing for a while, and what it had says nothing of now.
-        match_index: the last entry that it has durably, 0 if it has not told this leader.
-        needed_index: the one that every voter has, by which an old copy of a voter's directory is told.
+        is_silent: the learner has not replied for a while, so `match_index` may be stale.
+        match_index: the last entry that it has acknowledged to this leader, or 0.
+        needed_index: the entry that every voter has.  Nodes treat a voter without it as an old copy of a data directory.
         """
         if is_silent or match_index < needed_index or last_index - match_index > LAG_MAX:
             self._close_since.pop(learner, None)
@@ -228,7 +223,7 @@ class CaughtUp:
         return now - self._close_since.setdefault(learner, now) >= STEADY_S
 
     def drop(self, learner: str) -> None:
-        """Forget a learner that is away."""
+        """Forget a disconnected learner."""
         self._close_since.pop(learner, None)
 
     def clear(self) -> None:
@@ -237,13 +232,11 @@ class CaughtUp:
 
 
 class CommitGate:
-    """Holds the newest acknowledgement of each voter that runs ahead of the leader's own journal.
+    """Holds back each follower's newest acknowledgement until the leader's own copy of the entries is durable.
 
-    Let the leader count itself only up to what its own journal may promise: what is durable.
-
-    pysyncobj counts the leader's own copy at once, so with one follower's acknowledgement it commits entries that exist durably on
-    one disk of three.  A commit needs at least one follower's acknowledgement, hence it is enough to hold those back: an
-    acknowledgement beyond that index is passed on up to it, and the rest when the fsync is done; with durability OS, the write.
+    pysyncobj counts the leader's copy at once.  With one follower's acknowledgement it would commit entries that are durable on only one
+    disk of three.  A commit needs at least one follower's acknowledgement, so it is enough to delay those.  The gate releases them after
+    the leader's fsync, or with durability OS after its write.
     """
 
     def __init__(self) -> None:
@@ -251,17 +244,17 @@ class CommitGate:
         self._held: dict[str, AppendReply] = {}
 
     def admit(self, voter: str, reply: AppendReply, promisable_index: int) -> AppendReply:
-        """Return what may be delivered of `reply` now."""
+        """Return the reply to deliver now.  If it is ahead of `promisable_index`, hold it and return a copy without `success`."""
         if not reply.success or reply.next_index - 1 <= promisable_index:
             return reply
         held = self._held.get(voter)
         if held is None or held.next_index <= reply.next_index:
             self._held[voter] = msgspec.structs.replace(reply, reset=False)
-        # Still delivered: the answer shows that the voter lives, and where to go on.
+        # The reply still shows that the voter is alive.
         return msgspec.structs.replace(reply, success=False)
 
     def release(self, promisable_index: int) -> list[tuple[str, AppendReply]]:
-        """Return the held acknowledgements of what the leader has promisable by now."""
+        """Remove and return the held acknowledgements up to `promisable_index`."""
         ready = [
             (voter, reply)
             for voter, reply in self._held.items()
@@ -283,79 +276,76 @@ class CommitGate:
 class ConfigurationLog:
     """The configurations of the journal, by the raft index of their entries.
 
-    Let the configuration follow the log: in force when it is appended, out of it when its entry is cut away, there again after a restart.
+    A configuration takes effect when its entry is appended, is reverted when the entry is truncated, and is restored after a restart.
 
-    pysyncobj takes the set of voters from its constructor or its last dump, and learns of later changes only when it applies them
-    again: after a restart a voter counts majorities of a set that is no more, and two majorities without a common voter commit different
-    entries.  Here the journal decides: what the checkpoint was written with, and every configuration behind it, committed or not.
+    pysyncobj takes its voters from its constructor or its last dump, and learns of later changes only when it applies them again.  After
+    a restart it would count majorities of an outdated set, and two disjoint majorities could commit different entries.  So this class
+    holds the checkpoint's configuration and every later one in the journal, committed or not.
     """
 
     def __init__(self) -> None:
-        # Ascending; the last one is in force.  Never empty once it has begun.
+        # In ascending order; the last one is in force.  Never empty after `begin`.
         self._configurations: list[Configuration] = []
 
     def begin(self, configuration: Configuration) -> None:
-        """Begin with the one of the checkpoint, or with what the cluster was formed with."""
+        """Start from the checkpoint's configuration, or from the cluster's initial one."""
         self._configurations = [configuration]
 
     @property
     def newest(self) -> Configuration:
-        """Return the one that is in force here: committed or not, the newest of the journal."""
+        """Return the configuration in force: the newest in the journal, committed or not."""
         return self._configurations[-1]
 
     def at(self, raft_index: int) -> Configuration:
-        """Return the one that was in force with this entry, which is the checkpoint's or behind it."""
+        """Return the configuration in force at `raft_index`, which must not precede the checkpoint."""
         fitting = [each for each in self._configurations if each.raft_index <= raft_index]
         return fitting[-1] if fitting else self._configurations[0]
 
     def restored(self, configuration: Configuration) -> None:
-        """Take one of an entry that was in the journal at the start, behind the checkpoint."""
+        """Add a configuration that startup found in the journal after the checkpoint."""
         self.appended(configuration)
 
     def appended(self, configuration: Configuration) -> None:
-        """Take the one of an entry that was added to the journal."""
+        """Add the configuration of a newly appended entry."""
         assert configuration.raft_index > self.newest.raft_index
         self._configurations.append(configuration)
 
     def truncated(self, raft_index: int) -> bool:
-        """Forget those of entries from `raft_index` on, which are cut away; tell whether there were any."""
+        """Drop the configurations of the truncated entries from `raft_index` on, and tell whether there were any."""
         count = len(self._configurations)
         while len(self._configurations) > 1 and self.newest.raft_index >= raft_index:
             self._configurations.pop()
         return len(self._configurations) < count
 
     def forget_before(self, raft_index: int) -> None:
-        """Forget those that were replaced before this entry, up to which a checkpoint is durable."""
+        """Drop the configurations superseded at or before `raft_index`, which a durable checkpoint covers."""
         while len(self._configurations) > 1 and self._configurations[1].raft_index <= raft_index:
             del self._configurations[0]
 
 
 class Identity:
-    """Compares who speaks with who is meant.
+    """Checks that a peer is the member itself, and not another node with the same name.
 
-    Count only who is the member, and not who has its name.
-
-    A node whose disk was wiped comes back under its name with an empty journal, and votes for a candidate that lacks what the old disk had
-    acknowledged.  A member is its node id and the random id of its data directory, so votes and acknowledgements count only from that one.
+    A node whose disk was wiped returns under its old name with an empty journal.  It could vote for a candidate that lacks entries which it
+    had acknowledged.  So a member is identified by its node id and the random id of its data directory.  Votes and acknowledgements count
+    only if both match.
     """
 
     def is_member(self, *, directory_id: str, known_directory_id: str | None) -> bool:
-        """Tell whether a peer with this directory is the member; None: the configuration has no member of its name."""
+        """Tell whether the peer has the member's directory id.  `known_directory_id` is None if no member has the peer's name."""
         return directory_id == known_directory_id
 
 
 class OneChange:
-    """Says whether a leader may propose a change of members now.
+    """Allows only one membership change at a time.
 
-    Change one member at a time.
-
-    Majorities of two configurations that differ by one voter have a voter in common; with two changes under way they need not, and two
-    leaders each commit what the other never hears of.  pysyncobj means to refuse the second change and never does.  A leader that has not
-    committed an entry of its own term does not know either whether its newest configuration will stay: its predecessor's may.
+    If two configurations differ by one voter, their majorities overlap.  With two changes in progress they need not, and two leaders could
+    commit different entries.  pysyncobj has a check for this, but it never triggers.  A new leader must also commit an entry of its own
+    term first: until then, a configuration from its predecessor could still replace its own.
     """
 
     def admits(self, *, newest_index: int, applied_index: int, is_ready: bool) -> bool:
-        """Tell whether the newest configuration, of entry `newest_index`, is settled, and the leader knows it.
+        """Tell whether the leader may propose a change: it is ready, and has applied the newest configuration, at `newest_index`.
 
         is_ready: this leader has applied an entry of its own term.
         """
@@ -370,21 +360,19 @@ class _Held:
 
 
 class PersistenceGate:
-    """The last station before a message leaves the node.
+    """Holds each outgoing message until the journal operations that it depends on are durable.
 
-    Hold every message until the journal operations that it promises may be promised: they are durable.
+    Without this gate, a power cut could erase entries that a follower has acknowledged, or a vote that it has cast.  One crash could then
+    lose an acknowledged record, or give a term two leaders.  Simulated crash schedules show this within seconds.
 
-    Without it a follower acknowledges entries, and a voter gives votes, that a power cut then forgets: an acknowledged record is lost
-    after one crash, and two leaders can share a term.  Simulated crash schedules show it within seconds.
-
-    A node with durability OS promises entries that are only written; terms and votes are durable there, too.  The journal counts both
-    as one sequence.
+    With durability OS, entries need only be written, but terms and votes must still be durable.  The journal's `promisable_sequence` covers
+    both cases.
     """
 
     def __init__(self, transmit: Callable[[str, Message], None]) -> None:
         self._transmit = transmit
         # Messages that wait for the journal, in the order in which they were sent.
-        # Invariant: the first one's sequence may not be promised yet.
+        # Invariant: the first message's sequence is not promisable yet.
         self.held: deque[_Held] = deque()
 
     def send(
@@ -396,11 +384,11 @@ class PersistenceGate:
         vote_sequence: int,
         promisable: int,
     ) -> None:
-        """Transmit `message` now, or when what it rests on may be promised.
+        """Transmit `message` now, or hold it until the operations that it depends on are promisable.
 
-        sequence, vote_sequence, promisable: the journal's last operation, its last term and vote, and what may be promised.
+        sequence, vote_sequence, promisable: the journal's last operation, last change of term or vote, and last promisable operation.
         """
-        # Most messages are these.
+        # A fast path: most messages are AppendEntries.
         is_append = isinstance(message, AppendEntries)
         needed = vote_sequence if is_append else required_sequence(message, sequence, vote_sequence)
         if needed > promisable:
@@ -409,7 +397,7 @@ class PersistenceGate:
             self._transmit(receiver, message)
 
     def release(self, promisable: int) -> None:
-        """Transmit what rests on operations up to `promisable`."""
+        """Transmit the held messages that depend only on operations up to `promisable`."""
         held, self.held = self.held, deque()
         for item in held:
             if item.sequence <= promisable:
@@ -418,7 +406,7 @@ class PersistenceGate:
                 self.held.append(item)
 
     def drop(self, receiver: str) -> None:
-        """Forget what was meant for a peer whose connection is gone."""
+        """Discard the held messages for a disconnected peer."""
         self.held = deque(item for item in self.held if item.receiver != receiver)
 
 
@@ -429,34 +417,31 @@ def required_sequence(message: Message, sequence: int, vote_sequence: int) -> in
             # The entries promise nothing by themselves, so their fsync overlaps the network; the term must be durable.
             return vote_sequence
         case AppendReply() | VoteRequest() | VoteReply():
-            # Refusals too: they reveal the term, and a rewind hint rests on a truncation.
+            # Rejections wait too: they reveal the term, and a rewind hint can depend on a truncation.
             return sequence
         case LeadershipQuery() | LeadershipReply() | ReadIndexRequest() | ReadIndexReply():
             # They state what is true now and promise nothing that a crash could take back.
             return 0
         case Delegate() | Delegated():
-            # What was carried out is committed.
+            # The leader reports success only after the command is committed.
             return 0
         case PreVoteRequest() | PreVoteReply() | TermNotice() | TimeoutNow():
-            # Nor do these: an election that follows asks for durable votes.
+            # These promise nothing either: the election that follows needs durable votes.
             return 0
 
 
 class PreVote:
-    """The round of questions of one voter, and its answers to those of others.
+    """Checks that a voter could win an election before it starts one (Raft thesis, section 9.6).
 
-    Ask a majority whether an election could be won before one begins (Raft thesis, section 9.6).
-
-    pysyncobj raises its term whenever it has missed the leader for a while.  A voter that was cut off comes back with a higher term than
-    all others, and the leader that they follow must step down for nothing; with a voter whose incoming messages are lost that goes
-    on for ever.  So a voter asks first, which changes nothing anywhere: the others would vote for it only if they miss the
-    leader, too, and lack nothing that it lacks.
+    pysyncobj raises its term whenever it hears no leader for a while.  A partitioned voter would return with the highest term, and force a
+    healthy leader to step down.  A voter whose incoming messages are lost would do so for ever.  So a voter first runs a pre-vote, which
+    changes no term or vote.  The others grant it only if they hear no leader either, and its log is at least as up to date as theirs.
     """
 
     def __init__(self) -> None:
         # Counts the rounds of this process; the replies repeat it.
         self._number = 0
-        # The term in which the round under way was begun; None: there is none.
+        # The term in which the current round began, or None if no round is running.
         self._term: int | None = None
         self._granted: set[str] = set()
 
@@ -465,7 +450,7 @@ class PreVote:
         return self._term is not None
 
     def begin(self, term: int) -> int:
-        """Begin a round, the older one is over; return its number."""
+        """Begin a new round in place of the previous one, and return its number."""
         self._number += 1
         self._term = term
         self._granted = set()
@@ -476,7 +461,7 @@ class PreVote:
         self._term = None
 
     def take(self, sender: str, reply: PreVoteReply) -> None:
-        """Count a voter that would vote, once."""
+        """Count a granted pre-vote, once per sender."""
         if reply.number == self._number:
             self._granted.add(sender)
 
@@ -493,9 +478,9 @@ class PreVote:
         last_term: int,
         hears_leader: bool,
     ) -> bool:
-        """Tell whether this voter would vote for who asks.
+        """Tell whether this voter would vote for the sender of `request`.
 
-        hears_leader: whether it was in contact with a leader, or has only begun, within the minimum election time-out.
+        hears_leader: this voter leads, or it has heard from a leader or started up within the minimum election timeout.
         """
         is_up_to_date = (request.last_term, request.last_index) >= (last_term, last_index)
         return not hears_leader and is_up_to_date and request.sender_term >= term
@@ -506,17 +491,15 @@ class _InFlight:
     # (one past the last entry, bytes) of each AppendEntries with entries that is not acknowledged.
     messages: deque[tuple[int, int]] = field(default_factory=deque)
     size: int = 0
-    # It was full, and must be half empty before anything more is sent.
+    # The window filled up, and must drain to half before the leader sends more.
     is_closed: bool = False
 
 
 class SendWindow:
-    """What is unacknowledged, by follower.
+    """Limits the unacknowledged bytes in flight to each follower.
 
-    Bound what is on its way to each follower.
-
-    A follower that comes back, or has a slow disk, lacks much.  A leader that sends its whole backlog at once fills the memory of both, and
-    the heartbeats behind it come too late.  So at most `size_max` bytes of unacknowledged entries, and one message more, are on their way.
+    A follower that reconnects or has a slow disk can be far behind.  Sending the whole backlog at once would fill the memory of both nodes,
+    and delay the heartbeats queued after it.  So at most `size_max` bytes of entries, plus one message, are in flight.
     """
 
     def __init__(self, size_max: int) -> None:
@@ -534,7 +517,7 @@ class SendWindow:
         return not state.is_closed
 
     def sent(self, follower: str, next_index: int, size: int) -> None:
-        """Count entries up to `next_index` that were sent, with `size` bytes."""
+        """Record a sent message with `size` bytes of entries that end before `next_index`."""
         state = self._in_flight.get(follower)
         if state is None:
             state = self._in_flight[follower] = _InFlight()
@@ -542,13 +525,13 @@ class SendWindow:
         state.size += size
 
     def acknowledged(self, follower: str, next_index: int) -> None:
-        """Take what the follower has confirmed, everything below `next_index`, out of the window."""
+        """Remove the acknowledged entries, those below `next_index`, from the window."""
         state = self._in_flight.get(follower)
         while state is not None and state.messages and state.messages[0][0] <= next_index:
             state.size -= state.messages.popleft()[1]
 
     def drop(self, follower: str) -> None:
-        """Forget what is on its way: the connection is gone, or the follower takes nothing of it."""
+        """Empty a follower's window after a disconnect or a rejection."""
         self._in_flight.pop(follower, None)
 
     def clear(self) -> None:
@@ -557,12 +540,10 @@ class SendWindow:
 
 
 class VoteFilter:
-    """Remembers who has voted in the newest term of this node.
+    """Counts each voter's vote once, and only in this node's current term.
 
-    Count each voter once per term, and only in this node's own.
-
-    pysyncobj adds one for every vote message, so a message that arrives twice elects a leader without a majority, and a term can have
-    two leaders.  A vote of a term in which this node has not asked for any is no vote.
+    pysyncobj counts every vote message.  A duplicate could elect a leader without a majority, and give a term two leaders.  A vote from
+    another term does not answer this node's current request, so it must not count.
     """
 
     def __init__(self) -> None:
@@ -589,7 +570,7 @@ Transmit = Callable[[str, Message], None]
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The parts around one pysyncobj."""
+    """The rules around one pysyncobj instance."""
 
     persistence_gate: PersistenceGate
     commit_gate: CommitGate
@@ -621,7 +602,7 @@ class Rules:
 
 
 def complete_rules(transmit: Transmit, in_flight_size_max: int) -> Rules:
-    """Return the product's composition: every part, sending by `transmit`."""
+    """Return the full set of rules that production nodes use.  Messages leave through `transmit`."""
     return Rules(
         persistence_gate=PersistenceGate(transmit),
         commit_gate=CommitGate(),

@@ -1,14 +1,14 @@
-"""Disk space before promises: what the entries that are not applied yet will cost, held against the node's reserve.
+"""Disk space accounting: checks the cost of unapplied entries against the node's reserve.
 
-An entry that is in the journal must be applied one day, whatever has filled the disk meanwhile.  So what is in the journal
-and not applied never costs more than the reserve can pay.  A node whose reserve is not whole is *full*:
+A node must be able to apply every entry in its journal, even if the disk fills up meanwhile.  So it keeps the cost of its unapplied entries
+within the reserve.  The reserve is *whole* while none of it is used.  Otherwise the node is *full*:
 
-- as the leader it proposes nothing but what frees space, while half of the reserve is left;
-- as a follower it takes what the leader proposed before, while that leaves half of the reserve, and then nothing but the empty entry
-  with which a leader begins its term: when all disks are full there is still a leader that can prove reads;
-- it goes on voting, reading, applying and compacting, for which the other half is kept, until there is space again.
+- A full leader proposes only commands that free space, and only while half of the reserve remains.
+- A full follower accepts entries while half of the reserve remains.  After that it accepts only the no-op that begins a leader's term,
+  so that a leader can confirm reads even when all disks are full.
+- A full node continues to vote, read, apply and compact.  The other half of the reserve is kept for this.
 
-The reserve itself, and who takes from it, is storage/reserve.py.
+storage/reserve.py implements the reserve and the writes that draw on it.
 """
 
 from __future__ import annotations
@@ -22,34 +22,34 @@ from distlog.runtime import Clock, Worker
 from distlog.state.commands import COMMAND_HEADER, ENTRY_HEADER, NO_OP
 from distlog.storage.reserve import Reserve
 
-# A leader puts commands to so many different partitions into one entry, and so many that make the files of one, or the cost would have no
-# bound.  The creation of a topic makes those of partition 0, and the first append to another partition makes its own.
+# These limits bound the cost of an entry: the partitions that it writes to, and the partitions whose files it creates.  Creating a topic
+# creates the files of partition 0.  Any other partition gets its files with its first append.
 ENTRY_TOPIC_COUNT_MAX = 256
 ENTRY_CREATED_COUNT_MAX = 16
-# So many times, a partition's records in one entry become another batch and not a part of the one before: with small segments, each is one.
+# How often an entry may start another batch for a partition instead of extending the last.  With small segments, each batch is a segment.
 ENTRY_SPLIT_COUNT_MAX = 16
-# Three files of a partition, or of its next segment, each up to a block more than its data, and their names.
+# The three files of a partition or of its next segment: up to one disk block of slack each, plus their directory entries.
 TOPIC_SIZE = 32 << 10
-# The journal's operation around the payload, and its share of a block.
+# The journal's header and padding around the payload, and the entry's share of a disk block.
 ENTRY_SIZE = 4 << 10
 # A row of the batch table for each command.
 COMMAND_SIZE = 64
-# The payload goes into the journal and into a log, and what is small in it is larger there: a record has a row of the index.
+# The payload is written to the journal and to a log.  The third copy covers the index row of each record, which matters for small ones.
 COPIES = 3
 
 
 def entry_cost(payload: bytes, topic_count: int) -> int:
-    """Return the bytes of disk that an entry takes at most: in the journal, and in the logs of so many partitions."""
+    """Return the most disk space in bytes that an entry can take in the journal and the logs, if `topic_count` partitions exist."""
     command_count = 0
     if len(payload) >= ENTRY_HEADER.size:
-        # None in a configuration, which only the journal holds.
+        # The count is zero for a configuration entry, which only the journal stores.
         command_count = ENTRY_HEADER.unpack_from(payload)[4]
     return commands_cost(len(payload), command_count, topic_count)
 
 
 def commands_cost(size: int, command_count: int, topic_count: int) -> int:
-    """Return what an entry of `size` bytes with so many commands costs at most."""
-    # A header that says more than the bytes have room for is found corrupt when the entry is applied.
+    """Return the maximum cost of an entry with `size` bytes and `command_count` commands."""
+    # A header may claim more commands than fit in the payload.  Applying the entry detects that corruption.
     command_count = min(command_count, size // COMMAND_HEADER.size)
     most = topic_count + ENTRY_CREATED_COUNT_MAX + ENTRY_SPLIT_COUNT_MAX
     touched = min(command_count, most, ENTRY_TOPIC_COUNT_MAX)
@@ -60,37 +60,37 @@ class Space:
     """The costs of the entries in the journal that are not applied, in order."""
 
     def __init__(self, reserve: Reserve, partitions: Sized) -> None:
-        """partitions: all that there are, at any time."""
+        """partitions: a live view of all partitions."""
         self._reserve = reserve
         self._partitions = partitions
         # (raft index, cost) of each entry that is not applied, ascending; and the sum.
         self._unapplied: deque[tuple[int, int]] = deque()
         self.promised = 0
-        # Entries were refused since the reserve was whole last.
+        # Whether this node has refused entries since the reserve was last whole.
         self._has_refused = False
 
     @property
     def is_full(self) -> bool:
-        """Tell whether this node may propose nothing but what frees space: its reserve is used up, or a part of it."""
+        """Tell whether the reserve is no longer whole.  The node may then propose only commands that free space."""
         return not self._reserve.is_whole
 
     @property
     def is_refusing(self) -> bool:
-        """Tell whether a leader had better send no entries, for lack of space, until this is False again."""
+        """Tell whether the leader should stop sending entries to this node for lack of space."""
         if self._has_refused and self._reserve.is_whole:
             self._has_refused = False
         return self._has_refused
 
     def look(self) -> None:
-        """See what is left of the reserve.  Everything else here goes by what was seen last."""
+        """Refresh the state of the reserve.  The other methods use the state from the last refresh."""
         self._reserve.look()
 
     def refusal(self) -> DistlogError:
-        """Return what a full node answers: StorageFull, or DescriptorsExhausted."""
+        """Return the error with which a full node refuses writes: StorageFull or DescriptorsExhausted."""
         return self._reserve.refusal()
 
     def room(self) -> int:
-        """Look at the reserve, and return how many bytes further entries may cost."""
+        """Refresh the state of the reserve, and return how many bytes further entries may cost."""
         reserve = self._reserve
         reserve.look()
         if reserve.is_whole:
@@ -99,27 +99,26 @@ class Space:
 
     @property
     def is_crowded(self) -> bool:
-        """Tell whether half of the reserve is promised: what is committed should be applied before more is taken."""
+        """Tell whether unapplied entries cost over half of the reserve.  The node should then apply entries before it accepts more."""
         return 2 * self.promised > self._reserve.size
 
     def cost(self, payload: bytes) -> int:
-        """Return what an entry would cost at most, with the partitions that there are now."""
+        """Return the maximum cost of an entry, given the current number of partitions."""
         return entry_cost(payload, len(self._partitions))
 
     def commands_cost(self, size: int, command_count: int) -> int:
-        """Return what an entry of so many commands would cost at most."""
+        """Return the maximum cost of an entry with `size` bytes and `command_count` commands."""
         return commands_cost(size, command_count, len(self._partitions))
 
     def pays_for(self, size: int) -> bool:
-        """Tell whether an entry of one command and so many bytes may follow now, also on a full disk."""
+        """Tell whether the reserve covers one more entry with a single command and `size` bytes, even on a full disk."""
         return self.commands_cost(size, 1) <= self.room()
 
     def admissible(self, payloads: Iterable[bytes], older_count: int = 0) -> int:
-        """Return how many of these entries, from the first on, may be taken into the journal now.
+        """Return how many of these entries, counted from the first, the journal may accept now.
 
-        older_count: so many of them, from the first on, are of an older term than their leader's.  A whole reserve takes those whatever
-        they cost: before the leader's own first entry, which is behind them, none is known to be committed, so waiting until some are
-        applied would be waiting for ever.
+        older_count: how many leading entries are from terms before the leader's.  While the reserve is whole, the node accepts these at any
+        cost.  They commit only with the leader's own first entry, which follows them, so waiting to apply some would deadlock.
         """
         room, count = self.room(), 0
         older_count = older_count if self._reserve.is_whole else 0
@@ -135,35 +134,35 @@ class Space:
 
     @property
     def may_exceed(self) -> bool:
-        """Tell whether the next entry may be taken whatever it costs: a whole reserve is larger than any costs that a leader makes."""
+        """Tell whether the next entry may be accepted at any cost: a whole, unclaimed reserve covers any entry that a leader builds."""
         return self._reserve.is_whole and not self._unapplied
 
     def taken(self, raft_index: int, payload: bytes) -> None:
-        """An entry is in the journal from now on."""
+        """Add the cost of an entry that is now in the journal."""
         cost = entry_cost(payload, len(self._partitions))
         self._unapplied.append((raft_index, cost))
         self.promised += cost
 
     def truncated(self, raft_index: int) -> None:
-        """The entries from `raft_index` on are out of the journal."""
+        """Release the cost of the truncated entries from `raft_index` on."""
         while self._unapplied and self._unapplied[-1][0] >= raft_index:
             self.promised -= self._unapplied.pop()[1]
 
     def applied(self, raft_index: int) -> None:
-        """An entry is applied: what it took of the disk it has."""
+        """Release the cost of an applied entry, which needs no further disk space."""
         first, cost = self._unapplied.popleft()
         assert first == raft_index, "entries are applied in order"
         self.promised -= cost
 
     def applicable(self, count_max: int) -> int:
-        """Return how many entries, up to `count_max`, may be applied now: what is left of the reserve pays for them.
+        """Return how many entries, up to `count_max`, the remaining reserve allows the node to apply now.
 
-        All of them while the reserve is whole; fewer if the node was started on a full disk, or something other than promises
-        has used the reserve up.
+        The result is `count_max` while the reserve is whole.  It can be less if the node started on a full disk, or if other writes have
+        used up the reserve.
         """
         held = self._reserve.held
         if self.promised <= held or self._reserve.is_whole:
-            # Beyond a whole reserve there is nothing to wait for.
+            # A whole reserve cannot grow, so waiting would not help.
             return count_max
         for number, (_, cost) in enumerate(self._unapplied):
             held -= cost
@@ -172,9 +171,9 @@ class Space:
         return count_max
 
 
-# --- What a full node does ------------------------------------------------------------------------
+# --- Handling a full disk -------------------------------------------------------------------------
 #
-# What a full node does about it: says so, tries to get its reserve back, and hands leadership to a voter that has space.
+# A full node logs a warning, tries to restore its reserve, and transfers leadership to a voter that has space.
 
 
 logger = logging.getLogger("distlog.consensus.space_watch")
@@ -186,7 +185,7 @@ HAND_OVER_INTERVAL_S = 3.0
 
 
 class SpaceWatch:
-    """Looks at the space of one group, called on its timer."""
+    """Monitors the disk space and file descriptors of one group.  The group's timer calls `look`."""
 
     def __init__(
         self,
@@ -211,16 +210,16 @@ class SpaceWatch:
         self._hand_over = hand_over
         self._changed = changed
         self._guarded = guarded
-        # As last said.
+        # The state that was last logged.
         self._was_full = False
         self._is_restoring = False
         self._restore_at = self._hand_over_at = self._descriptors_at = 0.0
         self._was_short = False
-        # It was said that the reserve holds no space of its own.
+        # Whether the warning was logged that the file system does not preallocate the reserve.
         self._has_warned = False
 
     def look(self) -> None:
-        """Do what is due."""
+        """Log changes of state.  On a full node, also try to restore the reserve and to transfer leadership, when due."""
         self._reserve.look()
         if not self._reserve.is_allocated and not self._has_warned:
             self._has_warned = True
@@ -276,7 +275,7 @@ class SpaceWatch:
 
     def _say(self, is_full: bool) -> None:
         if isinstance(self._reserve.refusal(), DescriptorsExhausted) and is_full:
-            # So that their return is said too, however soon.
+            # This ensures that the recovery is logged too, however soon it comes.
             self._was_short = True
             logger.warning(
                 "no file can be opened: this node takes no writes until one can be again, raise its limit (prlimit --nofile)"

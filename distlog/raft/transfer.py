@@ -1,10 +1,10 @@
-"""Handing leadership over: nothing new is proposed until another voter has everything, and then that one campaigns at once.
+"""Leadership transfer: the leader pauses proposals until the target has its whole log, and then tells the target to campaign.
 
-    begin -> proposals wait -> all that was proposed is applied here and on the target's disk -> TimeoutNow -> another node leads
-                                                                          or the time is up -> proposals are taken again
+    begin -> proposals wait -> all entries are applied here and acknowledged by the target -> TimeoutNow -> another node leads
+                               or the transfer times out -> proposals resume
 
-So no append is left with an unknown outcome: what was proposed is answered before, and what waits was not written and goes to the new
-leader.  An election without a hand-over needs the followers to miss the leader first; this one takes two round trips.
+No append is left with an unknown outcome.  The leader answers proposed appends first.  Waiting appends were never written, and go to the
+new leader.  A normal election starts only after the followers miss the leader, whereas a transfer takes two round trips.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from distlog.errors import LeadershipNotTransferred
 from distlog.raft.voter import Raft
 
-# However long the election time-outs are: appends wait meanwhile, and a target that is well needs milliseconds.
+# This limit holds however long the election timeouts are: appends wait during a transfer, and a healthy target needs milliseconds.
 TIMEOUT_MAX_S = 2.0
 
 
@@ -33,23 +33,23 @@ class _HandOver:
 
 
 class LeadershipTransfer:
-    """The hand-over of one group, if there is one."""
+    """Runs the leadership transfers of one group, one at a time."""
 
     def __init__(self, raft: Raft, timeout_s: float, resume: Callable[[], None]) -> None:
-        """timeout_s: after which the leader leads on, TIMEOUT_MAX_S at most.
+        """timeout_s: the time after which the leader abandons a transfer, capped at TIMEOUT_MAX_S.
 
-        resume() is called when proposals may be taken again, since nobody took over.
+        resume() is called when a transfer has failed and proposals may continue.
         """
         self._raft = raft
         self._timeout_s = min(timeout_s, TIMEOUT_MAX_S)
         self._resume = resume
-        # While there is one, nothing may be proposed.
+        # The transfer in progress.  The leader must propose nothing while this is set.
         self.under_way: _HandOver | None = None
 
     def begin(self, target: str | None, avoid: Collection[str]) -> asyncio.Future[str]:
-        """Begin, or join the hand-over that is under way if it has that target or none is asked for.
+        """Begin a transfer, or join the one in progress if `target` is its target or None.
 
-        The future carries the id of the new leader.  It, and this call, raise LeadershipNotTransferred.
+        The future returns the id of the new leader.  Both the future and this call can raise LeadershipNotTransferred.
         """
         current = self.under_way
         if current is None:
@@ -77,7 +77,7 @@ class LeadershipTransfer:
         return candidates[0]
 
     def progressed(self) -> None:
-        """Call after each step: the target may have everything, or lead."""
+        """Advance the transfer.  Call after each step: the target may have caught up, or become the leader."""
         current, raft = self.under_way, self._raft
         if current is None:
             return
@@ -93,7 +93,7 @@ class LeadershipTransfer:
             raft.send_timeout_now(current.target)
 
     def _may_succeed(self, current: _HandOver) -> bool:
-        # A target that was told may have lost the connection and win all the same.
+        # After TimeoutNow, the target can win even if it has lost its connection to this node.
         return current.is_told or current.target in self._raft.replicas.reachable
 
     def _give_up(self, current: _HandOver) -> None:
@@ -106,7 +106,7 @@ class LeadershipTransfer:
         self._resume()
 
     def close(self) -> None:
-        """Fail those who wait."""
+        """Fail the callers that wait for a transfer."""
         current, self.under_way = self.under_way, None
         if current is not None:
             _fail(current, "this node is stopping")

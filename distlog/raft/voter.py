@@ -1,9 +1,10 @@
-"""One voter: the library decides who leads and what is committed; this writes, applies, sends and answers.
+"""One Raft voter.  The library elects the leader and advances the commit index; `Raft` writes, replicates and applies the entries.
 
-    receive   messages of the others -> rules -> library            tick   campaign, commit -> apply -> append what is proposed -> send
+    receive   messages from peers -> rules -> library
+    tick      campaign, commit -> apply -> append proposals -> send
 
-A leader sends each follower the entries that it lacks, as much as it can take (`_send_entries`).  A follower takes only what it has space
-for, and answers what it has (`Following`).  No message leaves before the journal operations that it promises are durable.
+A leader sends each follower its missing entries, as far as the send window allows (`_send_entries`).  A follower accepts and acknowledges
+only the entries that it has space for (`Following`).  Each message waits for the journal operations that it depends on (`PersistenceGate`).
 """
 
 from __future__ import annotations
@@ -43,16 +44,16 @@ from distlog.state.configuration import (
     decode_configuration_entry,
 )
 
-# Answers that may wait for an fsync.
+# The maximum number of replies that wait for an fsync.
 HELD_MAX = 10_000
-# What one message and one step may have, in bytes and entries: larger backlogs are sent and applied in several.
+# Limits per message and per step, in bytes and entries.  A larger backlog takes several messages or steps.
 MESSAGE_SIZE_MAX = 1 << 20
 APPLY_SIZE_MAX = 2 << 20
 ENTRY_COUNT_MAX = 1000
-# After so long no further entry is applied in the same step: some make files.
+# A step stops applying entries after this time.  Some entries are slow because they create files.
 APPLY_TIME_MAX_S = 0.02
 
-# What is called when the fate of an entry is known: (result of apply, 0), or (None, a reason below) if it never will be applied.
+# The callback for a proposal's outcome: (result of apply, 0), or (None, a reason below) if the entry will never be applied.
 Done = Callable[[Any, int], None]
 ProposedEntry = tuple[bytes, Done]
 NOT_LEADER, DISCARDED = 1, 2
@@ -85,7 +86,7 @@ class Raft:
         apply: Callable[[int, int, bytes], Any],
         traces: EntryTraces | None = None,
     ) -> None:
-        """configuration: that of the restore point, or what the cluster was formed with; the journal may hold newer ones.
+        """configuration: the restore point's configuration, or the cluster's initial one.  The journal may hold newer ones.
 
         `apply(raft_index, term, payload)` is called for every committed entry once, in order.
 
@@ -104,28 +105,28 @@ class Raft:
         self.leader: str | None = None
         # Everything up to here is applied.
         self.last_applied = _first_applied(journal, restore_point)
-        # Whether this node leads and has applied an entry of its own term: it then knows all that is committed.
+        # Whether this node leads and has applied an entry of its own term.  Only then does it know the commit index.
         self.is_ready_leader = False
         self.configurations = log = rules.configuration_log
         log.begin(configuration)
-        # Who the members are, by the newest one of the journal, committed or not.
+        # The newest configuration in the journal, committed or not.
         self.configuration = configuration
         self.replicas = replicas = Replicas(node_id, directory_id, rules)
         self.followers = Followers()
         self._following = Following(journal, rules.append_filter, space)
-        # AppendEntries sent by this process to anybody.
+        # The number of the last AppendEntries that this process built, for any follower.
         self.sent_count = 0
         self._heartbeat_is_due = False
-        # Called with the first entry that the leader keeps, when this node needs older ones; often, until it does not any more.
+        # Called with the leader's first retained index, repeatedly, while this node needs older entries.
         self.checkpoint_needed: Callable[[int], None] = lambda _first_index: None
         # Every voter has acknowledged every entry below this one, as far as this node knows.  Never falls.
         self.retain_from = 1
-        # What was committed when this node first heard from a leader, or led; 0: it has not yet.  And whether all of that is applied.
+        # The commit index when this node first heard a leader or became one (0 until then), and whether it has applied that far.
         self.catch_up_target = 0
         self.has_caught_up = False
-        # Something has happened that a tick could make something of.
+        # Whether an event since the last tick may give the next tick work to do.
         self._stirred = False
-        # What is to be proposed; and by raft index who waits for what is not applied yet, with the term in which it was proposed.
+        # Proposals to append; and by raft index, the (term, callback) of appended proposals that are not applied yet.
         self._proposals: list[ProposedEntry] = []
         self._proposed: dict[int, list[tuple[int, Done]]] = {}
         self._library = self._make_library(clock, random)
@@ -159,7 +160,7 @@ class Raft:
         )
 
     def _take_over_journal(self) -> None:
-        """Hold what is in the journal and not applied against the space, and have its configurations come into force again."""
+        """Account for the disk space of the journal's unapplied entries, and restore the configurations among them."""
         for raft_index in range(self.last_applied + 1, self.journal.last_index + 1):
             payload = self.journal.entry(raft_index).payload
             if payload.startswith(CONFIGURATION_START):
@@ -167,11 +168,11 @@ class Raft:
                 self._configuration_moved()
             self._space.taken(raft_index, payload)
 
-    # --- What is known -------------------------------------------------------------------------
+    # --- State ---------------------------------------------------------------------------------
 
     @property
     def now(self) -> float:
-        """Return the time of the last step: it stands still while one runs, and for as long as the process is held up."""
+        """Return the library's time.  It is frozen during a step, and counts a stall of the process as `step_time_max_s` at most."""
         return self._library.now
 
     @property
@@ -181,11 +182,11 @@ class Raft:
 
     @property
     def is_in_touch(self) -> bool:
-        """Tell whether a majority has answered this leader within three heartbeats: hardly another one exists then.
+        """Tell whether a majority has replied to this leader within three heartbeats, which makes another leader unlikely.
 
-        It proves nothing, and nothing that must be right may rest on it.
+        This is only a hint.  Correctness must not depend on it.
         """
-        # The library's time on both sides: it falls behind the clock whenever the process is held up.
+        # Compare only times from the library's clock, which falls behind the node's clock whenever the process stalls.
         since = self._library.now - 3 * self._settings.heartbeat_interval_s
         recent = 1 + len(self.followers.heard_since(self.voters, since))
         return self.is_leader and 2 * recent > len(self.voters) + 1
@@ -204,7 +205,7 @@ class Raft:
 
     @property
     def leader_id(self) -> str | None:
-        """Return who leads, if it is this node or there is a connection to it: any other is most likely gone."""
+        """Return the leader's id if it is this node or a connected one.  A disconnected leader is most likely gone."""
         return self.leader if self.is_leader or self.leader in self.replicas.connected else None
 
     @property
@@ -219,7 +220,7 @@ class Raft:
 
     @property
     def stranded(self) -> frozenset[str]:
-        """Return the connected voters that lack entries which this journal keeps no more: they must copy a checkpoint."""
+        """Return the connected followers that need compacted entries, and so must copy a checkpoint."""
         return frozenset(self.followers.stranded)
 
     @property
@@ -228,7 +229,7 @@ class Raft:
 
     @property
     def has_work(self) -> bool:
-        """Tell whether a tick now would commit, apply, propose, send or answer something, and not only watch the time."""
+        """Tell whether a tick now would commit, apply, propose or send something, and not just check timers."""
         if not self.replicas.voters and self._must_sync_first:
             return False
         if self._stirred or self._proposals:
@@ -242,16 +243,16 @@ class Raft:
 
     @property
     def must_wait(self) -> bool:
-        """Tell whether more messages should wait until this node has applied or answered what it has.
+        """Tell whether incoming messages should wait until this node has applied entries or sent its held replies.
 
-        The space of committed entries is promised until they are applied, and so many answers may wait for the fsync under way.
+        Committed entries claim reserve space until they are applied, and at most HELD_MAX replies may wait for the current fsync.
         """
         is_answering = len(self._rules.persistence_gate.held) >= HELD_MAX
         return is_answering or (self._space.is_crowded and self.can_apply)
 
     @property
     def _must_sync_first(self) -> bool:
-        # A voter that is alone has no follower's acknowledgement to hold back, so the commit gate cannot help it.
+        # A sole voter has no acknowledgements for the commit gate to hold back, so it must not tick before its journal is promisable.
         return not self.replicas.voters and (
             self.journal.promisable_sequence < self.journal.sequence
         )
@@ -259,9 +260,9 @@ class Raft:
     # --- The step ------------------------------------------------------------------------------
 
     def tick(self, *, is_due: bool = True) -> None:
-        """Campaign if it is time, commit, apply, append what is proposed, and send.
+        """Campaign if it is time, commit, apply, append the proposals, and send.
 
-        is_due: False if only what has happened asks for it, and not the time.
+        is_due: False if only an event triggered this tick, and no timer is due.
         """
         if self._must_sync_first:
             return
@@ -281,7 +282,7 @@ class Raft:
             self.has_caught_up = 0 < self.catch_up_target <= self.last_applied
 
     def _apply_committed(self) -> None:
-        """Apply what is committed, as much as one step may, and tell who proposed it."""
+        """Apply committed entries up to the limits of one step, and call their proposers' callbacks."""
         count = min(self.commit_index - self.last_applied, ENTRY_COUNT_MAX)
         if count <= 0:
             return
@@ -309,8 +310,8 @@ class Raft:
     def propose(self, payload: bytes, done: Done) -> None:
         """Put an entry into the journal at the next tick, if this node leads then.
 
-        done(result of apply, 0) when it is applied here; done(None, reason) when it certainly never will be; never
-        called, if the outcome is unknown.
+        The voter calls done(result of apply, 0) when it has applied the entry, and done(None, reason) when the entry will certainly
+        never be applied.  It does not call `done` if the outcome is unknown.
         """
         assert len(payload) <= self._settings.entry_size_max, "the entry is larger than its limit"
         self._proposals.append((payload, done))
@@ -339,7 +340,7 @@ class Raft:
             self._configuration_moved()
 
     def truncate(self, raft_index: int) -> None:
-        """Remove the entries from `raft_index` on: the leader has others there."""
+        """Remove the entries from `raft_index` on, because they conflict with the leader's."""
         if raft_index > self.journal.last_index:
             return
         if raft_index <= self.last_applied:
@@ -349,20 +350,20 @@ class Raft:
         if self.configurations.truncated(raft_index):
             self._configuration_moved()
 
-    # --- What a leader sends --------------------------------------------------------------------
+    # --- Sending --------------------------------------------------------------------------------
 
     def heartbeat_due(self) -> None:
         self._heartbeat_is_due = True
 
     def _send_entries(self) -> None:
-        """Send each follower the entries that it lacks, as much as it can take, and a heartbeat if one is due and it gets none.
+        """Send each follower its missing entries, as far as its window allows.  If it gets none, send a heartbeat when one is due.
 
-        A follower whose disk is full gets only heartbeats: its answers say when it has space again.
+        A follower with a full disk gets only heartbeats.  Its replies report when it has space again.
         """
         journal, followers, window = self.journal, self.followers, self._rules.send_window
         if self._heartbeat_is_due:
             self._look_what_all_have()
-        # By the first entry: most followers lack the same.
+        # Messages are cached by their first index, because most followers need the same entries.
         made: dict[int, AppendEntries] = {}
         for follower in self.replicas.reachable:
             is_served = False
@@ -412,8 +413,9 @@ class Raft:
     def _send_heartbeat(self, follower: str) -> None:
         """Send an AppendEntries without entries.
 
-        Behind what was sent, which the follower has or refuses.  Where the journal does not go back as far, behind its first entry, or the
-        last that every voter has: who lacks that one refuses it, and knows of its leader all the same.
+        The previous index is the last entry sent, which the follower confirms or rejects.  If that entry is compacted or the follower is
+        stranded, it is the follower's match index (`retain_from` if unknown), but at least the journal's first index.  A follower that
+        lacks this entry rejects the heartbeat, but still learns who leads.
         """
         followers, first_index = self.followers, self.journal.first_index
         previous_index = followers.next_index[follower] - 1
@@ -423,8 +425,8 @@ class Raft:
         self._send_append(follower, self._append_entries(previous_index))
         if follower in followers.stranded:
             if followers.stranded[follower]:
-                # Each time: who has restarted meanwhile, or heard another leader, has forgotten it.  What every voter has is forgotten
-                # whenever a checkpoint is written, and a copy has one written.
+                # Repeat this with every heartbeat: a follower forgets it after a restart or a change of leader.  Ask for at least
+                # `retain_from`, because a copy triggers a checkpoint, and each checkpoint compacts the journal up to there.
                 self._send(
                     follower, CheckpointNeeded(self.term, max(first_index, self.retain_from))
                 )
@@ -432,7 +434,7 @@ class Raft:
 
     @property
     def has_news(self) -> bool:
-        """Tell whether this leader has committed something that a connected member was not told."""
+        """Tell whether this leader has a commit index that it has not yet sent to some connected member."""
         if self.is_leader:
             for follower in self.replicas.reachable:
                 if self.followers.told.get(follower, 0) < self.commit_index:
@@ -440,13 +442,13 @@ class Raft:
         return False
 
     def announce_commit(self) -> None:
-        """Tell the members what is committed, unless an AppendEntries with entries has told them meanwhile."""
+        """Send the commit index in a heartbeat to each connected member that has not been sent it yet."""
         if self.is_leader:
             for follower in self.followers.untold(self.replicas.reachable, self.commit_index):
                 self._send_heartbeat(follower)
 
     def _send(self, receiver: str, message: Message) -> None:
-        """Send a message as soon as what it promises is durable."""
+        """Send a message as soon as the journal operations that it depends on are promisable."""
         journal = self.journal
         self._rules.persistence_gate.send(
             receiver,
@@ -457,9 +459,9 @@ class Raft:
         )
 
     def synced(self) -> None:
-        """More of the journal may be promised: let go what waited for it."""
+        """Release the messages and acknowledgements that waited for the journal.  Call when `promisable_sequence` advances."""
         self._library.enter()
-        # A voter that is alone was not ticked while its operations were not to be promised.
+        # A sole voter skipped its ticks while it waited for the journal.
         self._stirred = self._stirred or not self.replicas.voters
         if self._traces.is_following:
             self._traces.synced(self.journal.promisable_index)
@@ -468,23 +470,23 @@ class Raft:
             if self.is_leader and reply.sender_term == self.term:
                 self._count(voter, reply)
 
-    # --- What arrives ---------------------------------------------------------------------------
+    # --- Receiving ------------------------------------------------------------------------------
 
     def receive(self, sender: str, message: Message) -> None:
-        """Take a message of another node.  Of one that is no member it may be a leader's or a candidate's; it counts for nothing."""
+        """Handle a message from another node.  A non-member may act as leader or candidate, but counts towards no quorum."""
         if sender not in self.replicas.connected:
             return
         self._library.enter()
         if isinstance(message, AppendReply):
             self._receive_reply(sender, message)
             return
-        # What an AppendEntries commits counts as work anyway.
+        # An AppendEntries need not set the flag: `has_work` already notices newly committed entries.
         if not isinstance(message, AppendEntries) or not self.has_caught_up:
             self._stirred = True
         if message.sender_term < self.term and isinstance(
             message, AppendEntries | VoteRequest | PreVoteRequest
         ):
-            # It would be ignored, and who is ignored must learn why: a voter in a newer term would stay deaf to its leader.
+            # Tell the sender that its term is stale.  Otherwise a voter in a newer term would ignore its leader for ever.
             self._send(sender, TermNotice(self.term))
             return
         match message:
@@ -515,7 +517,7 @@ class Raft:
                 raise AssertionError("reads are answered elsewhere")
 
     def _receive_append(self, sender: str, message: AppendEntries) -> None:
-        """Take entries of the leader, and answer."""
+        """Append the leader's entries, and reply."""
         if self.is_leader and message.sender_term == self.term:
             raise ConsensusViolated(f"{sender} leads term {self.term}, and so does this node")
         if not self.catch_up_target:
@@ -525,11 +527,11 @@ class Raft:
         admitted = self._following.admit(message, self.last_applied)
         self._library.receive(sender, admitted)
         self._following.done()
-        # What every voter has is committed, here too by now or soon: a message that says more is wrong.
+        # Entries that every voter has are committed, so cap the value at the commit index in case the message is wrong.
         self.retain_from = max(self.retain_from, min(message.retain_from, self.commit_index))
 
     def _receive_reply(self, sender: str, message: AppendReply) -> None:
-        """Take how far a follower is."""
+        """Update a follower's progress from its reply."""
         if not self.is_leader or not 0 < message.next_index <= self.journal.last_index + 1:
             return
         followers, window = self.followers, self._rules.send_window
@@ -557,10 +559,10 @@ class Raft:
             and sender in followers.stranded
             and message.next_index > self.journal.first_index
         ):
-            # It has what it seemed to lack.
+            # The follower needs no compacted entries after all.
             del followers.stranded[sender]
             followers.next_index[sender] = message.next_index
-        # More of what it lacks may be sent.
+        # The next tick may be able to send this follower more entries.
         self._stirred = self._stirred or (
             followers.next_index[sender] <= self.journal.last_index and sender not in followers.full
         )
@@ -569,19 +571,19 @@ class Raft:
         )
 
     def _count(self, voter: str, reply: AppendReply) -> None:
-        """Have the library count what a follower has, up to what this leader has."""
+        """Report a reply that has passed the commit gate to the library."""
         if not reply.success:
             self._library.heard(voter)
             return
         self._library.acknowledged(voter, reply.next_index - 1)
-        # Most acknowledgements are of what is committed already.
+        # Most acknowledgements cover only committed entries, and need no tick.
         self._stirred = self._stirred or reply.next_index > self.commit_index + 1
 
     def _look_what_all_have(self) -> None:
-        # This node is a voter too: a crash takes what its own disk does not have yet, and then it needs it from others.
+        # This node counts too: a crash loses its unsynced entries, and it then needs them from the others.
         voters = self.replicas.others
         if self.configuration.raft_index > self.last_applied:
-            # Who is removed by an entry that is not committed may be a member again.
+            # A removed node becomes a member again if the uncommitted entry that removes it is truncated.
             before = self.configurations.at(self.last_applied).members.keys()
             voters = voters | (before - {self.replicas.node_id})
         everywhere = min(self.journal.durable_index, self.commit_index)
@@ -589,10 +591,10 @@ class Raft:
             everywhere = min(everywhere, self.followers.matched.get(voter, 0))
         self.retain_from = max(self.retain_from, everywhere)
 
-    # --- Who is there ---------------------------------------------------------------------------
+    # --- Peers and membership -------------------------------------------------------------------
 
     def peer_connected(self, node_id: str, directory_id: str, level: int) -> None:
-        """There is a connection to a node that knows cluster levels up to `level`."""
+        """Record a connection to a node that supports cluster levels up to `level`."""
         self._library.enter()
         self.replicas.connect(node_id, directory_id, level)
         if node_id in self.replicas.reachable:
@@ -610,26 +612,27 @@ class Raft:
             self._elections.leader_lost()
 
     def _configuration_moved(self) -> None:
-        """Another configuration is the newest of the journal, and comes into force."""
+        """Put the journal's newest configuration into force."""
         self.configuration = self.configurations.newest
         self.replicas.configuration_changed()
         self._stirred = True
 
     def _configuration_changed(self, gone: frozenset[str]) -> None:
-        """Another configuration is in force: some are members no more, or have another identity."""
+        """Adapt to a new configuration.  `gone` holds the nodes that were removed, or whose directory id changed."""
         for node_id in sorted(gone):
             self._rules.drop(node_id)
             self.followers.forget(node_id)
         for node_id in self.replicas.reachable:
             self.followers.came_back(node_id, self.journal.last_index + 1)
         self._elections.voters_changed()
-        # Fewer may be a majority, and this node alone.
+        # The quorum may have shrunk, even to this node alone, so more entries may commit.
         self._stirred = True
 
     def successors(self) -> list[str]:
-        """Return the connected voters, the best one to hand over to first.
+        """Return the connected voters, with the best target for a leadership transfer first.
 
-        It has what is committed, or the most; of several the one that has been there for longest, to which clients find back.
+        The best target has the most committed entries.  In a tie, the longest-connected voter wins, because clients have had the most time
+        to reconnect to it.
         """
         return sorted(
             self.replicas.counting,
@@ -638,16 +641,16 @@ class Raft:
         )
 
     def has_everything(self, voter: str) -> bool:
-        """Tell whether all that was proposed to this leader is acknowledged by `voter`, and applied here.
+        """Tell whether `voter` has acknowledged all of this leader's proposals, and this leader has applied them.
 
-        A node that can apply nothing at the moment need not have: who waits for it asks the next leader.
+        A leader that has no space to apply entries skips the second condition.  Its waiting clients retry on the next leader.
         """
         last_index = self.journal.last_index
         is_applied = self.last_applied == last_index or self._space.applicable(1) == 0
         return not self._proposals and is_applied and self.matched.get(voter) == last_index
 
     def send_timeout_now(self, voter: str) -> None:
-        """Have a voter that has everything begin an election."""
+        """Tell a voter that has caught up to start an election."""
         self._send(voter, TimeoutNow(self.term))
 
     # --- The library's callbacks ----------------------------------------------------------------
@@ -657,7 +660,7 @@ class Raft:
             return
         match message["type"]:
             case "next_node_idx":
-                # Below `retain_from` all voters agree, and the leader may have forgotten it.
+                # All voters agree on the entries below `retain_from`, and the leader may have compacted them.
                 lowest = max(self.last_applied, self.retain_from)
                 self._send(voter, self._following.reply(message, term=self.term, lowest=lowest))
             case "request_vote":
@@ -681,7 +684,7 @@ class Raft:
 
 
 def _first_applied(journal: Journal, restore_point: RestorePoint | None) -> int:
-    """Return up to which entry everything is applied; a journal that is empty gets the entry with which every log begins.
+    """Return the applied index at startup.  An empty journal gets the no-op entry that begins every log.
 
     Raises ConsensusViolated if the journal does not have the entries of the checkpoint.
     """
@@ -695,28 +698,28 @@ def _first_applied(journal: Journal, restore_point: RestorePoint | None) -> int:
     return restore_point.last.raft_index
 
 
-# --- What a follower takes ------------------------------------------------------------------------
+# --- The follower's side of AppendEntries ---------------------------------------------------------
 #
-# What a follower takes of an AppendEntries, and what its answer may say.
+# `Following` decides which entries a follower accepts, and which it acknowledges.
 #
-# AppendEntries -> only what conflicts is deleted -> only what there is space for -> the library -> its answer, corrected
+# AppendEntries -> skip matching entries -> drop entries that exceed the disk space -> the library -> correct its reply
 
 
 class Following:
-    """One AppendEntries at a time, from when it arrives to its answer."""
+    """Handles one AppendEntries at a time, from its arrival to the reply."""
 
     def __init__(self, journal: Journal, append_filter: AppendFilter, space: Space) -> None:
         self._journal = journal
         self._append_filter = append_filter
         self._space = space
-        # The number of the AppendEntries being answered, and what its acknowledgement may say.
+        # The number of the current AppendEntries, and the `next_index` that its acknowledgement may report.
         self._answering = 0
         self._verified_next_index: int | None = None
-        # Of the AppendEntries being answered only a part was taken, for lack of space.
+        # Whether entries of the current AppendEntries were dropped for lack of space.
         self._takes_part = False
 
     def admit(self, message: AppendEntries, last_applied: int) -> AppendEntries:
-        """Return what the library may see of a message.
+        """Return the part of a message that is safe to pass to the library.
 
         Raises ConsensusViolated if the leader disagrees about an entry that is applied here.
         """
@@ -735,7 +738,7 @@ class Following:
         return admitted
 
     def _with_space(self, message: AppendEntries) -> AppendEntries:
-        """Return as much of an AppendEntries as there is space for on the disk: nothing else is acknowledged."""
+        """Shorten an AppendEntries to the entries that fit on the disk.  The follower acknowledges only those."""
         if not message.entries:
             return message
         older_count = sum([entry[2] < message.sender_term for entry in message.entries])
@@ -749,9 +752,9 @@ class Following:
         )
 
     def reply(self, answer: dict[str, Any], *, term: int, lowest: int) -> AppendReply:
-        """Return the library's answer with what is proven, and no more.
+        """Convert the library's answer to an AppendReply that acknowledges only verified entries.
 
-        lowest: no entry up to it can conflict.
+        lowest: entries up to this index cannot conflict.
         """
         next_index, success = answer["next_node_idx"], answer["success"]
         if success and self._verified_next_index is not None:
@@ -769,7 +772,7 @@ class Following:
         )
 
     def _start_of_conflict(self, raft_index: int, lowest: int) -> int:
-        """Return the first entry of the conflicting term: the leader skips it whole and not one entry per round trip."""
+        """Return the first index of the conflicting term, so that the leader skips the whole term in one round trip."""
         term_at = self._journal.term_at
         lowest = max(lowest, self._journal.first_index) + 1
         term = term_at(raft_index)
@@ -778,6 +781,6 @@ class Following:
         return raft_index
 
     def done(self) -> None:
-        """Call when the library has taken it: what it says from now on answers something else."""
+        """Reset the state for the next message.  Call after the library has processed the current one."""
         self._verified_next_index = None
         self._takes_part = False
