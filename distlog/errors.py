@@ -165,7 +165,7 @@ class DescriptorsExhausted(DistlogError):
     reason = "DESCRIPTORS_EXHAUSTED"
     text = (
         "no file descriptor left to open {path}: raise the limit of open files of this node (prlimit --nofile while it runs; "
-        "ulimit -n or LimitNOFILE for good), or close connections to it; the node then continues by itself"
+        "ulimit -n or LimitNOFILE permanently), or close connections to it; the node then continues by itself"
     )
     path: str
 

@@ -285,7 +285,7 @@ async def _shut_down(
     if failure is not None:
         what = str(failure) if isinstance(failure, DistlogError) else repr(failure)
         logger.critical(
-            "stopping at once, since the node cannot go on; %s: mend the cause and start it again problem=%s",
+            "stopping at once, since the node cannot go on; %s: fix the cause and start it again problem=%s",
             LOST_BY_FAILURE[durability],
             what,
             exc_info=None if isinstance(failure, DistlogError) else failure,

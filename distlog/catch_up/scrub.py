@@ -272,7 +272,7 @@ class Scrub:
                 break
         self.counters["repairs_failed"] += 1
         logger.warning(
-            "a damaged segment is not replaced yet: start the other nodes, or mend what the problem names path=%s problem=%s",
+            "a damaged segment is not replaced yet: start the other nodes, or fix the reported problem path=%s problem=%s",
             target.path,
             problem,
         )

@@ -292,7 +292,7 @@ def recover(
         # After a kill, the rename of the new checkpoint may not be durable yet.  The code below deletes files that the old one needs.
         disk.sync_directory(checkpoint_path.rpartition("/")[0] or ".")
     image = read_checkpoint(disk, checkpoint_path)
-    tell("its journal is read")
+    tell("reading the journal")
     journal = Journal.open(
         disk,
         journal_path,
@@ -310,7 +310,7 @@ def recover(
         )
     except CorruptBatch as error:
         # The damage is in an active segment, which the node needs: the journal continues exactly where the checkpoint ends.
-        problem = f"corrupt at byte {error.position} ({error.problem}), where the journal goes on"
+        problem = f"corrupt at byte {error.position} ({error.problem}), in the active segment"
         raise CorruptCheckpoint(path=error.path, problem=problem) from error
     notes = list(journal.recovery)
     for topic in state_machine.partitions():
@@ -372,5 +372,5 @@ def misfit(
         return f"it begins at entry {first_index}, after the checkpoint at {image.raft_index}"
     for entry in (image.previous, image.last):
         if entry.raft_index and not is_held(entry):
-            return f"its entry {entry.raft_index} is not the checkpoint's"
+            return f"its entry {entry.raft_index} does not match the checkpoint"
     return ""

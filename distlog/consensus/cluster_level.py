@@ -46,13 +46,11 @@ class Need(NamedTuple):
 NOTHING_NEW = Need(FIRST_LEVEL, "")
 KAFKA_BATCHES = Need(2, "Kafka record batches")
 KAFKA_PRODUCERS = Need(2, "Kafka producers")
-NAMES_WITH_BLANKS = Need(2, "subjects and roles with a blank in their name")
+NAMES_WITH_BLANKS = Need(2, "Subjects and roles with a space in their name")
 PARTITIONS = Need(2, "Topics with several partitions")
 GROUPS = Need(3, "Consumer groups")
 CONDITIONS = Need(3, "Appends with an expected offset")
-TOPIC_SETTINGS = Need(
-    3, "Limits for the records of a topic, and other segments for one that exists"
-)
+TOPIC_SETTINGS = Need(3, "Per-topic record limits and changes to segment limits")
 NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
 USERS = Need(3, "Users with passwords")
 

@@ -94,7 +94,7 @@ class Delegation:
         for leader, future in self.asked.values():
             is_gone = leader != self._raft.leader_id or leader not in self._raft.connected
             if is_gone and not future.done():
-                future.set_exception(OutcomeUnknown(cause="the leader changed while it was asked"))
+                future.set_exception(OutcomeUnknown(cause="the leader changed before it replied"))
 
     def close(self) -> None:
         """Fail all pending requests, and cancel the tasks that run commands for other nodes."""

@@ -23,11 +23,11 @@ from distlog.peer.handshake import Hello
 from distlog.state.configuration import Configuration
 
 WIPED = (
-    "its data directory is not the one that the cluster knows under this node id (it was replaced or wiped), so it is no voter: "
+    "its data directory is not the one that the cluster knows under this node id (it was replaced or wiped), so it cannot vote: "
     "restore the old directory, or replace the member"
 )
 REMOVED = (
-    "it was removed from the cluster, and its data directory never comes back: stop it, and if the node shall be a member again, start "
+    "it was removed from the cluster, and its data directory cannot be reused: stop it, and to add it again, start "
     "it with an empty data directory and --join"
 )
 TAKEN = (
@@ -111,7 +111,7 @@ class Formation:
         if expect and hello.expect:
             return (
                 f"this node was started with --expect {expect}, and that one with --expect {hello.expect}: give all nodes the same "
-                "number, that of the voters which the cluster shall begin with"
+                "number, the initial number of voters"
             )
         if expect:
             return (
@@ -280,7 +280,7 @@ class Agreement:
     def missing(self) -> str:
         """Say what this node waits for."""
         if self._cluster_id:
-            return f"cluster {self._cluster_id}, which it has found, to take it in"
+            return f"cluster {self._cluster_id} to add this node"
         if not self.proposal.voters:
             names = ", ".join(sorted(self._heard))
             return f"{self.expect} nodes, of which it knows {names}"

@@ -724,7 +724,7 @@ class GroupCoordinator:
             yield
         except Exception:
             logger.exception(
-                "consumer group begins anew after an internal error: please report it, with the lines below group=%r",
+                "consumer group was reset after an internal error: please report it, with the lines below group=%r",
                 name,
             )
             running = self._running.pop(name, None)
@@ -848,7 +848,7 @@ class GroupCoordinator:
             if now - self._complained_s >= COMPLAINT_INTERVAL_S:
                 self._complained_s = now
                 logger.warning(
-                    "consumer group not stored: do what the problem says; its members try again group=%r problem=%s",
+                    "consumer group not stored: fix the reported problem; its members will retry group=%r problem=%s",
                     name,
                     error,
                 )

@@ -207,7 +207,7 @@ def _leaving(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intent
         if node_id == situation.node_id:
             heirs = situation.up - {node_id}
             waits_for = "" if heirs else "another voter that is up and can lead"
-            why = "it leaves, and whoever leads then removes it"
+            why = "it is leaving; the next leader will remove it"
             yield Intention(Change.HAND_OVER, node_id, why, waits_for)
             continue
         waits_for = _old_view(situation, policy)
@@ -215,7 +215,7 @@ def _leaving(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intent
             waits_for = "it to stop: it still answers"
         if not waits_for and node_id in configuration.voters:
             waits_for = _no_majority_without(situation, node_id)
-        yield Intention(Change.REMOVE, node_id, "it said good-bye for good", waits_for)
+        yield Intention(Change.REMOVE, node_id, "it has left permanently", waits_for)
 
 
 def _failed(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
@@ -225,16 +225,18 @@ def _failed(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intenti
         if seen is None or node_id == situation.node_id:
             continue
         failed_s = situation.view.now - seen.since
-        why = f"it is not heard of for {_duration(failed_s)}"
+        why = f"it has been unreachable for {_duration(failed_s)}"
         if node_id in configuration.learners:
             yield Intention(Change.KEEP, node_id, why, "it to come back: it has no vote")
             continue
         waits_for = _not_dead_yet(situation, policy, node_id, failed_s)
         if not waits_for and len(configuration.voters) - 1 < _wanted(situation, node_id):
-            waits_for = f"a node in its place: fewer than {_wanted(situation, node_id)} voters would be left"
+            waits_for = (
+                f"a replacement: fewer than {_wanted(situation, node_id)} voters would be left"
+            )
         if not waits_for:
             waits_for = _no_majority_without(situation, node_id)
-            why += ", and another voter is in its place"
+            why += ", and another voter has replaced it"
         yield Intention(Change.REMOVE, node_id, why, waits_for)
 
 
@@ -245,7 +247,7 @@ def _not_dead_yet(
     if waits_for := _old_view(situation, policy):
         return waits_for
     if situation.standings[node_id].answers:
-        return "discovery to see what this node sees: it answers"
+        return "discovery to update: the node still answers the leader"
     if failed_s < policy.dead_after_s:
         return f"it to come back, or {_duration(policy.dead_after_s - failed_s)} more"
     return ""
@@ -261,7 +263,7 @@ def _wanted(situation: Situation, node_id: str) -> int:
 def _old_view(situation: Situation, policy: ReplacementPolicy) -> str:
     if situation.view.age_s <= policy.view_age_max_s:
         return ""
-    return f"discovery, of which nothing is known for {_duration(situation.view.age_s)}"
+    return f"discovery, which has not updated for {_duration(situation.view.age_s)}"
 
 
 def _no_majority_without(situation: Situation, node_id: str) -> str:
@@ -308,7 +310,7 @@ def _promotions(situation: Situation, policy: ReplacementPolicy) -> Iterator[Int
         if node_id == situation.node_id:
             continue
         standing = situation.standings[node_id]
-        why, waits_for = "it has what the voters have", ""
+        why, waits_for = "it has caught up", ""
         if not standing.has_caught_up:
             # `CaughtUp` alone decides, because it also accounts for silence.  `answers` only selects the text.
             lacks = f"it to catch up: it lacks {standing.lag} entries"
@@ -356,7 +358,7 @@ def _newcomers(situation: Situation) -> Iterator[Intention]:
         elif description.cluster_id not in ("", configuration.cluster_id):
             waits_for = f"an operator: it belongs to cluster {description.cluster_id}"
         else:
-            waits_for = "it to ask by itself"
+            waits_for = "its join request"
         yield Intention(Change.ADD_LEARNER, node_id, "discovery sees it", waits_for)
 
 

@@ -371,7 +371,7 @@ class Proposals:
                 waiter(result)
             except Exception as error:
                 # Report it as asyncio does for a future's callback.  A waiter's error must not stop the group.
-                context = {"message": "a command was settled", "exception": error}
+                context = {"message": "the result callback of a command failed", "exception": error}
                 self._loop.call_exception_handler(context)
 
     def _answer_soon(self) -> None:

@@ -347,7 +347,9 @@ class ReplicatedLog:
     async def _delegate(self, command: Command) -> None:
         encoded = encode_entry([command], 0)
         if len(encoded) > DELEGATED_SIZE_MAX:
-            problem = f"{len(encoded)} bytes, and {DELEGATED_SIZE_MAX} are the limit: ask for less at once"
+            problem = (
+                f"{len(encoded)} bytes exceed the limit of {DELEGATED_SIZE_MAX}: split the request"
+            )
             raise InvalidRequest("command", problem)
         await self._by_leader("", encoded)
 
@@ -367,7 +369,7 @@ class ReplicatedLog:
         if command:
             (wanted,) = decode_entry(command).commands
             if not isinstance(wanted, SetTopicSettings | ChangePolicy):
-                problem = "only settings and the policy are changed for other nodes"
+                problem = "only settings and the policy can be changed through a follower"
                 raise InvalidRequest("command", problem)
             await self._settled(lambda: wanted)
             return 0
@@ -437,7 +439,7 @@ class ReplicatedLog:
         journal, limit = group.journal, self._settings.journal_size_max
         # A single entry may exceed the limit, so accept writes if the checkpoint covers the whole journal.
         if journal.size >= limit and group.checkpoints.index < journal.last_index:
-            raise Overloaded("the journal, which only a checkpoint lets forget,", limit)
+            raise Overloaded("the journal, which waits for a checkpoint,", limit)
 
     def applied(self) -> None:
         """Answer the callers whose commands were applied, and wake the readers of the logs that have grown."""

@@ -149,7 +149,7 @@ class Trimmer:
                 continue
             if isinstance(start_offset, DistlogError):
                 logger.warning(
-                    "a topic keeps more than its retention says: mend what the problem names, it is tried again topic=%s problem=%s",
+                    "retention failed and will be retried: fix the reported problem topic=%s problem=%s",
                     topic.name,
                     start_offset,
                 )
@@ -205,7 +205,7 @@ class ClockWatch:
             return
         self._warn_at = now + WARN_INTERVAL_S
         logger.warning(
-            "the clock of this node or of a leader is wrong: records have later times than it is here, and retention by age keeps them "
+            "the clock of this node or of a leader is wrong: record timestamps are in the future, and retention by age keeps them "
             "until then. Set the clocks; to free space before, use --retention-size or `distlog topic trim` ahead_s=%d",
             ahead_ms // 1000,
         )

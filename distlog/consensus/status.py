@@ -416,7 +416,7 @@ def standing_of(
         return _not_ready("forming", f"the cluster is not formed yet: waiting for {missing}")
     raft, replicas = group.raft, group.raft.replicas
     if (replicas.node_id, replicas.directory_id) in group.configuration.removed:
-        return _not_ready("removed", "this node is no member of its cluster any more")
+        return _not_ready("removed", "this node is no longer a member of its cluster")
     if copy is not None:
         return _not_ready("copying", _copying(copy))
     if raft.is_leader and raft.last_applied < raft.commit_index and not raft.is_ready_leader:
@@ -462,7 +462,7 @@ def _leaderless(group: Group) -> str:
     needed = len(voters) // 2 + 1
     if len(up) < needed:
         return (
-            f"no majority: {len(up)} of {len(voters)} voters are reached, {needed} are needed; start {away}, or mend the network. If they "
+            f"no majority: {len(up)} of {len(voters)} voters are reachable, {needed} are needed; start {away}, or fix the network. If they "
             "are up, the log of this node says whether they refuse it"
         )
     if raft.is_leader:

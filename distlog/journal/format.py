@@ -144,7 +144,7 @@ def decode_vote(payload: bytes) -> str | None:
     if size == NO_VOTE and not data:
         return None
     if size != len(data):
-        raise ValueError("a vote of another size than it says")
+        raise ValueError("the vote does not match its size field")
     return data.decode()
 
 

@@ -167,7 +167,7 @@ class OperationReader:
         if operation.sequence != self.sequence + 1:
             problem = f"operation {operation.sequence} follows {self.sequence}"
         elif self.crc32c is not None and operation.previous_crc32c != self.crc32c:
-            problem = f"operation {operation.sequence} was written after another predecessor"
+            problem = f"operation {operation.sequence} does not match the checksum of the previous operation"
         elif operation.durable_sequence >= operation.sequence:
             problem = (
                 f"operation {operation.sequence} says that it was durable before it was written"
@@ -192,8 +192,8 @@ class OperationReader:
         if tail:
             self.notes.append(
                 f"{file.path}: the last {len(tail)} bytes, from {position} on, do not begin with a "
-                f"whole operation ({problem}). They were not synced when the node stopped, and nothing "
-                "was promised on them, unless it ran with --durability os: ignored"
+                f"whole operation ({problem}). They were not synced when the node stopped, and it "
+                "had not acknowledged them, unless it ran with --durability os: ignored"
             )
 
 

@@ -113,7 +113,7 @@ class JournalSync:
         # A retry is safe: the node has acknowledged nothing that depends on this write.
         if not self.lacks_space:
             logger.warning(
-                "the journal cannot be written: free space on its disk, or raise the limit of open files, and it goes on by itself "
+                "the journal cannot be written: free space on its disk, or raise the limit of open files; the node retries by itself "
                 "problem=%s",
                 error,
             )

@@ -273,7 +273,9 @@ def _check_entries(message: AppendEntries, sender: str) -> None:
         if payload.startswith(CONFIGURATION_START):
             _check_configuration(payload, raft_index, sender)
     if any(not message.previous_index < traced <= index for traced, _ in message.traces):
-        raise PeerRefused(peer=sender, problem="a trace of an entry that it did not send")
+        raise PeerRefused(
+            peer=sender, problem="a trace refers to an entry that is not in the message"
+        )
     if term > message.sender_term or message.number < 0 or message.previous_index < 1:
         raise PeerRefused(peer=sender, problem="an AppendEntries with impossible numbers")
 
@@ -288,5 +290,5 @@ def _check_configuration(payload: bytes, raft_index: int, sender: str) -> None:
     except EntryUnknown:
         return
     except EntryCorrupt as error:
-        problem = f"entry {raft_index} is no configuration ({error.problem})"
+        problem = f"entry {raft_index} is not a valid configuration ({error.problem})"
         raise PeerRefused(peer=sender, problem=problem) from error

@@ -108,7 +108,7 @@ class ReadIndex:
     def _ask_leader(self, future: asyncio.Future[int]) -> None:
         leader = self._raft.leader_id
         if leader is None or leader not in self._raft.connected:
-            future.set_exception(no_leader("nobody can tell where the log ends"))
+            future.set_exception(no_leader("no leader is connected to confirm the read"))
             return
         self._number += 1
         number = self._number
@@ -197,13 +197,13 @@ class ReadIndex:
         for leader, future in list(self._asked.values()):
             gone = leader != self._raft.leader_id or leader not in self._raft.connected
             if gone and not future.done():
-                future.set_exception(no_leader("the leader changed while it was asked"))
+                future.set_exception(no_leader("the leader changed before it replied"))
 
     def _known(self, future: asyncio.Future[int], raft_index: int | None) -> None:
         if future.done():
             return
         if raft_index is None:
-            future.set_exception(no_leader("the leader is not ready to tell where the log ends"))
+            future.set_exception(no_leader("the leader cannot confirm reads yet"))
         elif raft_index <= self._raft.last_applied:
             future.set_result(raft_index)
         else:

@@ -260,7 +260,7 @@ class SpaceWatch:
         if is_short and not self._was_short:
             logger.warning(
                 "this process may open no more files, and spare ones are in use: raise its limit (prlimit --nofile while it runs, "
-                "ulimit -n or LimitNOFILE for good), or close connections to it spares=%d of=%d",
+                "ulimit -n or LimitNOFILE permanently), or close connections to it spares=%d of=%d",
                 spares.held,
                 spares.count,
             )
@@ -278,11 +278,11 @@ class SpaceWatch:
             # This ensures that the recovery is logged too, however soon it comes.
             self._was_short = True
             logger.warning(
-                "no file can be opened: this node takes no writes until one can be again, raise its limit (prlimit --nofile)"
+                "no file can be opened, so this node refuses writes: raise its limit (prlimit --nofile)"
             )
         elif is_full:
             logger.warning(
-                "the disk is full: this node takes no writes until there is space again, free some, or trim or delete topics "
+                "the disk is full: this node refuses writes; free disk space, or trim or delete topics "
                 "reserve=%s size=%d held=%d",
                 self._reserve.path,
                 self._reserve.size,

@@ -136,7 +136,7 @@ class Credentials:
         self._problem = problem
         self.refused_count += 1
         logger.error(
-            "the certificates stay as they were, since the new ones are not good: mend them problem=%s valid_s=%d",
+            "the certificates stay as they were, since the new ones are invalid: fix them problem=%s valid_s=%d",
             problem,
             self.seconds_until_expiry(),
         )

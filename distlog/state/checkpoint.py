@@ -243,7 +243,7 @@ def decode_checkpoint(data: bytes, path: str) -> CheckpointImage:
     """Parse and check a checkpoint's bytes.  Raises the same errors as `read_checkpoint`, and uses `path` only in them."""
     body_start = HEADER.size + HEADER_CRC.size
     if len(data) < body_start or data[: len(MAGIC)] != MAGIC:
-        raise CorruptCheckpoint(path, "it is no checkpoint of distlog")
+        raise CorruptCheckpoint(path, "it is not a distlog checkpoint")
     if crc32c(data[: HEADER.size]) != HEADER_CRC.unpack_from(data, HEADER.size)[0]:
         raise CorruptCheckpoint(path, "its header's checksum is wrong")
     _, version, zero, durable_sequence, body_size, checksum = HEADER.unpack_from(data)
@@ -251,7 +251,7 @@ def decode_checkpoint(data: bytes, path: str) -> CheckpointImage:
         raise FormatUnsupported(path, str(version), str(VERSION))
     body = data[body_start:]
     if len(body) != body_size:
-        raise CorruptCheckpoint(path, f"it has {len(body)} bytes where {body_size} belong")
+        raise CorruptCheckpoint(path, f"its body has {len(body)} bytes instead of {body_size}")
     if crc32c(body) != checksum:
         raise CorruptCheckpoint(path, "its checksum is wrong")
     try:
@@ -260,7 +260,7 @@ def decode_checkpoint(data: bytes, path: str) -> CheckpointImage:
         raise FormatUnsupported(path, f"{version} with {error}", str(VERSION)) from error
     except (struct.error, ValueError) as error:
         raise CorruptCheckpoint(
-            path, f"its checksum is right, but not its content: {error}"
+            path, f"its checksum matches, but its content is invalid: {error}"
         ) from error
 
 
@@ -360,7 +360,7 @@ class _Reader:
         policy = Policy(rules)
         is_missing = not rules and self._version == VERSION_WITHOUT_LEVEL
         if is_missing or len(policy) != len(rules) or policy.problem:
-            raise ValueError("a policy that no node accepts")
+            raise ValueError("the access policy is invalid")
         return policy
 
     def level(self) -> int:
@@ -370,7 +370,7 @@ class _Reader:
         if level > HIGHEST_LEVEL:
             raise _Unknown(f"level {level}")
         if level <= FIRST_LEVEL:
-            raise ValueError(f"level {level}, which an older format has")
+            raise ValueError(f"level {level} is invalid in this format version")
         return level
 
     def sections(self) -> dict[int, list[bytes]]:

@@ -481,15 +481,21 @@ def _decode_create(payload: bytes, start: int, end: int, flags: int) -> CreateTo
     if has_retention:
         retention = Retention(*RETENTION.unpack_from(payload, retention_start))
         if retention == KEEP_ALL:
-            raise EntryCorrupt(position=start, problem="a retention that keeps everything")
+            raise EntryCorrupt(
+                position=start, problem="the retention flag is set, but the retention is unlimited"
+            )
     if has_partitions:
         (partition_count,) = PARTITION_COUNT.unpack_from(payload, partitions_start)
         if partition_count == 1:
-            raise EntryCorrupt(position=start, problem="a flag for several partitions, and one")
+            raise EntryCorrupt(
+                position=start, problem="the partitions flag is set, but the partition count is 1"
+            )
     try:
         name = payload[name_start:end].decode()
     except UnicodeDecodeError as error:
-        raise EntryCorrupt(position=name_start, problem="a topic's name is no UTF-8") from error
+        raise EntryCorrupt(
+            position=name_start, problem="the topic name is not valid UTF-8"
+        ) from error
     return CreateTopic(name, limits, retention, partition_count)
 
 
@@ -499,14 +505,14 @@ def _decode_settings(
     try:
         if flags & FLAG_CREATION:
             if start + SETTINGS.size > end:
-                raise ValueError("they end early")
+                raise ValueError("the settings are truncated")
             settings = decode_settings(payload, start)
             if settings == NO_SETTINGS:
-                raise ValueError("a topic without any has another command")
+                raise ValueError("a topic without settings must use CREATE_TOPIC")
             created = _decode_create(payload, start + SETTINGS.size, end, flags)
             return replace(created, settings=settings)
         if flags:
-            raise ValueError("flags of a creation, which this is not")
+            raise ValueError("creation flags are set without FLAG_CREATION")
         (topic_id,) = SET_TOPIC_SETTINGS_HEAD.unpack_from(payload[start:end])
         change = decode_settings_change(payload[start + SET_TOPIC_SETTINGS_HEAD.size : end])
         return SetTopicSettings(topic_id, change)

@@ -205,7 +205,7 @@ def decode_configuration(data: bytes, position: int, raft_index: int) -> tuple[C
         removed.append((node_id, directory_id))
     voters, learners = by_role[VOTER], by_role[LEARNER]
     if not voters or len(voters.keys() | learners.keys()) != member_count:
-        raise ValueError("no voter, or a member twice")
+        raise ValueError("there is no voter, or a member is listed twice")
     configuration = Configuration(
         cluster_id, voters, learners, addresses, tuple(removed), raft_index
     )
@@ -221,7 +221,7 @@ def _read_string(data: bytes, position: int) -> tuple[str, int]:
     (size,) = STRING_SIZE.unpack_from(data, position)
     start, end = position + STRING_SIZE.size, position + STRING_SIZE.size + size
     if end > len(data) or size > STRING_SIZE_MAX * 4:
-        raise ValueError("it ends within a text, or that is too long")
+        raise ValueError("a string is truncated or too long")
     return data[start:end].decode(), end
 
 

@@ -390,7 +390,7 @@ class StateMachine:
             return None
         # The error must not be retriable: only deleting a topic makes room.
         problem = (
-            f"a cluster has at most {PARTITION_COUNT_MAX} partitions, those of all topics together, and there is room "
+            f"a cluster has at most {PARTITION_COUNT_MAX} partitions across all topics, and there is room "
             f"for {room} more: delete topics, or ask for fewer partitions"
         )
         return InvalidRequest("partition_count", problem)
@@ -413,7 +413,7 @@ class StateMachine:
         if self._whole_topic(command.topic_id) is None:
             return self._not_found(command.topic_id)
         if command.retention_size is None and command.retention_age_ms is None:
-            return InvalidRequest("retention", "nothing is to be changed: name a size or an age")
+            return InvalidRequest("retention", "the request changes nothing: name a size or an age")
         return _check_retention(command.retention_size or 0, command.retention_age_ms or 0)
 
     def _check_trim(self, topic_id: int, start_offset: int) -> DistlogError | None:
@@ -732,7 +732,7 @@ def check_change(policy: Policy, command: ChangePolicy) -> DistlogError | None:
     """Return an error if the policy change is invalid, else None."""
     added, removed = command.added, command.removed
     if not added and not removed:
-        return InvalidRequest("rules", "nothing is to be changed: name a rule")
+        return InvalidRequest("rules", "the request changes nothing: name a rule")
     if max(len(added), len(removed)) > RULE_COUNT_MAX:
         return InvalidRequest("rules", f"more than {RULE_COUNT_MAX} at once")
     for rule in added:
@@ -740,7 +740,7 @@ def check_change(policy: Policy, command: ChangePolicy) -> DistlogError | None:
             return InvalidRequest("rule", problem)
     changed = policy.changed(added, removed)
     if policy.rules and not changed.rules and not command.may_open:
-        problem = "no rule would be left, and then everybody may do everything: say so (--open) if that is meant"
+        problem = "without any rule, everybody may do everything: pass --open to confirm"
         return InvalidRequest("rules", problem)
     if problem := changed.problem:
         return InvalidRequest("rules", problem)

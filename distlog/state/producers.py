@@ -141,7 +141,7 @@ class ProducerTable:
         limit = self._limits.topic_count_max
         if sum(topic_id in self._topics for topic_id in _topic_ids(row, topic_count)) < limit:
             return None
-        return Overloaded(queue="topics of one producer", limit=limit)
+        return Overloaded(queue="partitions of one producer", limit=limit)
 
     def check_open(self, producer_id: int) -> DistlogError | None:
         """Return an error if `producer_id` cannot be opened, else None.  Id 0 requests a new producer."""

@@ -107,7 +107,7 @@ class SettingsChange:
     def check(self) -> InvalidRequest | None:
         """Return an error if the change is empty or a value is out of range, else None."""
         if self == NO_CHANGE:
-            return InvalidRequest("settings", "nothing is to be changed")
+            return InvalidRequest("settings", "the request changes nothing")
         for (name, allowed), value in zip(RANGES.items(), self.values, strict=True):
             if value is not None and (refused := check_range(name, value, allowed)):
                 return refused

@@ -117,7 +117,7 @@ def test_who_has_found_a_cluster_agrees_to_none_beside_it() -> None:
     for each in "bc":
         tell(each, node, those("abc"))
     assert node.proposal == those("abc")
-    assert node.missing() == "cluster f00, which it has found, to take it in"
+    assert node.missing() == "cluster f00 to add this node"
 
 
 def test_what_all_have_agreed_to_is_formed_although_one_has_found_a_cluster_since() -> None:

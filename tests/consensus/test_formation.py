@@ -226,9 +226,7 @@ def test_a_node_that_finds_a_cluster_joins_it_and_forms_none() -> None:
     member = replace_members(hello("n1", "d1", FORMED), {**FORMED.voters, "n4": "d4"})
     assert formation.judge(hello("n1", "d1", FORMED)) is None
     assert formation.hear(hello("n1", "d1", FORMED)) is None
-    assert formation.missing() == [
-        f"cluster {FORMED.cluster_id}, which it has found, to take it in"
-    ]
+    assert formation.missing() == [f"cluster {FORMED.cluster_id} to add this node"]
     assert formation.hear(member) == FORMED
 
 

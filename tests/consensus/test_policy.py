@@ -43,7 +43,7 @@ def test_whoever_wants_to_know_is_told_of_each_change_and_of_nothing_else() -> N
 @pytest.mark.parametrize(
     ("command", "problem"),
     [
-        (change(), "nothing is to be changed"),
+        (change(), "the request changes nothing"),
         (change(ALICE), "nobody could change the rules"),
         (change(Permission("root", "orders-*", "*")), "nobody could change the rules"),
         (change(ROOT, Permission("a", "x/y", "produce")), "a topic must be"),

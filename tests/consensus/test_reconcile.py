@@ -100,7 +100,7 @@ def test_who_asks_to_join_learns() -> None:
 def test_who_is_only_seen_by_discovery_must_ask_by_itself() -> None:
     made = situation(cluster_of("abc"), view={"d": seen("d", ALIVE, cluster="")})
     assert action(made) is None
-    assert intention(made, "d").waits_for == "it to ask by itself"
+    assert intention(made, "d").waits_for == "its join request"
 
 
 @pytest.mark.parametrize(
@@ -231,7 +231,7 @@ def test_who_has_failed_stays_however_long_it_is() -> None:
     for target in (0, 3):
         made = situation(cluster_of("abc", target=target), "c", view=view)
         assert action(made) is None
-        expected = "a node in its place: fewer than 3 voters would be left"
+        expected = "a replacement: fewer than 3 voters would be left"
         assert intention(made, "c").waits_for == expected
 
 
@@ -274,7 +274,7 @@ def test_an_old_view_removes_nobody(status: Liveness) -> None:
     view = {"d": seen("d", status)}
     made = situation(cluster_of("abcd", target=3), "d", view=view, view_age_s=31)
     assert action(made) is None
-    assert intention(made, "d").waits_for == "discovery, of which nothing is known for 31 s"
+    assert intention(made, "d").waits_for == "discovery, which has not updated for 31 s"
 
 
 def test_who_seems_dead_to_discovery_alone_stays() -> None:

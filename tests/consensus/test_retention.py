@@ -175,7 +175,7 @@ def test_times_ahead_of_the_clock_are_warned_of_by_any_node_once_an_hour(
     leader.round()
     leader.round()
     (message,) = caplog.messages
-    assert "records have later times than it is here" in message
+    assert "record timestamps are in the future" in message
     assert message.endswith("ahead_s=31535990")
     leader.clock.now += 3600
     leader.round()

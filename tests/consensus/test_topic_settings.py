@@ -98,7 +98,7 @@ def test_segments_end_at_the_new_size_also_after_a_restart(is_checkpointed: bool
 @pytest.mark.parametrize(
     ("command", "problem"),
     [
-        (SetTopicSettings(1, NO_CHANGE), "nothing is to be changed"),
+        (SetTopicSettings(1, NO_CHANGE), "the request changes nothing"),
         (SetTopicSettings(1, SettingsChange(segment_size_max=4095)), "segment_size_max"),
         (SetTopicSettings(1, SettingsChange(record_size_max=1 << 40)), "record_size_max"),
         (

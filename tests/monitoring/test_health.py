@@ -78,7 +78,7 @@ async def leaderless(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         assert survivor.livez() == ALIVE
         await cluster.loop.until(lambda survivor=survivor: "no majority" in survivor.readyz()[1])  # type: ignore[misc]
         names = ", ".join(sorted(each.name for each in gone))
-        assert f"1 of 3 voters are reached, 2 are needed; start {names}" in survivor.readyz()[1]
+        assert f"1 of 3 voters are reachable, 2 are needed; start {names}" in survivor.readyz()[1]
         cluster.network.heal()
         await cluster.loop.until(lambda: all(node.readyz()[0] == 200 for node in nodes.values()))
 
@@ -161,7 +161,7 @@ async def removed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     group.raft.configuration = without
     assert node.readyz() == (
         503,
-        "not ready: removed: this node is no member of its cluster any more",
+        "not ready: removed: this node is no longer a member of its cluster",
     )
     assert node.value("distlog_raft_is_voter") == 0
     assert node.livez() == ALIVE

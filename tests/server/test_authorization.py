@@ -297,7 +297,7 @@ def test_the_policy_is_changed_and_read_by_calls() -> None:
 @pytest.mark.parametrize(
     ("change", "problem"),
     [
-        pytest.param({}, "nothing is to be changed", id="nothing"),
+        pytest.param({}, "the request changes nothing", id="nothing"),
         pytest.param(
             {"add": [permission("a  b", "*", "*")]}, "with single blanks", id="two blanks"
         ),

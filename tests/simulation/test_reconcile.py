@@ -76,7 +76,7 @@ def test_a_dead_node_that_nobody_replaces_stays_and_the_status_says_why() -> Non
         assert voters(cluster) == ["n1", "n2", "n3"]
         (planned,) = (await led(cluster)).status().planned
         assert (planned.change, planned.node_id) == ("remove", dead.name)
-        assert planned.waits_for == "a node in its place: fewer than 3 voters would be left"
+        assert planned.waits_for == "a replacement: fewer than 3 voters would be left"
         await dead.start()
         await asyncio.sleep(10.0)
         assert (await led(cluster)).status().planned == ()

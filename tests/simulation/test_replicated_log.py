@@ -199,7 +199,7 @@ def test_a_journal_that_no_checkpoint_lets_forget_refuses_writes_and_says_so() -
             for _ in range(1000):
                 await log.propose_append("", block(b"x" * 10_000))
 
-        with pytest.raises(Overloaded, match="the journal, which only a checkpoint lets forget,"):
+        with pytest.raises(Overloaded, match="the journal, which waits for a checkpoint,"):
             await append_many()
         # A repeat needs no room: refused, it could be too old to be recognized when it comes again.
         again = await log.propose_append("", block(b"once"), stamp)

@@ -559,7 +559,7 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DescribeTopic(self, request, context):
-        """The readable range of a topic, proven with the leader.
+        """The readable range of a topic, confirmed with the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
