@@ -174,7 +174,7 @@ def encode_settings_change(change: SettingsChange) -> bytes:
 def decode_settings_change(data: bytes) -> SettingsChange:
     """Decode a change.  Raises EntryUnknown if a newer version wrote it, and struct.error or ValueError if it is malformed."""
     mask, stated, unstated, zero = CHANGE_HEAD.unpack_from(data)
-    if mask >> VALUE_COUNT or (stated | unstated) & ~ALL_STATED or zero:
+    if mask >> VALUE_COUNT or (stated | unstated) > ALL_STATED or zero:
         raise EntryUnknown(
             found=f"settings of a topic {mask:#x}, {stated:#x}, {unstated:#x}, {zero}"
         )
@@ -191,7 +191,7 @@ def decode_settings_change(data: bytes) -> SettingsChange:
 def decode_settings(data: bytes, position: int = 0) -> TopicSettings:
     """Decode settings.  Raises EntryUnknown if a newer version wrote them, and struct.error if they are truncated."""
     record_size_max, copy_count_min, stated = SETTINGS.unpack_from(data, position)
-    if stated & ~ALL_STATED:
+    if stated > ALL_STATED:
         raise EntryUnknown(found=f"stated settings of a topic {stated:#x}")
     return TopicSettings(record_size_max, copy_count_min, Stated(stated))
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from distlog.errors import InvalidRequest, TopicNotFound
+from distlog.errors import EntryUnknown, InvalidRequest, TopicNotFound
 from distlog.state.commands import (
     AddPartitions,
     Command,
@@ -15,11 +15,16 @@ from distlog.state.commands import (
     SetTopicSettings,
 )
 from distlog.state.settings import (
+    ALL_STATED,
+    CHANGE_HEAD,
     NO_CHANGE,
+    SETTINGS,
     SettingsChange,
     Stated,
     TopicConfiguration,
     TopicSettings,
+    decode_settings,
+    decode_settings_change,
 )
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
@@ -116,3 +121,12 @@ def test_what_no_topic_can_have_is_refused(command: Command, problem: str) -> No
 def test_a_topic_that_is_not_there_has_no_settings() -> None:
     (refused,) = Replica().apply(SetTopicSettings(9, SettingsChange(retention_size=1)))
     assert isinstance(refused, TopicNotFound)
+
+
+def test_flags_of_a_newer_version_are_refused() -> None:
+    newer = ALL_STATED + 1
+    with pytest.raises(EntryUnknown):
+        decode_settings(SETTINGS.pack(0, 0, newer))
+    for stated, unstated in ((newer, 0), (0, newer)):
+        with pytest.raises(EntryUnknown):
+            decode_settings_change(CHANGE_HEAD.pack(0, stated, unstated, 0))
