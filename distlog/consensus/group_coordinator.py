@@ -493,6 +493,8 @@ class GroupCoordinator:
             refusal: DistlogError | None = None
             if topic is None or SEPARATOR in partition.topic:
                 refusal = TopicNotFound(partition.topic)
+            elif not 0 <= partition.number < topic.partition_count:
+                refusal = PartitionNotFound(partition.topic, partition.number)
             elif partition.topic in read:
                 refusal = InvalidRequest("topic", f"members of the group read {partition.topic!r}")
             else:

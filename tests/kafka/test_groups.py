@@ -274,6 +274,19 @@ def test_offsets_are_deleted_unless_members_read_the_topic() -> None:
     serve(body)
 
 
+def test_offsets_of_partitions_that_do_not_exist_are_not_deleted() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        assert await commit(client, {"default": {0: 0}}) == [Code.NONE]
+        topics = [{"name": "default", "partitions": [{"partition_index": n} for n in (-1, 1)]}]
+        answer = await client.call(apis.OFFSET_DELETE, 0, {"group_id": "workers", "topics": topics})
+        codes = [each.error_code for each in answer.topics[0].partitions]
+        assert codes == [Code.UNKNOWN_TOPIC_OR_PARTITION] * 2
+        assert await committed(client) == (Code.NONE, {("default", 0): 0})
+
+    serve(body)
+
+
 @versions_of(apis.LIST_GROUPS)
 def test_groups_are_listed(version: int) -> None:
     async def body(server: Serving) -> None:
