@@ -563,8 +563,6 @@ class VoteFilter:
         return True
 
 
-__all__ = ["ConsensusViolated", "Rules", "Transmit", "complete_rules"]
-
 Transmit = Callable[[str, Message], None]
 
 

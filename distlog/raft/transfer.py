@@ -100,6 +100,8 @@ class LeadershipTransfer:
         self.under_way = None
         if current.is_told:
             problem = f"{current.target} was told to take over and did not"
+        elif not self._may_succeed(current):
+            problem = f"{current.target} is not connected"
         else:
             problem = f"{current.target} did not catch up in time"
         _fail(current, problem)

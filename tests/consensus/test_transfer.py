@@ -128,7 +128,7 @@ def test_a_target_whose_connection_is_lost_is_given_up_at_once() -> None:
         future = hand_over.transfer.begin("c", ())
         hand_over.cluster["a"].raft.peer_disconnected("c")
         hand_over.transfer.progressed()
-        with pytest.raises(LeadershipNotTransferred):
+        with pytest.raises(LeadershipNotTransferred, match="c is not connected"):
             await future
 
     story(body)
