@@ -11,7 +11,7 @@ Calls: a profiler in each node notes them.  A call is the start of a function, m
 half of the records that were finished fastest.  This leaves out ticks, heartbeats, gossip and health checks, which coincide with few
 records.
 
-Processor time: the total of a process comes from the kernel, before the profiler starts.  It is the median with a record less the median
+Processor time: the total of a process comes from the kernel, before the profiler starts.  It is the lower quartile with a record less that
 without one.  The profile then divides this total among the files; calls into libraries belong to the file that makes them.  The event loop,
 gRPC's threads and the kernel take the remainder.
 """
@@ -21,6 +21,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import random
 import signal
 import socket
 import statistics
@@ -48,8 +49,10 @@ PACKAGE = f"{Path(distlog.__file__).parent}/"
 RECORD = b"x" * 100
 TOPIC = "default"
 WARM_UP_COUNT = 50
-# The nodes have finished a record when they sleep for this long.  Heartbeats come every 150 ms.
-SLEEP_CHECK_COUNT, SLEEP_CHECK_S = 9, 0.005
+# The nodes have finished a record when they sleep for this long.  It must be short, so that most records fall between two heartbeats.
+SLEEP_CHECK_COUNT, SLEEP_CHECK_S = 3, 0.003
+# A random pause up to this long precedes each request.  At a steady pace, all requests can fall in step with the heartbeats.
+PAUSE_MAX_S = 0.02
 # In the output of the profiler: two kinds of events, and the field of a function that holds the position at which a call starts.
 CALL, RETURN = 0, 1
 START = 3
@@ -270,6 +273,7 @@ class Request:
         for number in range(2 * count):
             # Every second time nothing is sent: background work alone.
             is_sent = number % 2 == 0
+            time.sleep(random.uniform(0, PAUSE_MAX_S))
             before = {role: processor_ns(pids[role]) for role in self.roles}
             sent_at = time.monotonic_ns()
             if is_sent:
@@ -280,9 +284,9 @@ class Request:
                 all_times.append(RequestTimes(sent_at, answered_at, time.monotonic_ns()))
             for role, ns in before.items():
                 found[role, is_sent].append(processor_ns(pids[role]) - ns)
-        medians = {key: statistics.median(each) for key, each in found.items()}
+        typical = {key: sorted(each)[len(each) // 4] for key, each in found.items()}
         costs = {
-            role: max(0.0, medians[role, True] - medians[role, False]) / 1000 for role in self.roles
+            role: max(0.0, typical[role, True] - typical[role, False]) / 1000 for role in self.roles
         }
         return all_times, costs
 
