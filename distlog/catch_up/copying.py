@@ -34,6 +34,7 @@ from distlog.storage.incoming import Incoming, SegmentPart, check_listing
 from distlog.storage.listing import SegmentListing
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.segment_files import SUFFIXES, TABLE
+from distlog.task_group import RecoverableTaskGroup
 
 # Segments that are copied at once, and requests that wait for an answer: enough to overlap network, disk and checksums.
 SEGMENTS_AT_ONCE = 4
@@ -161,7 +162,7 @@ class SegmentFetcher:
         """Copy the missing rest of one file, several pieces at once.  Each piece is written when it arrives."""
         size = part.listing.sizes[place]
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with RecoverableTaskGroup() as tasks:
                 for position in range(part.sizes[place], size, PART_SIZE_MAX):
                     await self._request_slots.acquire()
                     end = min(size, position + PART_SIZE_MAX)
@@ -271,7 +272,7 @@ class Round:
         progress.size = sum(sum(each.sizes) for segments in listings.values() for each in segments)
         progress.done_size = 0
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with RecoverableTaskGroup() as tasks:
                 for topic_id, segments in listings.items():
                     for listing in segments:
                         await self._segment_slots.acquire()

@@ -54,6 +54,7 @@ LAYERS = (
     Layer("distlog.errors", ("distlog.error_class",), never=NO_LOOP),
     # What people write: policies, settings, records.
     Layer("distlog.texts", never=NO_LOOP),
+    Layer("distlog.task_group"),
     # Counts and distributions, to be kept where they are measured.
     Layer("distlog.measures", never=NO_LOOP),
     # What is called to have something traced: every layer may, and records nothing unless it is told otherwise.
@@ -188,6 +189,7 @@ LAYERS = (
             "distlog.errors",
             "distlog.addresses",
             "distlog.runtime",
+            "distlog.task_group",
             "distlog.programs",
             "distlog.discovery",
         ),
@@ -286,7 +288,11 @@ LAYERS = (
         ("numpy",),
     ),
     # Copying files between nodes: above consensus, whose state is copied, and below the node.
-    Layer("distlog.catch_up", (*CONSENSUS, "distlog.consensus"), ("msgspec", "google_crc32c")),
+    Layer(
+        "distlog.catch_up",
+        (*CONSENSUS, "distlog.consensus", "distlog.task_group"),
+        ("msgspec", "google_crc32c"),
+    ),
     Layer(
         "distlog.client",
         (*VALUES, "distlog.runtime", "distlog.api", "distlog.tracing.spans"),

@@ -29,6 +29,7 @@ from distlog.discovery.serf.values import AgentMember, AgentStatus
 from distlog.discovery.view import REPEAT_S, DiscoveryBase, Liveness, NodeDescription, Sighting
 from distlog.errors import DistlogError
 from distlog.runtime import Clock, Network
+from distlog.task_group import RecoverableTaskGroup
 
 logger = logging.getLogger("distlog.discovery.serf")
 
@@ -222,7 +223,7 @@ class SerfDiscovery(DiscoveryBase):
         self._agent_name = (await looking.stats()).get("agent", {}).get("name", "")
         self._joined_at = None
         events = await looking.stream(EVENTS)
-        async with asyncio.TaskGroup() as group:
+        async with RecoverableTaskGroup() as group:
             group.create_task(self._listen(events))
             group.create_task(self._look(looking))
             group.create_task(self._run_errands(running))

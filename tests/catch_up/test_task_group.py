@@ -1,0 +1,40 @@
+"""A copy, like the Serf backend, tries again after a task of its group has failed."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from distlog.task_group import RecoverableTaskGroup
+
+
+@pytest.mark.parametrize("body_waits", [False, True])
+def test_timeouts_still_work_after_a_child_has_failed(body_waits: bool) -> None:
+    async def fail() -> None:
+        raise ConnectionError
+
+    async def attempt() -> None:
+        async with RecoverableTaskGroup() as tasks:
+            tasks.create_task(fail())
+            if body_waits:
+                await asyncio.Event().wait()
+
+    async def main() -> None:
+        with pytest.raises(ExceptionGroup):
+            await attempt()
+        assert asyncio.current_task().cancelling() == 0
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await asyncio.Event().wait()
+
+    asyncio.run(main())
+
+
+def test_a_cancellation_from_outside_still_ends_the_task() -> None:
+    async def main() -> None:
+        async with asyncio.timeout(0), RecoverableTaskGroup() as tasks:
+            tasks.create_task(asyncio.Event().wait())
+
+    with pytest.raises(TimeoutError):
+        asyncio.run(main())
