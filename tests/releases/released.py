@@ -40,7 +40,9 @@ SHARED = ("distlog.error_class", "distlog.errors", "distlog.api")
 def unpack(directory: Path) -> Path:
     """Write the release's source below a directory, which is returned."""
     with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(directory, filter="data")
+        # Python has extraction filters since 3.11.4.
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(directory)
     return directory
 
 
