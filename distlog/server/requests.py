@@ -1,4 +1,4 @@
-"""What a request says: its message, its topic, and the log of the partition.
+"""Reads a request: its message, its topic, and the log of the partition.
 
 A request names topic and partition separately.  Inside a node, one log name stands for both; clients never send or see it.
 """

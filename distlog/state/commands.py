@@ -556,7 +556,7 @@ def _decode_small(kind: int, flags: int, body: bytes, position: int) -> SmallCom
         raise EntryCorrupt(position=position, problem=f"a body of {len(body)} bytes") from error
     has_size, has_age = flags & FLAG_RETENTION_SIZE, flags & FLAG_RETENTION_AGE
     if (size and not has_size) or (age_ms and not has_age):
-        raise EntryCorrupt(position=position, problem="a retention without its flag")
+        raise EntryCorrupt(position=position, problem="the retention flag is missing")
     return ConfigureTopic(topic_id, size if has_size else None, age_ms if has_age else None)
 
 

@@ -1,4 +1,4 @@
-"""What a node keeps for its promises: disk space and file descriptors.
+"""Reserves disk space and file descriptors, so that a node can apply the entries that it has acknowledged.
 
 Committed entries must be applied, and received entries must be journaled, even after something else has filled the disk or used up
 the descriptors.  A node therefore makes promises only while its reserve is whole, and no more of them than the reserve can pay for.

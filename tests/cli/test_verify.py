@@ -71,7 +71,7 @@ def test_verify_names_file_byte_offset_and_remedy(
     ("damage", "problem"),
     [
         (lambda group: flip(group / "checkpoint", 60), "checksum is wrong"),
-        (lambda group: flip(group / "checkpoint", 3), "no checkpoint"),
+        (lambda group: flip(group / "checkpoint", 3), "not a distlog checkpoint"),
         (lambda group: flip(next((group / "journal").iterdir()), 60), "operation 2, which was"),
         (lambda group: shutil.rmtree(group / "journal"), "directory is missing"),
         (lambda group: next((group / "journal").iterdir()).unlink(), "files are missing"),

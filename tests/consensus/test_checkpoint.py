@@ -165,7 +165,9 @@ def test_a_body_with_something_after_its_end_is_refused() -> None:
 
 def test_a_file_with_something_after_its_end_is_refused() -> None:
     whole = encoded(IMAGE)
-    with pytest.raises(CorruptCheckpoint, match=f"{len(whole) - 39} bytes where {len(whole) - 40}"):
+    with pytest.raises(
+        CorruptCheckpoint, match=f"{len(whole) - 39} bytes instead of {len(whole) - 40}"
+    ):
         decode_checkpoint(whole + b"\0", PATH)
 
 
@@ -283,7 +285,7 @@ def test_a_version_that_never_was_is_refused(version: int) -> None:
 
 
 def test_a_file_of_something_else_is_no_checkpoint() -> None:
-    with pytest.raises(CorruptCheckpoint, match="no checkpoint"):
+    with pytest.raises(CorruptCheckpoint, match="not a distlog checkpoint"):
         decode_checkpoint(b"something else" * 100, PATH)
 
 

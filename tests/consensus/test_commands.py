@@ -276,14 +276,14 @@ def test_a_retention_has_one_form_only(golden: str, flags_without: int | None) -
         payload[17 + 8 + 16 : 17 + 8 + 32] = bytes(16)
     else:
         payload[18] &= ~flags_without
-    with pytest.raises(EntryCorrupt, match="a retention"):
+    with pytest.raises(EntryCorrupt, match="the retention flag"):
         decode_entry(bytes(payload))
 
 
 def test_a_single_partition_has_one_form_only() -> None:
     payload = bytearray(encode_entry([GOLDEN["create topic with partitions"][0]], 0))
     struct.pack_into("<I", payload, 17 + 8 + 16, 1)
-    with pytest.raises(EntryCorrupt, match="several partitions, and one"):
+    with pytest.raises(EntryCorrupt, match="the partition count is 1"):
         decode_entry(bytes(payload))
 
 

@@ -74,7 +74,7 @@ def test_a_formed_node_refuses_a_wiped_one_and_says_how_to_come_back() -> None:
     refused = Formation("n1", "d1", NAMES, FORMED).judge(hello("n2", "new"))
     assert refused is not None
     assert "replace" in str(refused)
-    assert "no voter" in str(refused)
+    assert "cannot vote" in str(refused)
 
 
 def test_a_wiped_node_and_one_that_never_met_it_form_nothing_without_the_third() -> None:

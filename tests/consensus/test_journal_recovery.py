@@ -397,8 +397,8 @@ VOTE = (3, 1, 0, 0, 1, encode_vote("n1"))
         ([(1, 1, 0, 1, 1, b"")], "does not begin with term and vote"),
         ([VOTE, (1, 2, 0, 1, 1, b""), (1, 3, 0, 3, 1, b"")], "entry 3 follows entry 1"),
         ([(3, 1, 0, 0, 1, b"\x01")], "a vote without a size"),
-        ([(3, 1, 0, 0, 1, b"\x03\0n1")], "a vote of another size"),
-        ([(3, 1, 0, 0, 1, b"\xff\xffn1")], "a vote of another size"),
+        ([(3, 1, 0, 0, 1, b"\x03\0n1")], "does not match its size"),
+        ([(3, 1, 0, 0, 1, b"\xff\xffn1")], "does not match its size"),
         ([(3, 1, 0, 0, 1, b"\x01\0\xff")], "invalid start byte"),
     ],
 )
@@ -413,7 +413,7 @@ def test_a_whole_operation_that_does_not_fit_is_corruption(
 
 
 def test_an_operation_with_another_predecessor_is_corruption() -> None:
-    with pytest.raises(CorruptJournal, match="another predecessor"):
+    with pytest.raises(CorruptJournal, match="checksum of the previous operation"):
         Journal.open(written(VOTE, previous=5), DIRECTORY)
 
 

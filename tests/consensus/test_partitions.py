@@ -145,7 +145,7 @@ def test_the_limit_counts_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     for command in (create("new", 2), AddPartitions(3, 5), create("new", 1 << 31)):
         error = error_of(replica, command)
         assert isinstance(error, InvalidRequest)
-        assert "at most 5 partitions, those of all topics together" in str(error)
+        assert "at most 5 partitions across all topics" in str(error)
     assert replica.apply(AddPartitions(3, 4)) == [PartitionsAdded(4)]
 
 

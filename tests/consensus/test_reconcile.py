@@ -280,7 +280,7 @@ def test_an_old_view_removes_nobody(status: Liveness) -> None:
 def test_who_seems_dead_to_discovery_alone_stays() -> None:
     made = situation(cluster_of("abcd", target=3), view={"d": seen("d", FAILED)})
     assert action(made) is None
-    assert "it answers" in intention(made, "d").waits_for
+    assert "still answers" in intention(made, "d").waits_for
 
 
 def test_who_is_not_in_the_view_stays() -> None:

@@ -169,7 +169,7 @@ def test_a_fault_in_one_group_ends_neither_the_node_nor_other_groups(
         assert (await led(cluster)).groups is groups
 
     simulated(story)
-    assert "consumer group begins anew" in caplog.text
+    assert "consumer group was reset" in caplog.text
 
 
 def test_who_shares_a_command_with_a_replaced_member_may_try_again() -> None:
