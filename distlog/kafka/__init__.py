@@ -12,7 +12,7 @@
     reading.py      the bodies of requests as values                             encoding.py  the encoding of their fields
     caller.py       the client of a connection, and its permissions              permission.py  checks names and permissions
     error_codes.py  the Kafka error for each error of distlog
-    limits.py       every limit of this package
+    limits.py       every limit of this package                                  pacing.py    large requests in small steps
 
 Invariants
 - The answer to a Produce leaves after a majority has the batch, whatever `acks` says.

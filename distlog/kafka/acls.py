@@ -144,11 +144,14 @@ class AclsService:
         if len(filters) > RULE_COUNT_MAX:
             raise InvalidRequest("filters", TOO_MANY)
         view, meant = await self._view(), list[list[Acl]]()
+        matched: set[Acl] = set()
         for each in filters:
-            meant.append(view.matching(each))
+            # Only the first filter reports an ACL, or the response would grow with filters times rules.
+            meant.append([acl for acl in view.matching(each) if acl not in matched])
+            matched.update(meant[-1])
             # There may be a thousand filters and as many rules.
             await asyncio.sleep(0)
-        rules, kept = view.removal({acl for acls in meant for acl in acls})
+        rules, kept = view.removal(matched)
         if rules:
             async with write_deadline(self._limits.write_timeout_s):
                 await self._changes.change_by_leader((), rules, subject)

@@ -15,6 +15,7 @@ from distlog.kafka.connection import Request
 from distlog.kafka.encoding import INT8, INT16, INT32, NO_THROTTLE
 from distlog.kafka.error_codes import Code, code_of
 from distlog.kafka.limits import KafkaLimits
+from distlog.kafka.pacing import paced
 from distlog.kafka.reading import (
     CreatePartitions,
     CreateTopics,
@@ -55,7 +56,7 @@ class AdministrationService:
         repeated = _repeated(topic.name for topic in body.topics)
         member_count, cluster = self._member_count(), cluster_of(self._log, self._limits)
         rows: list[bytes] = []
-        for topic in body.topics:
+        async for topic in paced(body.topics):
             count = 1 if topic.partition_count == DEFAULT else topic.partition_count
             configuration = TopicConfiguration()
 
@@ -89,7 +90,7 @@ class AdministrationService:
         body: CreatePartitions = request.body
         encoding = request.encoding
         rows: list[bytes] = []
-        for name, count, has_assignment in body.topics:
+        async for name, count, has_assignment in paced(body.topics):
 
             async def grow(
                 name: str = name, count: int = count, has_assignment: bool = has_assignment
@@ -113,7 +114,7 @@ class AdministrationService:
         body: DeleteTopics = request.body
         encoding, version = request.encoding, request.version
         rows: list[bytes] = []
-        for name in body.names:
+        async for name in paced(body.names):
             code, problem = await self._delete(request, name)
             rows += encoding.text_or_null(name), NO_ID if version >= 6 else b"", INT16.pack(code)
             rows += encoding.text_or_null(problem) if version >= 5 else b"", encoding.end
@@ -134,7 +135,7 @@ class AdministrationService:
         body: PartitionNumbers = request.body
         encoding = request.encoding
         rows: list[bytes] = []
-        for name, partitions in body.topics:
+        async for name, partitions in paced(body.topics):
             found = await self._trim(request, name, partitions)
             rows += encoding.text(name), encoding.count(len(partitions))
             for (partition, _), (start_offset, code) in zip(partitions, found, strict=True):

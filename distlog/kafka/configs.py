@@ -10,7 +10,6 @@ Clients send changes to any node, and do not look for the leader after an error.
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
@@ -26,6 +25,7 @@ from distlog.kafka.encoding import INT8, INT16, INT32, NO_THROTTLE
 from distlog.kafka.error_codes import Code
 from distlog.kafka.limits import KafkaLimits
 from distlog.kafka.metadata import broker_ids, metadata_code_of
+from distlog.kafka.pacing import paced
 from distlog.kafka.permission import KafkaRefusal, cluster_refusal_of, refusal_of
 from distlog.kafka.reading import (
     SET,
@@ -414,8 +414,6 @@ def node_entries(cluster: ClusterFacts, *, creates_topics: bool) -> list[ConfigE
 
 # --- Requests --------------------------------------------------------------------------------------
 
-# Topics and nodes that are described in one step of the event loop.
-RESOURCES_PER_STEP = 100
 ONLY_TOPICS = "only topics and nodes have settings here"
 NODES_ARE_FIXED = "a node has the settings that it was started with: see distlog serve --help"
 TWICE = "the request names this topic twice"
@@ -444,15 +442,13 @@ class ConfigService:
         unproven = await self._unproven()
         parts = [INT32.pack(request.correlation_id), encoding.end, NO_THROTTLE]
         parts.append(encoding.count(len(body.resources)))
-        for count, resource in enumerate(body.resources, 1):
+        async for resource in paced(body.resources):
             found = unproven or self._described(request, resource, access, cluster)
             refusal, entries = (found, ()) if isinstance(found, KafkaRefusal) else (None, found)
             parts.append(_result(request, resource.kind, resource.name, refusal))
             parts.append(encoding.count(len(entries)))
             parts += [_entry(request, entry) for entry in entries]
             parts.append(encoding.end)
-            if count % RESOURCES_PER_STEP == 0:
-                await asyncio.sleep(0)
         return (b"".join((*parts, encoding.end)),)
 
     async def _unproven(self) -> KafkaRefusal | None:

@@ -17,6 +17,8 @@ from typing import Any, TypeVar
 NO_THROTTLE = bytes(4)
 INT8, INT16 = struct.Struct(">b"), struct.Struct(">h")
 INT32, INT64 = struct.Struct(">i"), struct.Struct(">q")
+# The most bytes of a text in versions that are not flexible.
+TEXT_SIZE_MAX = (1 << 15) - 1
 
 
 def varint(value: int) -> bytes:
@@ -53,6 +55,9 @@ class Classic:
     @staticmethod
     def text(text: str) -> bytes:
         encoded = text.encode()
+        if len(encoded) > TEXT_SIZE_MAX:
+            # An error message may quote a text of the request that has the full size already.
+            encoded = encoded[:TEXT_SIZE_MAX].decode(errors="ignore").encode()
         return INT16.pack(len(encoded)) + encoded
 
     @staticmethod

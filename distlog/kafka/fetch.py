@@ -23,13 +23,14 @@ from distlog.kafka.connection import Request
 from distlog.kafka.encoding import INT32, INT64, NO_THROTTLE
 from distlog.kafka.error_codes import Code, code_of
 from distlog.kafka.limits import KafkaLimits
+from distlog.kafka.pacing import paced
 from distlog.kafka.permission import refusal_of
 from distlog.kafka.reading import FetchedPartition, FetchRequest
 from distlog.kafka_batches.fetching import kafka_frames
 from distlog.kafka_batches.header import PREFIX_SIZE
 from distlog.partitions import log_name
 from distlog.runtime import Worker
-from distlog.server.deadlines import confirmed_refusal, expire_now
+from distlog.server.deadlines import RefusalConfirmer, expire_now
 from distlog.server.gate import Access
 from distlog.storage.stored_batch import StoredBatch
 
@@ -44,8 +45,6 @@ SESSION = struct.Struct(">hi")
 ANY_REPLICA = b"\xff\xff\xff\xff"
 # Records of gRPC clients up to this size are converted on the event loop.
 CONVERTED_SIZE_MAX = 64 << 10
-# Partitions that are checked in one step of the event loop.
-PARTITIONS_PER_STEP = 100
 
 
 class Wanted:
@@ -102,7 +101,7 @@ class FetchService:
         if body.session_id:
             return fetch_answer(request, (), request.note(Code.FETCH_SESSION_ID_NOT_FOUND))
         access = request.caller.enter(request.api)
-        topics = self._wanted(request, access)
+        topics = await self._wanted(request, access)
         wanted = [each for _, partitions in topics for each in partitions]
         deadline_s = request.began_at_s + min(body.max_wait_s, self._limits.fetch_wait_max_s)
         size_max = min(size_max, body.size_max)
@@ -114,16 +113,18 @@ class FetchService:
                 break
             await self._wait(wanted, deadline_s)
         if access is not None and access.is_outdated:
-            _check_again(access, topics)
+            await _check_again(access, topics)
         for each in wanted:
             if request.note(each.code):
                 # After an error, the client reads these records again, from the leader.
                 each.parts, each.size = [], 0
         return fetch_answer(request, topics, Code.NONE)
 
-    def _wanted(self, request: Request, access: Access | None) -> list[tuple[str, list[Wanted]]]:
+    async def _wanted(
+        self, request: Request, access: Access | None
+    ) -> list[tuple[str, list[Wanted]]]:
         topics = []
-        for name, items in request.body.topics:
+        async for name, items in paced(request.body.topics):
             partitions = [Wanted(name, each) for each in items]
             code = _code_of_topic(name, access)
             for each in partitions:
@@ -136,18 +137,15 @@ class FetchService:
     async def _read(self, wanted: Sequence[Wanted], size_max: int) -> int:
         """Read more of every partition that has more, up to the limit; return the size of all records so far."""
         size = sum(each.size for each in wanted)
-        for count, each in enumerate(wanted, 1):
-            if count % PARTITIONS_PER_STEP == 0:
-                await asyncio.sleep(0)
+        refusals = RefusalConfirmer(self._log, self._limits.read_timeout_s)
+        async for each in paced(wanted):
             if each.code:
                 continue
             before = each.size
             try:
                 await self._read_one(each, size_max - size, is_first=not size)
             except DistlogError as error:
-                each.code = code_of(
-                    await confirmed_refusal(self._log, error, self._limits.read_timeout_s)
-                )
+                each.code = code_of(await refusals.confirmed(error))
             size += each.size - before
         return size
 
@@ -243,9 +241,9 @@ def _code_of_topic(topic: str, access: Access | None) -> int:
     return Code.UNKNOWN_TOPIC_OR_PARTITION if is_invalid else refusal.code
 
 
-def _check_again(access: Access, topics: Sequence[tuple[str, Sequence[Wanted]]]) -> None:
+async def _check_again(access: Access, topics: Sequence[tuple[str, Sequence[Wanted]]]) -> None:
     """Drop records that the policy does not allow any more, if it has changed while the request waited."""
-    for name, partitions in topics:
+    async for name, partitions in paced(topics):
         code = _code_of_topic(name, access)
         for each in partitions if code else ():
             each.code = code

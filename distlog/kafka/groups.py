@@ -46,6 +46,7 @@ from distlog.kafka.encoding import INT16, INT32, INT64, NO_THROTTLE
 from distlog.kafka.error_codes import Code, code_of, group_code_of
 from distlog.kafka.limits import KafkaLimits
 from distlog.kafka.metadata import NOBODY, OPERATIONS_UNKNOWN, Broker, known_brokers
+from distlog.kafka.pacing import ELEMENTS_PER_STEP, paced
 from distlog.kafka.permission import check_group, refusal_of
 from distlog.kafka.reading import (
     FetchedGroup,
@@ -246,8 +247,6 @@ def _synced(request: Request, code: int, synced: SyncAnswer) -> Sequence[bytes]:
 # partition i32, error i16
 PARTITION = struct.Struct(">ih")
 NO_OFFSET = CommittedOffset(0, 0, -1)
-# Topics whose permissions are checked in one step of the event loop.
-TOPICS_PER_STEP = 100
 UNCONFIRMED = OutcomeUnknown(cause="no majority confirmed it in time")
 
 
@@ -266,11 +265,11 @@ class PendingCommit:
 
     __slots__ = ("_refused", "committed", "errors", "offsets", "request")
 
-    def __init__(self, request: Request, access: Access | None) -> None:
-        """access: checks the topics for the client."""
+    def __init__(self, request: Request, refused: Mapping[str, int]) -> None:
+        """refused: the error of each topic; 0: the client may commit its offsets."""
         self.request = request
         topics: Sequence[tuple[str, Sequence[NewOffset]]] = request.body.topics
-        self._refused = {name: _refusal_of(name, access) for name, _ in topics}
+        self._refused = refused
         self.offsets = [each for name, found in topics if not self._refused[name] for each in found]
         # The refusals of `offsets`, in their order.
         self.errors: Sequence[DistlogError | None] = ()
@@ -314,7 +313,23 @@ class GroupOffsetsService:
         """
         body: OffsetCommit = request.body
         access = request.caller.enter(request.api, CONSUME_TOPIC)
-        pending = PendingCommit(request, access)
+        if len(body.topics) > ELEMENTS_PER_STEP:
+            return self._commit_in_steps(request, access)
+        refused = {name: _refusal_of(name, access) for name, _ in body.topics}
+        return self._begin_commit(PendingCommit(request, refused), access)
+
+    async def _commit_in_steps(self, request: Request, access: Access | None) -> None:
+        body: OffsetCommit = request.body
+        refused = {name: _refusal_of(name, access) async for name, _ in paced(body.topics)}
+        refusing = self._begin_commit(PendingCommit(request, refused), access)
+        if refusing is not None:
+            await refusing
+
+    def _begin_commit(
+        self, pending: PendingCommit, access: Access | None
+    ) -> Coroutine[Any, Any, None] | None:
+        request = pending.request
+        body: OffsetCommit = request.body
         try:
             if access is not None:
                 check_group(request, body.group)
@@ -370,14 +385,17 @@ class GroupOffsetsService:
             parts += _fetched(request, found[0])
             return (b"".join((*parts, encoding.end)),)
         parts.append(encoding.count(len(found)))
-        for group, each in zip(body.groups, found, strict=True):
+        async for group, each in paced(zip(body.groups, found, strict=True)):
             parts += encoding.text(group.group), *_fetched(request, each), encoding.end
         return (b"".join((*parts, encoding.end)),)
 
     async def _committed(self, request: Request, wanted: FetchedGroup) -> Fetched:
         """Return the committed offsets of a group, for topics that the client may describe."""
         access = request.caller.enter(request.api, DESCRIBE_TOPIC)
-        topics = [(name, each, _refusal_of(name, access)) for name, each in wanted.topics or ()]
+        topics = [
+            (name, each, _refusal_of(name, access))
+            async for name, each in paced(wanted.topics or ())
+        ]
         try:
             check_group(request, wanted.group)
             partitions = None
@@ -395,11 +413,9 @@ class GroupOffsetsService:
             numbers_of: dict[str, list[int]] = {}
             for topic, number in found:
                 numbers_of.setdefault(topic, []).append(number)
-            for count, (name, numbers) in enumerate(numbers_of.items(), 1):
+            async for name, numbers in paced(numbers_of.items()):
                 if access is None or access.allows(name):
                     topics.append((name, numbers, 0))
-                if access is not None and count % TOPICS_PER_STEP == 0:
-                    await asyncio.sleep(0)
         return Fetched(0, topics, found)
 
     async def delete(self, request: Request) -> Sequence[bytes]:
@@ -479,8 +495,6 @@ def _fetched(request: Request, group: Fetched) -> list[bytes]:
 GROUP_TYPE = "classic"
 # The state of a group that does not exist.
 DEAD = "Dead"
-# Groups that are checked or described in one step of the event loop.
-GROUPS_PER_STEP = 100
 NO_TRANSACTIONS = "transactions are not supported: leave transactional.id out"
 NO_COORDINATOR = "an election is under way, or the leader has no address for Kafka clients"
 NO_SUCH_KIND = "this cluster coordinates consumer groups alone"
@@ -568,13 +582,7 @@ class GroupListingService:
         groups = self._log.groups.list()
         if access is None:
             return groups
-        found = []
-        for count, group in enumerate(groups, 1):
-            if access.allows(group_resource(group.name)):
-                found.append(group)
-            if count % GROUPS_PER_STEP == 0:
-                await asyncio.sleep(0)
-        return found
+        return [each async for each in paced(groups) if access.allows(group_resource(each.name))]
 
     async def describe(self, request: Request) -> Sequence[bytes]:
         """Return the answer to a DescribeGroups."""
@@ -587,11 +595,9 @@ class GroupListingService:
             await confirm_leadership(self._log, self._limits.read_timeout_s)
         except DistlogError as error:
             refusal = group_code_of(error)
-        for count, name in enumerate(body.names, 1):
+        async for name in paced(body.names):
             code, group = (refusal, None) if refusal else self._describe(request, name)
             parts += _described(request, name, request.note(code), group)
-            if count % GROUPS_PER_STEP == 0:
-                await asyncio.sleep(0)
         return (b"".join((*parts, encoding.end)),)
 
     def _describe(self, request: Request, name: str) -> tuple[int, GroupView | None]:

@@ -24,6 +24,7 @@ from distlog.kafka.connection import Request
 from distlog.kafka.encoding import INT8, INT16, INT32, NO_THROTTLE, Encoding
 from distlog.kafka.error_codes import Code, code_of
 from distlog.kafka.limits import KafkaLimits
+from distlog.kafka.pacing import paced
 from distlog.kafka.permission import refusal_of
 from distlog.kafka.reading import (
     ConfigResource,
@@ -141,7 +142,7 @@ class MetadataService:
         if body.names is None:
             topics = await self._all_topics(access)
         else:
-            topics = self._look(body.names, access)
+            topics = await self._look(body.names, access)
             missing = [each for each in topics if each.code == Code.UNKNOWN_TOPIC_OR_PARTITION]
             if missing:
                 may_create = self._creates_topics and body.creates_topics
@@ -160,7 +161,7 @@ class MetadataService:
         if body.names is None:
             topics = await self._all_topics(access)
         else:
-            topics = self._look(sorted(set(body.names)), access)
+            topics = await self._look(sorted(set(body.names)), access)
             missing = [each for each in topics if each.code == Code.UNKNOWN_TOPIC_OR_PARTITION]
             if missing:
                 await self._find_or_create(request, missing, may_create=False)
@@ -207,9 +208,9 @@ class MetadataService:
             return []
         return found
 
-    def _look(self, names: Iterable[str | None], access: Access | None) -> list[KnownTopic]:
+    async def _look(self, names: Iterable[str | None], access: Access | None) -> list[KnownTopic]:
         topics = []
-        for name in names:
+        async for name in paced(names):
             topic = KnownTopic(name)
             if name is None:
                 topic.code = Code.UNKNOWN_TOPIC_ID
@@ -233,7 +234,7 @@ class MetadataService:
         """Create missing topics if the client wants that.  Confirm first that the cluster does not have them."""
         try:
             await confirm(self._log, self._limits.read_timeout_s)
-            for topic in missing:
+            async for topic in paced(missing):
                 self._look_again(topic)
             if not may_create:
                 return

@@ -12,12 +12,13 @@ from distlog.kafka.connection import Request
 from distlog.kafka.encoding import INT32, NO_THROTTLE
 from distlog.kafka.error_codes import Code, code_of
 from distlog.kafka.limits import KafkaLimits
+from distlog.kafka.pacing import paced
 from distlog.kafka.permission import KafkaRefusal, refusal_of
 from distlog.kafka.reading import PartitionNumbers
 from distlog.kafka_batches import first_at_or_after
 from distlog.partitions import log_name
 from distlog.runtime import Worker
-from distlog.server.deadlines import confirm, confirmed_refusal
+from distlog.server.deadlines import RefusalConfirmer, confirm
 
 # Special values instead of a time: the end, the start, the record with the greatest time, and the first record on the nodes' own disks.
 END, START, LATEST, LOCAL_START = -1, -2, -3, -4
@@ -48,18 +49,21 @@ class OffsetsService:
         encoding, version = request.encoding, request.version
         body: PartitionNumbers = request.body
         refusal = await self._refusal_of_all()
+        refusals = RefusalConfirmer(self._log, self._limits.read_timeout_s)
         parts = [INT32.pack(request.correlation_id), encoding.end]
         parts += (
             NO_THROTTLE if version >= 2 else b"",
             encoding.count(len(body.topics)),
         )
-        for name, partitions in body.topics:
+        async for name, partitions in paced(body.topics):
             refused = refusal or refusal_of(name, access)
             parts += encoding.text(name), encoding.count(len(partitions))
-            for partition, wanted in partitions:
+            async for partition, wanted in paced(partitions):
                 code, timestamp_ms, offset = refused.code if refused else 0, UNKNOWN, UNKNOWN
                 if not code:
-                    code, timestamp_ms, offset = await self._offset_of(name, partition, wanted)
+                    code, timestamp_ms, offset = await self._offset_of(
+                        name, partition, wanted, refusals
+                    )
                 code = request.note(code)
                 parts.append(OFFSET_OF.pack(partition, code, timestamp_ms, offset))
                 # The epoch of the record is left out.  Clients do not need it.
@@ -77,7 +81,9 @@ class OffsetsService:
             return KafkaRefusal(code_of(error), str(error))
         return None
 
-    async def _offset_of(self, topic: str, partition: int, wanted: int) -> tuple[int, int, int]:
+    async def _offset_of(
+        self, topic: str, partition: int, wanted: int, refusals: RefusalConfirmer
+    ) -> tuple[int, int, int]:
         """Return error, timestamp and offset."""
         if partition < 0:
             return Code.UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN, UNKNOWN
@@ -96,8 +102,7 @@ class OffsetsService:
                 return Code.UNSUPPORTED_VERSION, UNKNOWN, UNKNOWN
             return 0, *await self._first_record_at(log, wanted)
         except DistlogError as error:
-            refusal = await confirmed_refusal(self._log, error, self._limits.read_timeout_s)
-            return code_of(refusal), UNKNOWN, UNKNOWN
+            return code_of(await refusals.confirmed(error)), UNKNOWN, UNKNOWN
 
     async def _latest_record(self, log: str) -> tuple[int, int]:
         """Return time and offset of the record with the greatest time; -1, -1 if there is none."""
@@ -131,27 +136,29 @@ class OffsetsService:
         body: PartitionNumbers = request.body
         encoding, topics = request.encoding, body.topics
         refusal = await self._refusal_of_all()
+        refusals = RefusalConfirmer(self._log, self._limits.read_timeout_s)
         parts = [INT32.pack(request.correlation_id), encoding.end, NO_THROTTLE]
         parts.append(encoding.count(len(topics)))
-        for name, partitions in topics:
+        async for name, partitions in paced(topics):
             refused = refusal or refusal_of(name, access)
             parts += encoding.text(name), encoding.count(len(partitions))
-            for partition, wanted in partitions:
+            async for partition, wanted in paced(partitions):
                 code, epoch, end = refused.code if refused else 0, UNKNOWN, UNKNOWN
                 if not code:
-                    code, epoch, end = await self._epoch_end(name, partition, wanted)
+                    code, epoch, end = await self._epoch_end(name, partition, wanted, refusals)
                 code = request.note(code)
                 parts += END_OF_EPOCH.pack(code, partition, epoch, end), encoding.end
             parts.append(encoding.end)
         return (b"".join((*parts, encoding.end)),)
 
-    async def _epoch_end(self, topic: str, partition: int, epoch: int) -> tuple[int, int, int]:
+    async def _epoch_end(
+        self, topic: str, partition: int, epoch: int, refusals: RefusalConfirmer
+    ) -> tuple[int, int, int]:
         """Return the error, the last epoch up to `epoch` with records, and its end."""
         if partition < 0 or epoch < 0:
             return Code.UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN, UNKNOWN
         try:
             found, end = await self._log.epoch_end(log_name(topic, partition), epoch)
         except DistlogError as error:
-            refusal = await confirmed_refusal(self._log, error, self._limits.read_timeout_s)
-            return code_of(refusal), UNKNOWN, UNKNOWN
+            return code_of(await refusals.confirmed(error)), UNKNOWN, UNKNOWN
         return 0, min(found, EPOCH_MAX), end

@@ -5,11 +5,13 @@
 An invalid batch fails alone.  Whatever `acks` says, the answer leaves after a majority has the records on disk.
 
 Everything from the socket to `propose_append` happens in one step of the event loop, and so does everything from the result to the answer.
+Only a request with many partitions takes several steps.
 Every single record passes this code, so it reads and writes fields itself: a function for each field would take longer than the field.
 """
 
 from __future__ import annotations
 
+import asyncio
 import struct
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
@@ -32,11 +34,12 @@ from distlog.kafka.encoding import (
 )
 from distlog.kafka.error_codes import Code, code_of
 from distlog.kafka.limits import KafkaLimits
+from distlog.kafka.pacing import ELEMENTS_PER_STEP, paced
 from distlog.kafka.permission import TOPIC_NAME, KafkaRefusal, refusal_of
 from distlog.kafka_batches import BatchRefused, CheckedBatch, check_batch, is_large
 from distlog.partitions import log_name
 from distlog.runtime import Clock, Worker
-from distlog.server.deadlines import confirmed_refusal
+from distlog.server.deadlines import RefusalConfirmer
 from distlog.server.gate import Gate
 from distlog.state.commands import ProducerStamp
 from distlog.state.results import AppendResult
@@ -85,6 +88,7 @@ class ProducedBatch:
 
 # The name of a topic, the bytes of its head, which the answer repeats, and its batches.
 ProducedTopic = tuple[str, bytes, list[ProducedBatch]]
+Refusals = list[tuple[ProducedBatch, DistlogError]]
 
 
 class Produce:
@@ -94,6 +98,7 @@ class Produce:
         "_has_begun",
         "_service",
         "acks",
+        "element_count",
         "head",
         "request",
         "timeout_s",
@@ -139,6 +144,8 @@ class Produce:
                 )
                 elements_left -= len(topic[2])
                 self.topics.append(topic)
+            # Topics and batches together.
+            self.element_count = service.limits.element_count_max - elements_left
             if is_flexible:
                 position = (
                     position + 1 if not frame[position] else skip_tagged_fields(frame, position)
@@ -244,10 +251,22 @@ class ProduceService:
         produce = Produce(self, request, frame, is_kept=is_kept)
         timeout_s = min(produce.timeout_s, self.limits.write_timeout_s)
         request.expires_at_s, request.expire = request.began_at_s + timeout_s, produce.give_up
-        batches = self._let_in(produce)
+        if produce.element_count > ELEMENTS_PER_STEP:
+            return self._begin_in_steps(produce)
+        batches = self._let_in(produce, produce.topics)
         if is_large(*map(RECORDS, batches)):
             return self._check_and_propose(produce, batches)
-        return self._propose(produce, list(zip(batches, map(self._check, batches), strict=True)))
+        checked = list(zip(batches, map(self._check, batches), strict=True))
+        if refused := self._propose(produce, checked):
+            return self._refuse_and_end(produce, refused)
+        produce.begun()
+        return None
+
+    async def _begin_in_steps(self, produce: Produce) -> None:
+        batches = []
+        async for topic in paced(produce.topics):
+            batches += self._let_in(produce, (topic,))
+        await self._check_and_propose(produce, batches)
 
     def start_offset(self, log: str) -> int:
         """Return the first offset of a log; -1 if it was deleted meanwhile."""
@@ -256,7 +275,7 @@ class ProduceService:
         except DistlogError:
             return -1
 
-    def _let_in(self, produce: Produce) -> list[ProducedBatch]:
+    def _let_in(self, produce: Produce, topics: Sequence[ProducedTopic]) -> list[ProducedBatch]:
         """Return the batches that pass all checks but those of their records; refuse the others."""
         request = produce.request
         refusal: KafkaRefusal | None = None
@@ -269,7 +288,7 @@ class ProduceService:
             refusal = KafkaRefusal(Code.INVALID_REQUIRED_ACKS, "acks is 0, 1 or all")
         access = None if self._gate.is_open else request.caller.enter(request.api)
         let_in = []
-        for name, _, batches in produce.topics:
+        for name, _, batches in topics:
             refused = refusal
             if refused is None and (access is not None or not TOPIC_NAME.fullmatch(name)):
                 refused = refusal_of(name, access)
@@ -299,18 +318,24 @@ class ProduceService:
             return error
 
     async def _check_and_propose(self, produce: Produce, batches: Sequence[ProducedBatch]) -> None:
-        checked = [(batch, await self._worker.submit(self._check, batch)) for batch in batches]
-        proving = self._propose(produce, checked)
-        if proving is not None:
-            await proving
+        for first in range(0, len(batches), ELEMENTS_PER_STEP):
+            if first:
+                await asyncio.sleep(0)
+            some = batches[first : first + ELEMENTS_PER_STEP]
+            if is_large(*map(RECORDS, some)):
+                checked = [(each, await self._worker.submit(self._check, each)) for each in some]
+            else:
+                checked = [(each, self._check(each)) for each in some]
+            await self._refuse(self._propose(produce, checked))
+        produce.begun()
 
     def _propose(
         self,
         produce: Produce,
         checked: Sequence[tuple[ProducedBatch, CheckedBatch | BatchRefused]],
-    ) -> Coroutine[Any, Any, None] | None:
-        """Propose the checked batches.  If some are refused, return the coroutine that confirms the refusals."""
-        refused: list[tuple[ProducedBatch, DistlogError]] = []
+    ) -> Refusals:
+        """Propose the checked batches.  Return the refusals that `_refuse` has to confirm."""
+        refused: Refusals = []
         now_ms = self._clock.wall_ms()
         for batch, found in checked:
             batch.records = b""
@@ -334,24 +359,23 @@ class ProduceService:
                 refused.append((batch, error))
             else:
                 produce.waiting_count += 1
-        if refused:
-            return self._prove(produce, refused)
-        produce.begun()
-        return None
+        return refused
 
-    async def _prove(
-        self, produce: Produce, refused: Sequence[tuple[ProducedBatch, DistlogError]]
-    ) -> None:
+    async def _refuse_and_end(self, produce: Produce, refused: Refusals) -> None:
+        await self._refuse(refused)
+        produce.begun()
+
+    async def _refuse(self, refused: Refusals) -> None:
         """Refuse batches after the node has confirmed that it still leads.
 
-        This begins one step of the event loop after the refusal.  No node loses leadership and wins it again in so short a time.
+        This begins at most one step of the event loop after the refusal.  No node loses leadership and wins it again in so short a time.
         """
+        refusals = RefusalConfirmer(self._log, self.limits.read_timeout_s)
         for batch, refusal in refused:
-            error = await confirmed_refusal(self._log, refusal, self.limits.read_timeout_s)
+            error = await refusals.confirmed(refusal)
             batch.refuse(code_of(error), str(error))
             # After "unknown producer", a client compares this with the offset of its last record.
             batch.start_offset = self.start_offset(batch.log)
-        produce.begun()
 
 
 # --- Reading ---

@@ -2,14 +2,17 @@
 
 There is a type and a function for each request, by topic: topics and records, consumer groups, and security.  Produce reads its requests
 itself (produce.py).
+
+A short name can stand for a large response, as that of a topic with 10,000 partitions does.  The readers of such requests merge repeated
+names, so a response never holds more than the cluster stores, plus a few fields for each name.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from distlog.consensus.group_coordinator import NewOffset
 from distlog.kafka import apis
@@ -19,6 +22,8 @@ from distlog.kafka.encoding import Flexible, MalformedRequest, RequestFields
 if TYPE_CHECKING:
     from distlog.kafka.connection import Request
 
+Key = TypeVar("Key")
+Item = TypeVar("Item")
 UUID_SIZE = 16
 # The operation that gives a setting a value.
 SET = 0
@@ -163,6 +168,22 @@ def read_body(request: Request, frame: memoryview, element_count_max: int) -> An
         raise MalformedRequest(f"the request is malformed ({error})") from None
 
 
+def _merged(pairs: Iterable[tuple[Key, list[Item] | None]]) -> dict[Key, list[Item] | None]:
+    """Join the lists of equal keys.  None stands for all items, so it replaces any list."""
+    found: dict[Key, list[Item] | None] = {}
+    for key, items in pairs:
+        known = found.setdefault(key, [])
+        if known is None or items is None:
+            found[key] = None
+        else:
+            known += items
+    return found
+
+
+def _distinct(items: Iterable[Key]) -> list[Key]:
+    return list(dict.fromkeys(items))
+
+
 def _read_fetch(fields: RequestFields, version: int) -> FetchRequest:
     # Before the offset: the leader's epoch.  After it: the epoch of the last record, and the start of a follower's log.
     before = 4 if version >= 9 else 0
@@ -189,7 +210,12 @@ def _read_fetch(fields: RequestFields, version: int) -> FetchRequest:
     fields.skip(1)
     session_id = fields.int32() if version >= 7 else 0
     fields.skip(4 if version >= 7 else 0)
-    return FetchRequest(max_wait_s, size_min, size_max, session_id, fields.array(topic))
+    # As in Kafka, the last mention of a partition counts.
+    topics = [
+        (name, list({each.partition: each for each in partitions or ()}.values()))
+        for name, partitions in _merged(fields.array(topic)).items()
+    ]
+    return FetchRequest(max_wait_s, size_min, size_max, session_id, topics)
 
 
 def _read_metadata(fields: RequestFields, version: int) -> Metadata:
@@ -203,7 +229,7 @@ def _read_metadata(fields: RequestFields, version: int) -> Metadata:
     if version == 0 and not names:
         # This version has no null: an empty list means all topics.
         names = None
-    return Metadata(names, fields.flag() if version >= 4 else True)
+    return Metadata(names and _distinct(names), fields.flag() if version >= 4 else True)
 
 
 def _numbers(
@@ -291,12 +317,13 @@ def _read_delete_topics(fields: RequestFields, version: int) -> DeleteTopics:
 
 
 def _read_describe_configs(fields: RequestFields, version: int) -> DescribeConfigs:
-    def resource() -> DescribedResource:
-        found = DescribedResource(fields.int8(), fields.text(), fields.array_or_null(fields.text))
+    def resource() -> tuple[tuple[int, str], list[str] | None]:
+        found = (fields.int8(), fields.text()), fields.array_or_null(fields.text)
         fields.end()
         return found
 
-    resources, has_synonyms = fields.array(resource), fields.flag()
+    named, has_synonyms = _merged(fields.array(resource)), fields.flag()
+    resources = [DescribedResource(*key, names) for key, names in named.items()]
     return DescribeConfigs(resources, has_synonyms, fields.flag() if version >= 3 else False)
 
 
@@ -537,8 +564,19 @@ def _read_offset_fetch(fields: RequestFields, version: int) -> OffsetFetch:
         return found
 
     if version >= 8:
-        return OffsetFetch(fields.array(group))
-    return OffsetFetch([FetchedGroup(fields.text(), fields.array_or_null(topic))])
+        groups = fields.array(group)
+    else:
+        groups = [FetchedGroup(fields.text(), fields.array_or_null(topic))]
+    return OffsetFetch(
+        [
+            FetchedGroup(name, topics and _distinct_partitions(topics))
+            for name, topics in _merged(groups).items()
+        ]
+    )
+
+
+def _distinct_partitions(topics: list[tuple[str, list[int]]]) -> list[tuple[str, list[int]]]:
+    return [(name, _distinct(numbers or ())) for name, numbers in _merged(topics).items()]
 
 
 def _read_offset_delete(fields: RequestFields, version: int) -> OffsetDelete:
@@ -554,7 +592,7 @@ def _read_list_groups(fields: RequestFields, version: int) -> ListGroups:
 
 
 def _read_names(fields: RequestFields, version: int) -> NamedGroups:
-    return NamedGroups(fields.array(fields.text))
+    return NamedGroups(_distinct(fields.array(fields.text)))
 
 
 def _instance_id(fields: RequestFields, has_one: bool) -> str:

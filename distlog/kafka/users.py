@@ -10,6 +10,7 @@ from distlog.kafka.connection import Request
 from distlog.kafka.encoding import INT8, INT16, INT32, NO_THROTTLE, Encoding
 from distlog.kafka.error_codes import Code, controller_code_of
 from distlog.kafka.limits import KafkaLimits
+from distlog.kafka.pacing import paced
 from distlog.kafka.permission import cluster_refusal_of
 from distlog.kafka.reading import AlterUsers, Deletion, DescribeUsers, Upsertion
 from distlog.security.passwords import Mechanism, credential_of
@@ -55,13 +56,14 @@ class UsersService:
         body: AlterUsers = request.body
         encoding, access = request.encoding, request.caller.enter(request.api)
         refusal = cluster_refusal_of(access)
-        named = dict.fromkeys(each.user for each in body.deletions)
-        named |= dict.fromkeys(each.user for each in body.upsertions)
+        named: dict[str, tuple[list[Deletion], list[Upsertion]]] = {}
+        for deletion in body.deletions:
+            named.setdefault(deletion.user, ([], []))[0].append(deletion)
+        for upsertion in body.upsertions:
+            named.setdefault(upsertion.user, ([], []))[1].append(upsertion)
         rows: list[bytes] = []
         outcome = DONE
-        for name in named:
-            deletions = [each for each in body.deletions if each.user == name]
-            upsertions = [each for each in body.upsertions if each.user == name]
+        async for name, (deletions, upsertions) in paced(named.items()):
             code, problem = refusal or await self._alter(name, deletions, upsertions)
             outcome = Code(code).name if code and outcome == DONE else outcome
             rows += encoding.text(name), INT16.pack(request.note(code))

@@ -63,6 +63,27 @@ async def confirmed_refusal(
         return _leader_unknown(timeout_s)
 
 
+class RefusalConfirmer:
+    """Confirms the refusals of one request, with one round trip for each class of error instead of one for each partition.
+
+    After one confirmation, the node has applied everything that was acknowledged before the request.
+    """
+
+    def __init__(self, log: ReplicatedLog, timeout_s: float) -> None:
+        self._log = log
+        self._timeout_s = timeout_s
+        # The error that replaces refusals of a class; None: they stand.
+        self._replacements: dict[type[DistlogError], DistlogError | None] = {}
+
+    async def confirmed(self, refusal: DistlogError) -> DistlogError:
+        """As `confirmed_refusal`."""
+        kind = type(refusal)
+        if kind not in self._replacements:
+            found = await confirmed_refusal(self._log, refusal, self._timeout_s)
+            self._replacements[kind] = None if found is refusal else found
+        return self._replacements[kind] or refusal
+
+
 async def confirm(log: ReplicatedLog, timeout_s: float) -> None:
     """Return when this node has applied everything that was acknowledged before the call.  Raises NoLeader."""
     try:

@@ -224,7 +224,11 @@ def test_committed_offsets_are_told(version: int) -> None:
 
         async def fetch(group: str, topics: Any) -> Any:
             wanted = {"group_id": group, "topics": topics, "member_id": None, "member_epoch": -1}
-            values = {**wanted, "groups": [wanted, wanted], "require_stable": False}
+            values = {
+                **wanted,
+                "groups": [{**wanted, "group_id": "others"}, wanted],
+                "require_stable": False,
+            }
             answer = await client.call(apis.OFFSET_FETCH, version, values)
             return answer.groups[1] if version >= 8 else answer
 
