@@ -201,7 +201,15 @@ class SimulatedTransport(asyncio.Transport):
                 if not self._call(self._protocol.eof_received):
                     self.close()
                 return
-            self._call(self._protocol.data_received, data)
+            if isinstance(self._protocol, asyncio.BufferedProtocol):
+                buffer = memoryview(self._protocol.get_buffer(len(data)))
+                if len(data) > len(buffer):
+                    self._unread.appendleft(data[len(buffer) :])
+                    data = data[: len(buffer)]
+                buffer[: len(data)] = data
+                self._call(self._protocol.buffer_updated, len(data))
+            else:
+                self._call(self._protocol.data_received, data)
             self._incoming.taken(len(data))
 
     # --- writing --------------------------------------------------------------------------------
