@@ -59,6 +59,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="write what is seen into the scenario files; then read the difference",
     )
     group.addoption(
+        "--full-limits",
+        action="store_true",
+        help="flood the simulated cluster with requests as long as the ports allow (minutes)",
+    )
+    group.addoption(
         "--full-matrix",
         action="store_true",
         help="the complete product of the crash matrix (minutes) instead of what fits into a test run",
