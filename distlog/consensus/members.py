@@ -30,9 +30,10 @@ from distlog.errors import (
     OutcomeUnknown,
     StorageFull,
 )
+from distlog.raft.pysyncobj_adapter import Done
 from distlog.raft.rules import Rules
 from distlog.raft.space import Space
-from distlog.raft.voter import Done, Raft
+from distlog.raft.voter import Raft
 from distlog.runtime import Clock
 from distlog.state.commands import FIRST_LEVEL
 from distlog.state.configuration import (

@@ -37,6 +37,7 @@ from distlog.errors import (
     UserNotFound,
 )
 from distlog.raft.entry_traces import EntryTraces
+from distlog.raft.pysyncobj_adapter import Done
 from distlog.raft.read_index import no_leader
 from distlog.raft.space import (
     ENTRY_CREATED_COUNT_MAX,
@@ -44,7 +45,6 @@ from distlog.raft.space import (
     ENTRY_TOPIC_COUNT_MAX,
     Space,
 )
-from distlog.raft.voter import Done
 from distlog.runtime import Clock
 from distlog.state.commands import (
     COMMAND_COUNT_MAX,

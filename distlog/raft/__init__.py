@@ -2,7 +2,7 @@
 
     voter               the entry point: receive a message, tick, propose, apply
       rules             the Raft guarantees that pysyncobj lacks, each with the failure that it prevents
-      pysyncobj_adapter the only module that imports the library
+      pysyncobj_adapter the only module that imports the library, which elects, replicates, commits and applies
       progress          the leader's view of each follower: match index, next index, disk space
       elections         the election timer and pre-vote
       space             disk space accounting for unapplied entries, and the handling of a full disk

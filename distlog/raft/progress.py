@@ -121,7 +121,7 @@ class Followers:
 #
 # The newest configuration in the journal defines the members (`ConfigurationLog`).  When it changes, `Replicas` updates the library's
 # voters in the same step, without the library's own membership commands.  Learners receive all entries but count towards no quorum, so
-# the library does not know about them.
+# the library sees them only while it sends.
 
 
 class Replicas:
@@ -235,7 +235,7 @@ class Replicas:
 
     def _tell_connected(self, node_id: str) -> None:
         assert self._library is not None
-        # The library does not know about learners.
+        # The library's voters include no learners.
         if node_id in self.voters:
             self._library.connected(node_id)
 

@@ -17,8 +17,8 @@ from distlog.consensus.proposals import (
     Proposals,
 )
 from distlog.errors import NoLeader, Overloaded, ShuttingDown
+from distlog.raft.pysyncobj_adapter import Done
 from distlog.raft.space import Space
-from distlog.raft.voter import Done
 from distlog.state.commands import Append, CreateTopic, ProducerStamp, decode_entry
 from distlog.storage.reserve import Reserve
 from distlog.storage.segment_files import SegmentLimits

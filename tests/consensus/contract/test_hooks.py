@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -45,7 +46,8 @@ def private_names(*owners: str, inherited_by: str = "") -> set[str]:
             found |= {ast.unparse(node.targets[0]) for node in assigned}
             for node in attributes(each):
                 if ast.unparse(node.value) == "self":
-                    (own if isinstance(node.ctx, ast.Store) else found).add(node.attr)
+                    is_own = isinstance(node.ctx, ast.Store) and "_SyncObj__" not in node.attr
+                    (own if is_own else found).add(node.attr)
     return {name for name in found - own if name.startswith("_") and not name.startswith("__")}
 
 
@@ -55,12 +57,30 @@ def attributes(tree: ast.AST) -> list[ast.Attribute]:
 
 def test_every_private_name_is_there() -> None:
     with bare_cluster("ab") as cluster:
-        used = private_names("self._syncobj", "syncobj", inherited_by="_SyncObj")
-        assert used >= {"_SyncObj__applyLogEntries", "_SyncObj__raftMatchIndex", "_onTick"}
+        used = private_names("self._syncobj", "syncobj", "SyncObj", inherited_by="_SyncObj")
+        assert used >= {"_SyncObj__doApplyCommand", "_SyncObj__raftMatchIndex", "_onTick"}
         assert [name for name in sorted(used) if not hasattr(cluster["a"], name)] == []
         used = private_names("self._transport")
         assert used == {"_onMessageReceived", "_onNodeConnected", "_onNodeDisconnected"}
         assert [name for name in sorted(used) if not hasattr(cluster["a"].transport, name)] == []
+
+
+def test_every_private_name_has_a_contract_test() -> None:
+    tests = "".join(path.read_text("utf-8") for path in Path(__file__).parent.glob("test_*.py"))
+    used = private_names(
+        "self._syncobj", "syncobj", "SyncObj", "self._transport", inherited_by="_SyncObj"
+    )
+    assert [name for name in sorted(used) if not re.search(rf"\.{name}\b", tests)] == []
+
+
+def test_state_is_read_from_these_names() -> None:
+    with bare_cluster("ab") as cluster:
+        led_by_a(cluster)
+        for name, role in (("a", "leader"), ("b", "follower")):
+            voter = cluster[name]
+            assert ROLES[voter._SyncObj__raftState] == role
+            assert voter._SyncObj__raftLeader == Node("a")
+            assert (voter._SyncObj__raftCurrentTerm, voter._SyncObj__raftCommitIndex) == (1, 2)
 
 
 @pytest.mark.parametrize(
@@ -78,6 +98,8 @@ def test_every_private_name_is_there() -> None:
         (SyncObj._SyncObj__applyLogEntries, "self"),
         (SyncObj._SyncObj__tryLogCompaction, "self"),
         (SyncObj._checkCommandsToApply, "self"),
+        (SyncObj._applyCommand, "self command callback commandType"),
+        (SyncObj._SyncObj__doApplyCommand, "self command"),
         (SyncObj._onTick, "self timeToWait"),
         (Transport._onMessageReceived, "self node message"),
         (Transport._onNodeConnected, "self node"),
@@ -207,7 +229,7 @@ def test_a_hopeless_request_for_a_vote_raises_the_term_and_gets_no_answer() -> N
         assert cluster.journals["a"].getVotedForNodeId() is None
 
 
-# --- What the voter does itself ------------------------------------------------------------------
+# --- A tick without the loops that the adapter runs ----------------------------------------------
 
 
 class Relieved(Voter):
@@ -242,7 +264,7 @@ def relieved(voter: Voter) -> list[tuple[Any, ...]]:
     return voter.calls
 
 
-def test_a_leader_commits_what_a_majority_matches_and_leaves_the_rest_to_the_voter() -> None:
+def test_tick_commits_what_a_majority_matches() -> None:
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
         leader = cluster["a"]
