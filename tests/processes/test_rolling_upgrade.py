@@ -1,9 +1,11 @@
-"""Three nodes of the released version are replaced by this one, one at a time, while records are written."""
+"""Three nodes of a released version are replaced by this one, one at a time, while records are written."""
 
 from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+
+import pytest
 
 from distlog.state.commands import HIGHEST_LEVEL
 from tests.processes.conftest import MakeCluster
@@ -25,11 +27,12 @@ async def levels(cluster: ProcessCluster) -> dict[str, tuple[int, int]]:
     return {name: (status.level, highest[name]) for name, status in statuses.items() if status}
 
 
-def test_nodes_of_the_release_are_replaced_one_at_a_time_and_nothing_is_lost(
-    make_cluster: MakeCluster, tmp_path: Path
+@pytest.mark.parametrize("version", released.RELEASES)
+def test_rolling_upgrade_loses_nothing(
+    make_cluster: MakeCluster, tmp_path: Path, version: str
 ) -> None:
     cluster = make_cluster(NODE_IDS, "--checkpoint-interval-s", "1")
-    source = released.unpack(tmp_path / "release")
+    source = released.RELEASES[version].unpack(tmp_path / "release")
     for node in cluster:
         node.variables = released.variables(source)
 

@@ -11,19 +11,19 @@ from typing import Any
 import grpc.aio
 import pytest
 
-from distlog import __version__
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.cli.main import main
 from distlog.cli.stopped_node import DirectorySurvey, look_at
 from distlog.cli.stored_records import producer_of, record_of
 from distlog.consensus.checkpoints import recover
 from distlog.partitions import split_log_name
+from distlog.security.passwords import is_password_of
+from distlog.state.commands import HIGHEST_LEVEL
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.disk import RealDisk
 from tests.cli.directories import tree
 from tests.processes.process_cluster import NodeProcess, random_host, until
-from tests.releases import released
-from tests.releases.write_release import RELEASES, write
+from tests.releases.write_release import LEVELS, RELEASES, write
 
 VERSIONS = sorted(path.stem for path in RELEASES.glob("*.json"))
 
@@ -43,13 +43,14 @@ def holds(release: Path) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.parametrize("version", [__version__, released.VERSION])
-def test_there_is_a_directory_that_this_code_writes(version: str, tmp_path: Path) -> None:
-    """Of this version: until it is released, write_release.py writes it anew.
+def test_every_level_has_a_directory() -> None:
+    assert sorted(LEVELS) == VERSIONS, "python -m tests.releases.write_release NAME"
+    assert set(LEVELS.values()) == set(range(1, HIGHEST_LEVEL + 1))
 
-    Of the last release: a cluster that uses nothing new writes the same, and can go back to it.
-    """
-    assert version in VERSIONS, "python -m tests.releases.write_release"
+
+@pytest.mark.parametrize("version", LEVELS)
+def test_this_version_writes_the_same_bytes(version: str, tmp_path: Path) -> None:
+    """A cluster that uses no newer feature can go back to the release."""
     path = tmp_path / version
     assert write(path, version) == holds(RELEASES / version)
     written, kept = tree(path), tree(RELEASES / version)
@@ -134,6 +135,37 @@ def test_a_release_opens_at_its_checkpoint(release: Path) -> None:
     assert logs == marks
     recovered.state_machine.close()
     recovered.journal.close()
+    directory.close()
+
+
+@pytest.mark.parametrize("release", [name for name in LEVELS if LEVELS[name] >= 3], indirect=True)
+def test_groups_users_and_rules_are_kept(release: Path) -> None:
+    """Half of them are in the checkpoint, and half only in the journal."""
+    disk, expected = RealDisk(), holds(release)
+    directory = DataDirectory.open_offline(disk, str(release))
+    recovered = recover(
+        disk,
+        journal_path=directory.journal_path,
+        checkpoint_path=directory.checkpoint_path,
+        topics_path=directory.topics_path,
+    )
+    machine, journal = recovered.state_machine, recovered.journal
+    for raft_index in range(machine.last_applied_index + 1, journal.last_index + 1):
+        entry = journal.entry(raft_index)
+        machine.apply_payload(raft_index, entry.term, entry.payload)
+
+    groups = machine.groups
+    offsets = {name: sorted(map(list, groups.offsets_of(name))) for name in groups.names()}
+    assert offsets == expected["groups"]
+    assert {groups.find(name).member_ids for name in offsets} == {frozenset({"worker-1"})}
+    users = {user.name: user.credentials[0] for user in machine.users.all()}
+    assert users.keys() == expected["passwords"].keys()
+    assert all(is_password_of(expected["passwords"][name], users[name]) for name in users)
+    assert sorted(" ".join(rule.row) for rule in machine.policy.rules) == expected["rules"]
+    (events,) = (topic for topic in machine.topics() if topic.name == "events")
+    assert events.settings.record_size_max == expected["record_size_max"]
+    machine.close()
+    journal.close()
     directory.close()
 
 

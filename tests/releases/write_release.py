@@ -1,10 +1,9 @@
-"""Writes the data directory that is kept of a release, and what is in it.
+"""Write a data directory for the tests of releases, and a description of its contents.
 
-    python -m tests.releases.write_release [DIRECTORY [VERSION]]
+    python -m tests.releases.write_release NAME
 
-The directory is tests/data/releases/VERSION unless one is named; VERSION.json beside it says what it holds, from what was put in and
-not from what can be read.  Everything is fixed, random bytes and times too: the same code writes the same bytes.  With another VERSION it
-writes what that release's directory has.
+NAME is a key of `LEVELS`.  NAME.json describes what was put in, not what can be read.  Random bytes and times are fixed, so the same code
+writes the same bytes.
 """
 
 from __future__ import annotations
@@ -16,33 +15,44 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from distlog import __version__
 from distlog.api.log.v1 import log_pb2
 from distlog.block import ATTRIBUTE_STRUCTURED, Block
+from distlog.groups.stored import OUTSIDE, CommittedOffset, StoredGroup, StoredMember
 from distlog.partitions import log_name
+from distlog.security.passwords import Mechanism, credential_of, salted
+from distlog.security.policy import Permission
+from distlog.security.users import StoredUser
 from distlog.state.commands import (
     AddPartitions,
     Append,
+    ChangePolicy,
     Command,
+    CommitOffsets,
     ConfigureTopic,
     CreateTopic,
     DeleteTopic,
+    ForgetOffsets,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
+    RemoveUser,
+    SetTopicSettings,
+    SetUser,
+    StoreGroup,
     TrimTopic,
 )
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import FIRST_INDEX, TOPIC_ID_SHIFT
 from distlog.state.results import ProducerOpened, TopicCreated
+from distlog.state.settings import SettingsChange
 from distlog.storage.disk import RealDisk
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.kafka_batches import kafka_batch
 from tests.releases.node_files import NodeFiles
 
-# It knows the first cluster level only.
-FIRST_VERSION = "0.1.0"
+# The cluster level of each directory.  Its name begins with the version that first wrote it.
+LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.2.0-level-3": 3}
 RELEASES = Path(__file__).parents[1] / "data" / "releases"
 BEGIN_MS = 1_700_000_000_000
 SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
@@ -59,6 +69,7 @@ class Writer:
             "default": {"topic_id": FIRST_INDEX, "start_offset": 0, "records": []}
         }
         self.producers: dict[int, Any] = {}
+        self.level_3: dict[str, Any] = {}
         self.now_ms = BEGIN_MS
 
     def commit(self, *commands: Command) -> list[Any]:
@@ -79,9 +90,15 @@ class Writer:
         self.producers[opened.producer_id] = {"epoch": opened.epoch, "next_sequence": {}}
         return ProducerStamp(opened.producer_id, opened.epoch, 0)
 
-    def append(self, name: str, values: list[bytes], stamp: ProducerStamp | None = None) -> None:
+    def append(
+        self,
+        name: str,
+        values: list[bytes],
+        stamp: ProducerStamp | None = None,
+        expected_offset: int | None = None,
+    ) -> None:
         block = Block.from_records(values)
-        self.commit(Append(self.topics[name]["topic_id"], block, stamp))
+        self.commit(Append(self.topics[name]["topic_id"], block, stamp, expected_offset))
         self._note(name, [{"value": value.hex()} for value in values], stamp)
 
     def append_structured(
@@ -165,8 +182,38 @@ def write_level_2(writer: Writer) -> None:
     writer.trim("shipments:3", 14)
 
 
-def write(path: Path, version: str = __version__) -> dict[str, Any]:
-    """Write the directory of a version; return what it holds."""
+def write_level_3(writer: Writer, group: str, user: str) -> None:
+    """Write a consumer group with a member and offsets, a user, a rule, a topic's settings, and a conditional append."""
+    shipments, events = (writer.topics[name]["topic_id"] for name in ("shipments", "events"))
+    member = StoredMember("worker-1", "", "client", "10.0.0.7", 45_000, 300_000, b"asks", b"gets")
+    writer.commit(StoreGroup(StoredGroup(group, 3, "consumer", "range", "worker-1", (member,))))
+    offsets = CommittedOffset(shipments, 0, 7, 1, "note"), CommittedOffset(shipments, 3, 20)
+    writer.commit(CommitOffsets(group, "worker-1", 3, offsets))
+    writer.commit(CommitOffsets("forgotten", "", OUTSIDE, offsets), ForgetOffsets("forgotten"))
+
+    mechanism, salt = next(iter(Mechanism)), user.encode().ljust(16, b"-")
+    credential = credential_of(mechanism, 4096, salt, salted(f"{user}'s", mechanism, salt, 4096))
+    writer.commit(*(SetUser(StoredUser(name, (credential,))) for name in (user, "removed")))
+    writer.commit(RemoveUser("removed"))
+    rules = Permission("*", "*", "*"), Permission(user, f"group:{group}", "consume")
+    writer.commit(ChangePolicy(rules, ()))
+
+    record_size_max = 100_000 + len(user)
+    writer.commit(SetTopicSettings(events, SettingsChange(record_size_max=record_size_max)))
+    writer.append(
+        "events", [b"conditional"], expected_offset=len(writer.topics["events"]["records"])
+    )
+
+    noted = writer.level_3
+    noted.setdefault("groups", {})[group] = [list(each) for each in offsets]
+    noted.setdefault("passwords", {})[user] = f"{user}'s"
+    noted["rules"] = sorted({*noted.get("rules", ()), *(" ".join(each.row) for each in rules)})
+    noted["record_size_max"] = record_size_max
+
+
+def write(path: Path, name: str) -> dict[str, Any]:
+    """Write the directory with this name; return what it holds."""
+    version, level = name.partition("-")[0], LEVELS[name]
     writer = Writer(path, version)
     node = writer.node
     node.elect(1)
@@ -189,8 +236,11 @@ def write(path: Path, version: str = __version__) -> dict[str, Any]:
     writer.commit(DeleteTopic(gone))
     del writer.topics["gone"]
     writer.commit(ConfigureTopic(orders, retention_size=123_456, retention_age_ms=None))
-    if version != FIRST_VERSION:
+    if level >= 2:
         write_level_2(writer)
+    if level >= 3:
+        writer.commit(RaiseLevel(3))
+        write_level_3(writer, "billing", "alice")
     # Another leader wins, and two entries that nobody committed are taken back.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
@@ -204,6 +254,8 @@ def write(path: Path, version: str = __version__) -> dict[str, Any]:
     writer.append("orders", [b"by the next epoch"], again)
     writer.append("default", [b"after the checkpoint"])
     writer.trim("default", 3)
+    if level >= 3:
+        write_level_3(writer, "audit", "bob")
     node.close()
     for topic in writer.topics.values():
         topic["records"] = topic["records"][topic["start_offset"] :]
@@ -214,16 +266,16 @@ def write(path: Path, version: str = __version__) -> dict[str, Any]:
         "last_index": node.journal.last_index,
         "topics": writer.topics,
         "producers": {str(each): writer.producers[each] for each in writer.producers},
+        **writer.level_3,
     }
 
 
-def main(arguments: list[str]) -> None:
-    path = Path(arguments[0]) if arguments else RELEASES / __version__
+def main(name: str) -> None:
+    path = RELEASES / name
     if path.exists():
         shutil.rmtree(path)
-    holds = write(path, *arguments[1:])
-    path.with_name(path.name + ".json").write_text(json.dumps(holds, indent=1) + "\n")
+    (RELEASES / f"{name}.json").write_text(json.dumps(write(path, name), indent=1) + "\n")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    main(sys.argv[1])

@@ -19,6 +19,7 @@ from distlog.journal.durability import Durability
 from distlog.node_settings import DiscoverySettings
 from distlog.raft.rules import complete_rules
 from distlog.state.configuration import Configuration
+from tests.releases.released import RELEASES
 from tests.simulation.simulated_machine import Machine, PowerCut
 from tests.simulation.simulated_network import SimulatedNetwork
 from tests.simulation.virtual_loop import VirtualLoop
@@ -50,13 +51,14 @@ class SimulatedCluster:
         dead_after_s: float = 600.0,
         discovery: DiscoverySettings = DiscoverySettings(Backend.GOSSIP),  # noqa: B008 (frozen)
         released: Collection[str] = (),
+        version: str = "0.1.0",
     ) -> None:
         """names: the nodes that the cluster begins with; spares: machines for those that join later.
 
         durabilities: of the machines, in turn.  power_cuts: if False every crash only ends the process.
         is_fixed: they are given as a fixed set; otherwise the first one bootstraps, and the others join it.
         expect: of how many nodes all of them, spares too, would form a cluster; 0: is_fixed says.
-        released: machines that begin with nodes of the released version.
+        released: machines that begin with nodes of the release `version`.
         discovery: of all of them.  With dns their name stands for the machines that are up, unless it `lacks_name_server`.
         """
         self.loop = loop
@@ -85,7 +87,7 @@ class SimulatedCluster:
         self.machines = {name: Machine(self, name) for name in (*names, *spares)}
         for machine in self.machines.values():
             self.watch.add(machine.name)
-            machine.is_released = machine.name in released
+            machine.release = RELEASES[version] if machine.name in released else None
             if expect:
                 machine.way = "join"
             elif not is_fixed or machine.name in spares:

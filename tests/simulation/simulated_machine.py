@@ -15,7 +15,7 @@ from distlog.node import Node
 from distlog.node_settings import MemberIdentity, NodePorts, NodeSettings
 from distlog.raft.pysyncobj_adapter import RaftSettings
 from distlog.raft.rules import complete_rules
-from tests.releases import released
+from tests.releases.released import Release
 from tests.simulation.simulated_calls import SimulatedServer
 from tests.simulation.simulated_process import Process
 from tests.simulation.virtual_loop import VirtualClock
@@ -88,8 +88,8 @@ class Machine:
         self.slow_disk = False
         # A test has taken from it what was durable: it may miss that.
         self.is_disk_damaged = False
-        # The next node that starts here is of the released version (tests/releases/released.py).
-        self.is_released = False
+        # The version of the next node that starts here; None: this version.
+        self.release: Release | None = None
 
     @property
     def log(self) -> ReplicatedLog | None:
@@ -133,13 +133,12 @@ class Machine:
         make_ports: Any = NodePorts
         make_node: Any = Node
         make_server: Any = SimulatedServer
-        if self.is_released:
-            make_ports = released.module("node_settings").NodePorts
-            make_node = released.module("node").Node
-            make_server = released.module("tests.simulation.simulated_calls").SimulatedServer
-            settings = released.translated(settings)
+        if release := self.release:
+            make_ports, make_node = release.find("NodePorts"), release.find("Node")
+            make_server = release.find("SimulatedServer")
+            settings = release.translated(settings)
             assert rules is complete_rules, "a release has its own rules"
-            rules = released.module("consensus.rules").complete_rules
+            rules = release.find("complete_rules")
         ports = make_ports(
             disk=self.disk,
             clock=self.clock,

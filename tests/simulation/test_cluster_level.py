@@ -17,6 +17,7 @@ from distlog.state.commands import Append, Command, RaiseLevel, decode_entry
 from distlog.state.configuration import Addresses
 from distlog.storage.segment_files import SegmentLimits
 from tests.kafka_batches import kafka_batch
+from tests.releases.released import RELEASES
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster
 from tests.simulation.stories import (
     THREE,
@@ -46,7 +47,7 @@ async def upgrade(cluster: SimulatedCluster, name: str) -> None:
     """Replace a node by one of this version, as an operator does: stop it, start the other, wait until it has caught up."""
     machine = cluster.machines[name]
     await machine.stop()
-    machine.is_released = False
+    machine.release = None
     await machine.start()
     assert await cluster.wait_until(
         lambda: machine.log is not None and machine.log.has_leader, f"{name} is back"
@@ -77,9 +78,9 @@ async def led_by_new(cluster: SimulatedCluster) -> Machine:
         await led(cluster)
         leader = cluster.leader()
         assert leader is not None
-        if not leader.is_released:
+        if not leader.release:
             return leader
-        target = next(each.name for each in cluster.machines.values() if not each.is_released)
+        target = next(each.name for each in cluster.machines.values() if not each.release)
         # Who has just come back may need a moment before it can lead.
         with suppress(LeadershipNotTransferred):
             await log_of(leader).transfer_leadership(target)
@@ -170,13 +171,45 @@ def test_partitions_are_refused_until_the_last_node_is_of_this_version() -> None
     simulated(story, released=("n3",))
 
 
-def test_a_cluster_that_uses_nothing_new_goes_back_to_the_release() -> None:
+def test_nodes_of_level_3_are_replaced_under_load_and_both_versions_lead() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await led(cluster)
+        load = Load(cluster, pause_s=0.01)
+        working = asyncio.ensure_future(load.run())
+        await upgrade(cluster, "n1")
+        leader = await led_by_new(cluster)
+        await everybody_is_there(cluster)
+        await log_of(leader).create_topic("orders", SegmentLimits(), partition_count=3)
+        await log_of(leader).propose_append("orders:2", new_block())
+        await log_of(leader).policy.change(
+            (Permission("*", "*", "*"), Permission("*", "group:g", "consume")), ()
+        )
+        await log_of(leader).transfer_leadership("n2")
+        await asyncio.sleep(1.0)
+        assert cluster.leader().release is not None
+        assert [level_of(machine) for machine in cluster.machines.values()] == [3, 3, 3]
+        for name in ("n2", "n3"):
+            await upgrade(cluster, name)
+            await asyncio.sleep(0.5)
+        await load.stop(working)
+        await settled(cluster, (await led(cluster)).topic("").high_watermark)
+        assert len(load.acknowledged) > 50
+        for log in map(log_of, cluster.machines.values()):
+            kept = [record for record in await records_of(log) if record not in load.unknown]
+            assert kept == load.acknowledged
+            assert log.topic("orders:2").high_watermark == 1
+
+    simulated(story, released=THREE, version="0.2.0")
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_a_cluster_that_uses_nothing_new_goes_back_to_the_release(version) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", block(b"first"))
         for machine in cluster.machines.values():
             await machine.stop()
-            machine.is_released = True
+            machine.release = RELEASES[version]
             await machine.start()
             await led(cluster)
         log = await led(cluster)
@@ -301,7 +334,7 @@ def test_an_old_node_cannot_join_above_level_1(caplog: pytest.LogCaptureFixture)
         assert configuration is not None
         assert "n4" not in configuration.members
         await machine.stop()
-        machine.is_released = False
+        machine.release = None
         await machine.start()
         assert await cluster.wait_until(
             lambda: "n4" in cluster.configuration().voters,
@@ -324,12 +357,12 @@ def test_a_member_that_was_downgraded_is_told_so_and_comes_back(
         machine.crash()
         image = read_checkpoint(machine.disk, CHECKPOINT)
         assert image is None or image.level == 1
-        machine.is_released = True
+        machine.release = RELEASES["0.1.0"]
         await machine.start()
         await asyncio.sleep(3.0)
         assert machine.name not in cluster.leader().group.raft.replicas.reachable  # type: ignore[union-attr]
         await machine.stop()
-        machine.is_released = False
+        machine.release = None
         await machine.start()
         await (await led(cluster)).propose_append("", block(b"after"))
         await settled(cluster, 2)

@@ -4,5 +4,5 @@ description: A distributed commit log of three nodes or more
 type: application
 # The chart's; it moves when a template or a value does.
 version: 0.1.0
-appVersion: "0.2.0"
+appVersion: "0.3.0"
 kubeVersion: ">=1.27.0-0"

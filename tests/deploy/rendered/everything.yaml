@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest a2f965119b4134bb3743879a72a18df02958e03d513d89a5ef0cbd2de9c0e419
+# By Helm from the chart with the digest db178563d3ea028a8e1fb8e595bb57c09edc99def900aa4abf185067782ce8a5
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -8,7 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
 spec:
@@ -27,7 +27,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
 spec:
@@ -58,7 +58,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
     app.kubernetes.io/component: client
@@ -83,7 +83,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
     app.kubernetes.io/component: http
@@ -106,7 +106,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
 spec:
@@ -127,7 +127,7 @@ spec:
       labels:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
-        app.kubernetes.io/version: "0.2.0"
+        app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: distlog-0.1.0
         team: logs
@@ -293,7 +293,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
     release: prometheus
