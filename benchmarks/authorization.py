@@ -17,7 +17,8 @@ from benchmarks.steps import Step, print_figures, us_each
 from distlog.security.authorizer import Authorizer
 from distlog.security.deciding import PolicyDecider
 from distlog.security.policy import Action, Permission, Policy, RoleMembership, Rule
-from distlog.server.gate import NEEDS, Gate, NoAudit
+from distlog.server.gate import Gate, NoAudit
+from distlog.server.rpc_operations import OPERATIONS
 
 RULE_COUNTS = (10, 100, 1000)
 CACHED_AT_MOST_US = 20.0
@@ -58,13 +59,13 @@ def policy(rule_count: int) -> Policy:
 def measured(rule_count: int) -> Iterator[Step]:
     authorizer = Authorizer(PolicyDecider(policy(rule_count)))
     gate = Gate(authorizer, NoAudit(), lambda size: bytes(size))
-    need, context, numbers = NEEDS[METHOD], Context(), count()
+    operation, context, numbers = OPERATIONS[METHOD], Context(), count()
 
     def remembered() -> None:
         authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
 
     def whole() -> None:
-        access = gate.enter(METHOD, need, context, is_stream=False)
+        access = gate.enter(METHOD, operation, context, is_stream=False)
         assert access is not None
         access.check("orders-1")
 

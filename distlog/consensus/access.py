@@ -33,15 +33,26 @@ class ReplicatedPolicy:
         """
         self._delegate = delegate
         self._settled = settled
-        self.learn = learn
+        self._learn = learn
         self._state: StateMachine | None = None
-        # Called on the event loop whenever this node's policy may have changed.
+        # A read index has succeeded since the start of this process.
+        self.has_caught_up = False
+        # Tells whether this node has applied the entry that made it a member, and so all rules and users from before it joined.
+        self.has_joined: Callable[[], bool] = lambda: False
+        # Called on the event loop whenever this node's policy may have changed, and when it has first caught up.
         self.changed: list[Callable[[], None]] = []
 
     @property
     def current(self) -> Policy:
         """The policy as this node has applied it."""
         return NO_POLICY if self._state is None else self._state.policy
+
+    async def learn(self) -> None:
+        """Wait until this node has applied all writes acknowledged before the call.  Raises NoLeader.  The caller sets the timeout."""
+        await self._learn()
+        if not self.has_caught_up:
+            self.has_caught_up = True
+            self._tell()
 
     def attach(self, state: StateMachine) -> None:
         """Use `state` from now on.  Call it when the cluster has formed, or this node has replaced its state machine."""

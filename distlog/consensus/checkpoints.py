@@ -97,6 +97,9 @@ class Checkpoints:
         self._held: CheckpointImage | None = None
         # A node that copies this node's state has asked for a checkpoint at or after this index.
         self._requested_index = 0
+        # The latest checkpoint has rules or users.  After a restart, a node knows only its checkpoint until it hears a leader.  So the
+        # first rule or user causes a checkpoint at once: otherwise the node would take its cluster for open.
+        self._has_access_control = state_machine.has_access_control
         self._is_closed = False
 
     @property
@@ -118,6 +121,7 @@ class Checkpoints:
             elapsed >= self._interval_s
             or self._journal.size - self._journal_size_then >= self._journal_size
             or self._holds_up_journal()
+            or (self._state_machine.has_access_control and not self._has_access_control)
             or self.index < self._requested_index <= self._raft.last_applied
             or (elapsed >= RELIEF_INTERVAL_S and self._gives_relief())
         )
@@ -143,6 +147,7 @@ class Checkpoints:
 
     def _begin(self) -> asyncio.Task[None]:
         applied = self._raft.last_applied
+        self._has_access_control = self._state_machine.has_access_control
         image = self._state_machine.capture(
             previous=self._journal.entry(applied - 1),
             last=self._journal.entry(applied),

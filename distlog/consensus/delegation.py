@@ -1,7 +1,8 @@
 """Forwards four commands from a follower to the leader, for clients that cannot be redirected.
 
 Kafka clients ask any node to create a topic, to issue a producer id, to change a topic's settings or to change ACLs, and they retry on the
-same node.  A follower refuses all other writes and names the leader.
+same node.  A follower refuses all other writes and names the leader.  The leader does not know the client, so the follower must
+catch up and check the permission first (`Caller.catch_up` in `kafka/caller.py`).
 
     follower   Delegate(number, topic, command) ->  leader   proposes the command, waits until it is applied
                <- Delegated(number, id, error)

@@ -569,6 +569,14 @@ class Group:
         """Return the newest configuration in the journal, committed or not."""
         return self.raft.configuration
 
+    @property
+    def has_joined(self) -> bool:
+        """Tell whether this node has applied the entry that made it a member."""
+        raft, own = self.raft, self.raft.replicas
+        applied = raft.configurations.at(raft.last_applied)
+        was_member = (own.node_id, own.directory_id) in applied.removed
+        return was_member or applied.directory_of(own.node_id) == own.directory_id
+
 
 def _window_size(settings: RaftSettings) -> int:
     """Return the bytes of one replication window, plus the entry that the leader resends after a rewind."""

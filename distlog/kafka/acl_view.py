@@ -20,6 +20,7 @@ from distlog.security.policy import (
     ANY,
     CLUSTER,
     GROUP,
+    TOPIC_PATTERN,
     TOPICS,
     Action,
     Permission,
@@ -262,7 +263,7 @@ def _places(topic: str) -> Iterator[tuple[AclResource, str, Pattern]]:
         yield AclResource.CLUSTER, CLUSTER_NAME, Pattern.LITERAL
     else:
         resource = AclResource.GROUP if topic.startswith(GROUP) else AclResource.TOPIC
-        name = topic.removeprefix(GROUP).removeprefix(TOPICS[:-1])
+        name = topic.removeprefix(GROUP if resource == AclResource.GROUP else TOPICS[:-1])
         if name != ANY and name.endswith(ANY):
             yield resource, name[:-1], Pattern.PREFIXED
         else:
@@ -277,12 +278,17 @@ def _topic_of(acl: Acl) -> str:
         return CLUSTER
     if acl.pattern not in (Pattern.LITERAL, Pattern.PREFIXED):
         raise AclRefused("a name is literal or prefixed")
+    if not acl.name:
+        raise AclRefused(f"the name is empty: the literal name {ANY} means all of a kind")
     is_every = acl.pattern == Pattern.LITERAL and acl.name == ANY
     if ANY in acl.name and not is_every:
         raise AclRefused(f"a name with a {ANY} in it would stand for others, too")
     name = acl.name + ANY * (acl.pattern == Pattern.PREFIXED)
     if acl.resource == AclResource.GROUP:
         return GROUP + name
+    if not TOPIC_PATTERN.fullmatch(name):
+        # With a colon, the rule would be for groups or for the cluster.
+        raise AclRefused("a topic must be a name of 1 to 249 of the characters A-Z a-z 0-9 . _ -")
     return TOPICS if is_every else name
 
 

@@ -16,7 +16,7 @@ from distlog.kafka.permission import KafkaRefusal, cluster_refusal_of
 from distlog.kafka.reading import CreateAcls, DeleteAcls, DescribeAcls, NewAcl
 from distlog.security.policy import RULE_COUNT_MAX, Permission
 from distlog.server.access import PolicyChanges
-from distlog.server.deadlines import read_deadline, write_deadline
+from distlog.server.deadlines import write_deadline
 from distlog.server.gate import DONE, Gate
 
 NO_DENIAL = "there are no deny rules here: what no rule allows is denied, so remove what allows it"
@@ -32,11 +32,9 @@ class AclsService:
         self._changes = PolicyChanges(log.policy, gate.authorizer)
         self._limits = limits
 
-    async def _view(self) -> AclView:
-        """Return the policy with every change that was acknowledged before the call.  Raises DistlogError."""
+    def _view(self) -> AclView:
+        """Return the policy, which is current: the node has caught up before it checked the caller.  Raises InvalidRequest."""
         self._changes.require_replicated()
-        async with read_deadline(self._limits.read_timeout_s):
-            await self._policy.learn()
         return AclView(self._policy.current)
 
     async def describe(self, request: Request) -> Sequence[bytes]:
@@ -47,7 +45,7 @@ class AclsService:
         by_place: dict[tuple[int, str, int], list[Acl]] = {}
         if refusal is None:
             try:
-                for acl in (await self._view()).matching(body.wanted):
+                for acl in self._view().matching(body.wanted):
                     by_place.setdefault((acl.resource, acl.name, acl.pattern), []).append(acl)
             except DistlogError as error:
                 code, problem = controller_code_of(error), str(error)
@@ -88,7 +86,7 @@ class AclsService:
         """Return the refusal of each ACL; None: it is accepted.  Raises DistlogError if nothing was added."""
         if len(acls) > RULE_COUNT_MAX:
             raise InvalidRequest("acls", TOO_MANY)
-        view, results = await self._view(), list[KafkaRefusal | None]()
+        view, results = self._view(), list[KafkaRefusal | None]()
         asked = {each.acl for each in acls if not _problem_of(each)}
         rules: dict[Permission, None] = {}
         for each in acls:
@@ -143,7 +141,7 @@ class AclsService:
         """Return the matches of each filter, and why some of them stay.  Raises DistlogError if nothing was removed."""
         if len(filters) > RULE_COUNT_MAX:
             raise InvalidRequest("filters", TOO_MANY)
-        view, meant = await self._view(), list[list[Acl]]()
+        view, meant = self._view(), list[list[Acl]]()
         matched: set[Acl] = set()
         for each in filters:
             # Only the first filter reports an ACL, or the response would grow with filters times rules.

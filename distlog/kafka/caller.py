@@ -7,14 +7,16 @@ certificate.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from distlog.errors import DistlogError, NotAuthenticated
 from distlog.kafka.apis import Api
 from distlog.security.certificates import names_in
+from distlog.security.operations import Operation
 from distlog.security.subject import ADDRESSES, ALTERNATIVE_NAMES, COMMON_NAME, subject_of
 from distlog.security.users import StoredUser
-from distlog.server.gate import Access, Gate, Requirement
+from distlog.server.gate import LOGGED_OUT, Access, Gate
 
 if TYPE_CHECKING:
     from distlog.kafka.login import Login
@@ -42,10 +44,29 @@ class Caller:
         self.user: StoredUser | None = None
         certificate = None if encrypted is None else encrypted.getpeercert(True)
         self._names = names_as_grpc_has_them(names_in(certificate))
+        # Why the last `catch_up` failed; None: it succeeded.
+        self._unconfirmed: DistlogError | None = None
 
-    def enter(self, api: Api, need: Requirement | None = None) -> Access | None:
-        """Return what checks a request; None: it needs no check.  need: None: that of the API."""
-        return self._gate.enter(api.method, need or api.need, self, is_stream=False)
+    async def catch_up(self, catching_up: Awaitable[None]) -> None:
+        """Wait until the node has the present rules and users.  Raises NoLeader, and NotAuthenticated if they end the client's login."""
+        await catching_up
+        if self.is_logged_out:
+            raise NotAuthenticated(LOGGED_OUT)
+
+    async def begin_administration(self, catching_up: Awaitable[None]) -> None:
+        """As `catch_up`, before an administrative request.  Its checks raise the error, so that the response has it for each element."""
+        self._unconfirmed = None
+        try:
+            await self.catch_up(catching_up)
+        except DistlogError as error:
+            self._unconfirmed = error
+
+    def enter(self, api: Api, operation: Operation | None = None) -> Access | None:
+        """Return what checks a request; None: it needs no check.  operation: None: that of the API."""
+        access = self._gate.enter(api.method, operation or api.operation, self, is_stream=False)
+        if access is not None and api.operation.is_administrative:
+            access.unconfirmed = self._unconfirmed
+        return access
 
     def logged_in(self, user: StoredUser) -> None:
         """Treat the client as `user` from now on, whatever its certificate says."""

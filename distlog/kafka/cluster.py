@@ -17,7 +17,7 @@ from distlog.kafka.error_codes import Code, coordinator_code_of
 from distlog.kafka.limits import KafkaLimits
 from distlog.kafka.metadata import OPERATIONS_UNKNOWN, cluster_id_of, known_brokers
 from distlog.kafka.reading import InitProducerId
-from distlog.server.deadlines import write_deadline
+from distlog.server.deadlines import catch_up, write_deadline
 
 # API, first and last version, i16 each.
 VERSIONS = struct.Struct(">hhh")
@@ -77,6 +77,8 @@ class KafkaClusterService:
             code = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
         else:
             try:
+                # A follower forwards this request, and the leader does not check it again.
+                await request.caller.catch_up(catch_up(self._log, self._limits.read_timeout_s))
                 access = request.caller.enter(request.api)
                 if access is not None:
                     await access.check_some()

@@ -37,6 +37,7 @@ from distlog.kafka.reading import (
     DescribedResource,
 )
 from distlog.kafka.topic_changes import TopicChanges, TopicRefused, together
+from distlog.security.operations import Operation
 from distlog.server.deadlines import confirm
 from distlog.server.gate import Access
 from distlog.state.settings import (
@@ -437,9 +438,9 @@ class ConfigService:
     async def describe(self, request: Request) -> Sequence[bytes]:
         """Return the answer to a DescribeConfigs."""
         body: DescribeConfigs = request.body
-        encoding, access = request.encoding, request.caller.enter(request.api)
         cluster = cluster_of(self._log, self._limits)
         unproven = await self._unproven()
+        encoding, access = request.encoding, request.caller.enter(request.api)
         parts = [INT32.pack(request.correlation_id), encoding.end, NO_THROTTLE]
         parts.append(encoding.count(len(body.resources)))
         async for resource in paced(body.resources):
@@ -475,8 +476,8 @@ class ConfigService:
                 return KafkaRefusal(metadata_code_of(error), str(error))
             entries: KafkaRefusal | Sequence[ConfigEntry] = topic_entries(configuration, cluster)
         elif resource.kind == ConfigResource.BROKER:
-            need = apis.DESCRIBE_EVERYTHING
-            if refusal := cluster_refusal_of(request.caller.enter(request.api, need)):
+            operation = Operation.DESCRIBE_CLUSTER
+            if refusal := cluster_refusal_of(request.caller.enter(request.api, operation)):
                 return refusal
             entries = self._node_entries(resource.name, cluster)
         else:

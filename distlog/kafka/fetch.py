@@ -246,7 +246,7 @@ async def _check_again(access: Access, topics: Sequence[tuple[str, Sequence[Want
     async for name, partitions in paced(topics):
         code = _code_of_topic(name, access)
         for each in partitions if code else ():
-            each.code = code
+            each.code, each.start_offset, each.high_watermark = code, -1, -1
 
 
 def fetch_answer(

@@ -40,7 +40,6 @@ from distlog.groups.classic import (
 from distlog.groups.consumer_protocol import Partition
 from distlog.groups.limits import SESSIONS
 from distlog.groups.stored import NAME_SIZE_MAX, CommittedOffset
-from distlog.kafka.apis import CONSUME_TOPIC, DESCRIBE_TOPIC
 from distlog.kafka.connection import Request
 from distlog.kafka.encoding import INT16, INT32, INT64, NO_THROTTLE
 from distlog.kafka.error_codes import Code, code_of, group_code_of
@@ -62,7 +61,6 @@ from distlog.kafka.reading import (
     SyncGroup,
 )
 from distlog.kafka.topic_changes import together
-from distlog.security.policy import group_resource
 from distlog.server.deadlines import (
     confirm_leadership,
     confirmed_refusal,
@@ -312,7 +310,7 @@ class GroupOffsetsService:
         The returned coroutine must end before the next request of the connection begins.
         """
         body: OffsetCommit = request.body
-        access = request.caller.enter(request.api, CONSUME_TOPIC)
+        access = request.caller.enter(request.api)
         if len(body.topics) > ELEMENTS_PER_STEP:
             return self._commit_in_steps(request, access)
         refused = {name: _refusal_of(name, access) for name, _ in body.topics}
@@ -391,7 +389,7 @@ class GroupOffsetsService:
 
     async def _committed(self, request: Request, wanted: FetchedGroup) -> Fetched:
         """Return the committed offsets of a group, for topics that the client may describe."""
-        access = request.caller.enter(request.api, DESCRIBE_TOPIC)
+        access = request.caller.enter(request.api)
         topics = [
             (name, each, _refusal_of(name, access))
             async for name, each in paced(wanted.topics or ())
@@ -422,10 +420,13 @@ class GroupOffsetsService:
         """Return the answer to an OffsetDelete."""
         body: OffsetDelete = request.body
         encoding = request.encoding
-        partitions = [Partition(*each) for each in _partitions(body.topics)]
+        refusals: dict[str, int] = {}
         code, errors, access, outcome = 0, list[DistlogError | None](), None, DONE
         try:
             access = check_group(request, body.group)
+            refusals = {name: _refusal_of(name, access) async for name, _ in paced(body.topics)}
+            named = _partitions(body.topics)
+            partitions = [Partition(name, number) for name, number in named if not refusals[name]]
             async with write_deadline(self._limits.write_timeout_s):
                 errors = await self._log.groups.delete_offsets(body.group, partitions)
         except DistlogError as error:
@@ -440,11 +441,11 @@ class GroupOffsetsService:
         for name, numbers in body.topics:
             parts += encoding.text(name), encoding.count(len(numbers))
             for number in numbers:
-                refused = next(outcomes)
+                refused = None if refusals[name] else next(outcomes)
                 # Members of the group read the topic.
                 is_read = isinstance(refused, InvalidRequest)
                 found = Code.GROUP_SUBSCRIBED_TO_TOPIC if is_read else _code_of_offset(refused)
-                parts.append(PARTITION.pack(number, request.note(found)))
+                parts.append(PARTITION.pack(number, request.note(refusals[name] or found)))
         return (b"".join(parts),)
 
 
@@ -453,7 +454,7 @@ def _partitions(topics: Sequence[tuple[str, Sequence[int]]]) -> list[tuple[str, 
 
 
 def _refusal_of(topic: str, access: Access | None) -> int:
-    """Return the error for a topic; 0: the policy allows the commit."""
+    """Return the error for a topic; 0: the policy allows the request."""
     refusal = refusal_of(topic, access)
     if refusal is None:
         return 0
@@ -582,7 +583,7 @@ class GroupListingService:
         groups = self._log.groups.list()
         if access is None:
             return groups
-        return [each async for each in paced(groups) if access.allows(group_resource(each.name))]
+        return [each async for each in paced(groups) if access.allows_group(each.name)]
 
     async def describe(self, request: Request) -> Sequence[bytes]:
         """Return the answer to a DescribeGroups."""

@@ -40,6 +40,7 @@ from distlog.kafka.offsets import OffsetsService
 from distlog.kafka.produce import ProduceService
 from distlog.kafka.users import UsersService
 from distlog.runtime import Clock, Network, Worker
+from distlog.server.deadlines import catch_up
 from distlog.server.gate import Gate
 from distlog.server.write_room import WriteRoom
 from distlog.tracing.spans import NO_TRACER, SERVED, Tracer
@@ -233,6 +234,9 @@ class KafkaListener:
             # This runs in its own task, so nothing else sees the value.
             request.span = traced.begin(self._tracer, request)
             SERVED.set(request.span)
+        if request.api.operation.is_administrative:
+            catching_up = catch_up(self._log, self.limits.read_timeout_s)
+            await request.caller.begin_administration(catching_up)
         return await self._replies[request.api.key](request)
 
 

@@ -19,7 +19,6 @@ from distlog.block import crc32c
 from distlog.consensus.replicated_log import ReplicatedLog
 from distlog.consensus.status import ClusterNodes
 from distlog.errors import DistlogError, NoLeader, TopicExists
-from distlog.kafka.apis import CREATE_TOPIC
 from distlog.kafka.connection import Request
 from distlog.kafka.encoding import INT8, INT16, INT32, NO_THROTTLE, Encoding
 from distlog.kafka.error_codes import Code, code_of
@@ -32,6 +31,7 @@ from distlog.kafka.reading import (
     ListConfigResources,
     Metadata,
 )
+from distlog.security.operations import Operation
 from distlog.server.deadlines import confirm, confirm_if_possible, write_deadline
 from distlog.server.gate import DONE, QUESTIONS_PER_STEP, Access
 
@@ -154,10 +154,10 @@ class MetadataService:
 
     async def describe_topic_partitions(self, request: Request) -> Sequence[bytes]:
         """Return the answer to a DescribeTopicPartitions: topics by name, and the start of the next answer."""
-        access = request.caller.enter(request.api)
         body: DescribeTopicPartitions = request.body
         first_topic, first_partition = body.cursor or ("", 0)
         await confirm_if_possible(self._log, self._limits.read_timeout_s)
+        access = request.caller.enter(request.api)
         if body.names is None:
             topics = await self._all_topics(access)
         else:
@@ -233,9 +233,14 @@ class MetadataService:
     ) -> None:
         """Create missing topics if the client wants that.  Confirm first that the cluster does not have them."""
         try:
-            await confirm(self._log, self._limits.read_timeout_s)
+            await request.caller.catch_up(confirm(self._log, self._limits.read_timeout_s))
+            # The node may have got other rules, too.
+            access = request.caller.enter(request.api)
             async for topic in paced(missing):
-                self._look_again(topic)
+                if access is None or access.allows(topic.name or ""):
+                    self._look_again(topic)
+                else:
+                    topic.code = Code.TOPIC_AUTHORIZATION_FAILED
             if not may_create:
                 return
             created_count = 0
@@ -252,7 +257,7 @@ class MetadataService:
 
     async def _create(self, request: Request, topic: KnownTopic) -> None:
         assert topic.name is not None, "a topic is created by its name"
-        access = request.caller.enter(request.api, CREATE_TOPIC)
+        access = request.caller.enter(request.api, Operation.CREATE_TOPIC)
         if access is not None and (refusal := refusal_of(topic.name, access)):
             topic.code = refusal.code
             return

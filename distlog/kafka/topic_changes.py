@@ -11,13 +11,11 @@ from distlog.errors import DistlogError, NotLeader
 from distlog.kafka.connection import Request
 from distlog.kafka.error_codes import Code, controller_code_of
 from distlog.kafka.limits import KafkaLimits
-from distlog.kafka.permission import refusal_of
-from distlog.server.deadlines import confirm, write_deadline
+from distlog.kafka.permission import CodeOf, refusal_of
+from distlog.server.deadlines import write_deadline
 from distlog.server.gate import DONE
 
 TOO_MANY = "the topics before it have taken all the time: name fewer in one request"
-# Returns the error code of a topic for an error of distlog.
-CodeOf = Callable[[DistlogError], Code]
 
 
 class TopicRefused(Exception):
@@ -46,10 +44,10 @@ class TopicChanges:
     ) -> tuple[int, str | None]:
         """Run `action` for a topic if the policy allows it; return the error code and its text.
 
-        Before `action`, this node knows every acknowledged change.  It also leads, unless clients send the request to any node.
+        The node has caught up at the start of the request.  Before `action` it also leads, unless clients send the request to any node.
         """
         access = request.caller.enter(request.api)
-        if refusal := refusal_of(topic, access):
+        if refusal := refusal_of(topic, access, code_of_error):
             return request.note(refusal.code), refusal.problem
         code, problem, outcome = Code.NONE, None, DONE
         ends_at_s = request.began_at_s + self._limits.write_timeout_s
@@ -59,7 +57,6 @@ class TopicChanges:
             async with write_deadline(self._limits.write_timeout_s):
                 if not at_any_node and not self._log.is_leader:
                     raise NotLeader(leader_id=self._log.nodes().leader_id, leader_address="")
-                await confirm(self._log, self._limits.read_timeout_s)
                 await action()
         except TopicRefused as error:
             code, problem, outcome = error.code, str(error), error.code.name

@@ -22,7 +22,7 @@ TRACED = (apis.PRODUCE, apis.INIT_PRODUCER_ID, apis.LIST_OFFSETS, apis.DESCRIBE_
 def begin(tracer: Tracer, request: Request) -> Span | None:
     """Begin the span of a request; None: it has none, or is not sampled."""
     api = request.api
-    if not api.need.is_administrative and api.key not in TRACED:
+    if not api.operation.is_administrative and api.key not in TRACED:
         return None
     method = {"rpc.system.name": "kafka", "rpc.method": api.name}
     return tracer.begin(f"kafka/{api.name}", SpanKind.SERVER, None, method)

@@ -15,7 +15,7 @@ from distlog.kafka.permission import cluster_refusal_of
 from distlog.kafka.reading import AlterUsers, Deletion, DescribeUsers, Upsertion
 from distlog.security.passwords import Mechanism, credential_of
 from distlog.security.users import StoredUser
-from distlog.server.deadlines import confirm, write_deadline
+from distlog.server.deadlines import write_deadline
 from distlog.server.gate import DONE
 
 MECHANISMS = tuple(Mechanism)
@@ -33,13 +33,7 @@ class UsersService:
         body: DescribeUsers = request.body
         refusal = cluster_refusal_of(request.caller.enter(request.api))
         code, problem = refusal or (Code.NONE, None)
-        rows: list[bytes] = []
-        if refusal is None:
-            try:
-                await confirm(self._log, self._limits.read_timeout_s)
-                rows = self._described(request, body)
-            except DistlogError as error:
-                code, problem = controller_code_of(error), str(error)
+        rows = [] if refusal else self._described(request, body)
         encoding = request.encoding
         parts = [INT32.pack(request.correlation_id), encoding.end, NO_THROTTLE]
         parts += INT16.pack(request.note(code)), encoding.text_or_null(problem)

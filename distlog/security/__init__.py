@@ -8,6 +8,7 @@
     subject        the name of a caller, from the client's certificate
     issue          makes certificates for testing: `distlog certs`
     policy         the rules as values, which are replicated or come from a file (policy_file, policy_rows)
+    operations     the table of what clients can ask for, and the rights that each operation needs
     deciding       asks Casbin; authorizer: the present policy, with a cache of its decisions
     users          users with passwords: passwords has their stored credentials, scram and logins check them
     audit          logs denied and administrative calls; rotated_file: the files of this log

@@ -41,6 +41,10 @@ class Authorizer:
         self._decider = decider
         self.administrators = frozenset(administrators)
         self.file = file
+        # The node has not caught up since its start, so the cluster may have rules or users that it lacks.  It decides nothing.
+        self.is_behind = False
+        # It is behind only because it has not joined its cluster yet, and nothing suggests that the cluster has rules or users.
+        self.is_joining = False
         self._answers: dict[Question, bool] = {}
         # Called after the policy has changed.
         self.changed: list[Callable[[], None]] = []
@@ -52,21 +56,21 @@ class Authorizer:
 
     @property
     def is_known(self) -> bool:
-        return self._decider is not None
+        return self._decider is not None and not self.is_behind
 
     @property
     def is_open(self) -> bool:
         """Tell whether there is no policy, so that everybody may do everything."""
-        return self._decider is not None and self._decider.is_empty
+        return self._decider is not None and self._decider.is_empty and not self.is_behind
 
     @property
     def answer_count(self) -> int:
         """Return the number of cached decisions."""
         return len(self._answers)
 
-    def replace(self, decider: Decider) -> None:
-        """Replace the policy, clear the cache, and make open streams check their rights again."""
-        self._decider = decider
+    def replace(self, decider: Decider | None) -> None:
+        """Replace the policy, clear the cache, and make open streams check their rights again.  None: only `is_behind` has changed."""
+        self._decider = decider or self._decider
         self._answers.clear()
         for callback in self.changed:
             callback()
@@ -97,7 +101,7 @@ class Authorizer:
         subject, action, topic = question
         if subject in self.administrators:
             return True
-        if self._decider is None:
+        if self._decider is None or self.is_behind:
             problem = "this node does not know the access rules yet"
             raise NoLeader(problem=problem, retry_delay_s=UNKNOWN_RETRY_DELAY_S)
         return self._decider.is_empty or self._decider.decide(subject, action, topic)

@@ -15,6 +15,7 @@ from distlog.errors import ConfigurationInvalid
 from distlog.security.policy import (
     ANY,
     CLUSTER,
+    GROUP,
     TOPICS,
     Action,
     Permission,
@@ -50,6 +51,8 @@ SUBJECT_COUNT_MAX = 256
 ROW_COUNT_MAX = 1000
 # Rebuild Casbin with a model of the operator after this many questions, because it never forgets a name.
 QUESTION_COUNT_MAX = 10_000
+# These patterns mean topics, but a model that compares prefixes would match every `group:NAME` with them.
+TOPIC_PREFIXES = frozenset(GROUP[:length] + ANY for length in range(1, len(GROUP)))
 
 
 class Decider(Protocol):
@@ -109,22 +112,29 @@ class ModelDecider:
             problem = f"has {len(rows)} rules, but the limit is {ROW_COUNT_MAX}"
             raise ConfigurationInvalid(key="--acl-policy", problem=problem)
         try:
-            self._enforcer = enforcer(model, rows)
+            self._build()
             # Ask once, so that an invalid matcher is found now.
             self._enforcer.enforce("", ANY, str(Action.DESCRIBE))
         except Exception as error:
             problem = f"Casbin refuses the model or the policy: {type(error).__name__}: {error}"
             raise ConfigurationInvalid(key="--acl-model", problem=problem) from error
 
+    def _build(self) -> None:
+        self._enforcer = self._group_enforcer = enforcer(self._model, self._rows)
+        rows = [row for row in self._rows if TOPIC_PREFIXES.isdisjoint(row)]
+        if len(rows) < len(self._rows):
+            self._group_enforcer = enforcer(self._model, rows)
+
     def decide(self, subject: str, action: Action, topic: str) -> bool:
         self._asked_count += 1
         if self._asked_count > QUESTION_COUNT_MAX:
             self._asked_count = 1
-            self._enforcer = enforcer(self._model, self._rows)
+            self._build()
         # Models for the first release do not know `create`.
         actions = (*INCLUDING.get(action, ()), action)
+        chosen = self._group_enforcer if is_group(topic) else self._enforcer
         try:
-            return any(self._enforcer.enforce(subject, topic, str(each)) for each in actions)
+            return any(chosen.enforce(subject, topic, str(each)) for each in actions)
         except Exception:
             # A matcher of the operator can fail in any way.  Deny what it cannot decide.
             if not self._has_failed:

@@ -71,6 +71,11 @@ class RoleMembership:
 Rule = Permission | RoleMembership
 
 
+def topic_resource(name: str) -> str:
+    """Return the resource for a topic that a client names.  No name can stand for a group or for the cluster."""
+    return TOPICS[:-1] + name if name == ANY or ":" in name else name
+
+
 def group_resource(name: str) -> str:
     """Return the resource for a consumer group, to use in place of a topic."""
     return GROUP + name

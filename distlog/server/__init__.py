@@ -3,7 +3,7 @@
     listen            binds the address, builds gRPC's servers, and stops them; connections warns when a server refuses new ones
     services          all services without an address: a program with an embedded node calls them directly
       calls           runs every call: finds its handler, turns errors into statuses, logs internal errors, ends streams at a stop
-        gate          finds out who calls, and checks that against the policy; NEEDS has the permission for each call
+        gate          finds out who calls, and checks that against the policy; rpc_operations names the operation of each call
       log_service     the service log.v1.Log
         produce       Produce, ProduceStream and ProduceBatch
         consume       Consume, ConsumeStream and ConsumeBatch; unread limits the memory for clients that read slowly
@@ -28,7 +28,7 @@ Invariants
 - A tail holds at most one read in memory.  A slow reader delays only its own reads.
 - A waiting tail is one future: it needs no timer, no polling and no processor time.
 - gRPC cancels a call when its client left or its deadline passed.  Its proposal goes on, since it may be in an entry already.
-- A call without a row in `NEEDS` is not served.  Before the gate has passed a call, nothing but the name of its topic is read.
+- A call without a row in `rpc_operations` is not served.  The gate reads only the names of its topics and its group.
 
 Deliberately absent: interceptors and registered methods (each takes time in every call), forwarding of writes to the leader, and gRPC
 retries.

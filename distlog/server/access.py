@@ -1,5 +1,7 @@
 """Reads and changes the cluster's policy and its users.
 
+All these calls are administrative, so the node has caught up with the leader and checked the caller before they begin.
+
 Clients of both protocols change the policy through `PolicyChanges`.  A change that takes this permission from its own caller is nearly
 always a mistake, so the node refuses it unless the caller insists.  The replicated state has no such rule: it does not know who calls.
 """
@@ -27,7 +29,7 @@ from distlog.security.policy import (
     rule_of,
 )
 from distlog.security.users import StoredUser
-from distlog.server.deadlines import read_deadline, write_deadline
+from distlog.server.deadlines import write_deadline
 from distlog.server.limits import ServerLimits
 from distlog.state.results import PolicyChanged
 
@@ -96,16 +98,17 @@ class PolicyCalls:
     def __init__(self, log: ReplicatedLog, limits: ServerLimits, authorizer: Authorizer) -> None:
         self._log = log
         self._limits = limits
+        self._authorizer = authorizer
         self._changes = PolicyChanges(log.policy, authorizer)
 
-    async def get(self) -> log_pb2.GetPolicyResponse:
-        """Return the replicated policy, with every change that was acknowledged before the call.
+    @property
+    def is_joining(self) -> bool:
+        """As `Authorizer.is_joining`: nobody may see topics yet."""
+        return self._authorizer.is_joining
 
-        Raises InvalidRequest if this node reads its policy from a file, NoLeader when nobody can confirm that this is the latest one.
-        """
+    async def get(self) -> log_pb2.GetPolicyResponse:
+        """Return the replicated policy.  Raises InvalidRequest if this node reads its policy from a file."""
         self._changes.require_replicated()
-        async with read_deadline(self._limits.read_timeout_s):
-            await self._log.policy.learn()
         return log_pb2.GetPolicyResponse(
             rules=[rule_message(rule) for rule in self._log.policy.current.rules]
         )
@@ -180,9 +183,7 @@ class UserCalls:
     async def list(
         self, request: log_pb2.ListUsersRequest, context: Any
     ) -> log_pb2.ListUsersResponse:
-        """List the users, with every change that was acknowledged before the call."""
-        async with read_deadline(self._limits.read_timeout_s):
-            await self._log.users.learn()
+        """List the users."""
         return log_pb2.ListUsersResponse(
             users=[
                 log_pb2.UserDescription(

@@ -18,7 +18,7 @@ from distlog.security.authorizer import Authorizer
 from distlog.security.certificates import names_in_pem
 from distlog.security.deciding import PolicyDecider
 from distlog.security.files import FileReader
-from distlog.security.logins import Logins
+from distlog.security.logins import KnownUsers, Logins
 from distlog.security.peer_name import NODE, peer_name_problem
 from distlog.security.policy_file import PolicyFile
 from distlog.server.gate import Gate
@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 # Between two looks at the policy file.
 FILE_INTERVAL_S = 1.0
 LEARN_TIMEOUT_S = 5.0
-LEARN_PAUSE_S = 0.2
+LEARN_PAUSE_S = 0.05
 OPEN_WARNING = (
     "there is no policy: whoever can connect may do everything; if that is not meant, begin with "
     "`distlog acl add NAME administer '*'`"
@@ -47,7 +47,7 @@ class AuthorizationSettings:
     policy_path: str = ""
     # "": the model of deciding.py.
     model_path: str = ""
-    # Nothing is allowed until the replicated policy is known.
+    # Nothing is allowed until the node has caught up, even if it knows no rule and no user.
     is_strict: bool = False
     administrators: tuple[str, ...] = ()
     # The name in certificates of nodes (--tls-peer-name); "": clients may have such names, too.
@@ -84,22 +84,24 @@ class Authorization:
             decider, administrators=settings.administrators, file=settings.policy_path
         )
         self.gate = Gate(self.authorizer, audit, random_bytes, self._is_node, logins)
-        self._following: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
         self._has_warned = False
 
     def start(self) -> None:
         """Follow changes of the policy from now on.  Raises ConfigurationInvalid if the cluster has one and the node a file."""
+        loop = asyncio.get_running_loop()
         if self._file is None:
-            following = follow_policy(
-                self._policy, self.authorizer, is_strict=self._settings.is_strict
-            )
             self.authorizer.changed.append(self._warn_if_open)
         else:
             if self._policy.current.rules:
                 raise ConfigurationInvalid(key="--acl-policy", problem=BOTH)
             self._policy.changed.append(self._complain_of_both)
-            following = self._watch(self._file)
-        self._following = asyncio.get_running_loop().create_task(following)
+            self._tasks.append(loop.create_task(self._watch(self._file)))
+        users = None if self.gate.logins is None else self.gate.logins.users
+        following = follow_policy(
+            self._policy, self.authorizer, is_strict=self._settings.is_strict, users=users
+        )
+        self._tasks.append(loop.create_task(following))
 
     @property
     def decision_counts(self) -> Mapping[tuple[str, str], int]:
@@ -122,8 +124,8 @@ class Authorization:
 
     async def stop(self, timeout_s: float = CLOSE_TIMEOUT_S) -> bool:
         """Stop, and write the rest of the audit log; return False if its disk did not take it in time."""
-        if self._following is not None:
-            self._following.cancel()
+        for task in self._tasks:
+            task.cancel()
         return await self._audit.close(timeout_s)
 
     def _is_node(self, certificate: bytes, node_id: str) -> bool:
@@ -149,26 +151,39 @@ class Authorization:
 
 
 async def follow_policy(
-    policy: ReplicatedPolicy, authorizer: Authorizer, *, is_strict: bool
+    policy: ReplicatedPolicy,
+    authorizer: Authorizer,
+    *,
+    is_strict: bool,
+    users: KnownUsers | None = None,
 ) -> None:
-    """Put the replicated policy into force on this node, and every change of it.  Returns once the node knows the policy.
+    """Put the replicated policy into force on this node, and every change of it.  Returns once the node has caught up.
 
-    A node that starts knows an old policy, or none.  An old one is in force until the node has caught up.  No policy means that everybody
-    may do everything.  If `is_strict`, the node allows nothing until the leader has confirmed that there is none.
+    A node that starts has old rules and users, or none, so it decides nothing until it has caught up.  The exception keeps local reads
+    available in an open cluster: the node is a member, knows no rule and no user, and is not `is_strict`.
     """
-    is_learned = not is_strict
 
     def use() -> None:
-        if is_learned or policy.current.rules:
-            authorizer.replace(PolicyDecider(policy.current))
+        seems_open = not (is_strict or policy.current.rules or (users is not None and len(users)))
+        # The rules of a file are never behind.
+        is_member = bool(authorizer.file) or policy.has_joined()
+        authorizer.is_behind = not (policy.has_caught_up or (seems_open and is_member))
+        authorizer.is_joining = authorizer.is_behind and seems_open
+        authorizer.replace(None if authorizer.file else PolicyDecider(policy.current))
+
+    def use_until_caught_up() -> None:
+        if not policy.has_caught_up:
+            use()
 
     policy.changed.append(use)
+    if users is not None:
+        users.changed.append(use_until_caught_up)
     use()
-    while not is_learned:
+    while not policy.has_caught_up:
         try:
             async with asyncio.timeout(LEARN_TIMEOUT_S):
                 await policy.learn()
-            is_learned = True
         except (DistlogError, TimeoutError):
+            if authorizer.is_joining and policy.has_joined():
+                use()
             await asyncio.sleep(LEARN_PAUSE_S)
-    use()

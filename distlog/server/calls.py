@@ -14,7 +14,7 @@ import contextlib
 import logging
 import re
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -26,13 +26,22 @@ from google.protobuf.message_factory import GetMessageClass
 
 from distlog.api.status import CODES, status_of
 from distlog.consensus.replicated_log import STOP_RETRY_DELAY_S
-from distlog.errors import DistlogError, InternalError, Overloaded, ShuttingDown
+from distlog.errors import DistlogError, InternalError, NoLeader, Overloaded, ShuttingDown
 from distlog.groups.stored import check_group_name
 from distlog.measures import DURATIONS_S, Histogram
-from distlog.security.policy import group_resource
-from distlog.server.deadlines import expire_now
-from distlog.server.gate import CANCELLED, DONE, NEEDS, Access, Gate, On
-from distlog.server.requests import as_named, check_topic, parse
+from distlog.security.operations import On, Operation
+from distlog.server.deadlines import RETRY_DELAY_S, expire_now
+from distlog.server.gate import CANCELLED, DONE, Access, Gate
+from distlog.server.requests import as_named, check_count, check_topic, parse
+from distlog.server.rpc_operations import (
+    GROUP_TOPICS,
+    LEAVE,
+    OPERATIONS,
+    REMOVE_MEMBER,
+    STATUS,
+    WITH_ACCESS,
+    operation_of,
+)
 from distlog.server.traced import begin_call, end_call, is_traced
 from distlog.tracing.spans import NO_TRACER, Tracer
 
@@ -44,6 +53,10 @@ CODE_OK, CODE_CANCELLED = grpc.StatusCode.OK.name, grpc.StatusCode.CANCELLED.nam
 UNEXPECTED = (grpc.StatusCode.INTERNAL.name, grpc.StatusCode.DATA_LOSS.name)
 # Streams whose service serializes its messages itself: they are large, and this makes fewer copies.
 ANSWERED_IN_BYTES = ("ConsumeBatch",)
+# These calls change nothing, and may catch up with the leader while they run.
+READS = (Operation.READ_RECORDS, Operation.DESCRIBE_TOPIC, Operation.DESCRIBE_CLUSTER)
+# A node that is asked to leave waits this long for the end of an election.
+LEAVE_WAIT_S = 10.0
 
 # handler(request, context).  A handler that reads a stream of requests gets an Access instead of a request, and checks each one with it.
 Handler = Callable[[Any, Any], Awaitable[Any]]
@@ -75,9 +88,14 @@ class Calls:
         random_bytes: Callable[[int], bytes],
         now: Callable[[], float],
         gate: Gate,
+        catch_up: Callable[[], Awaitable[None]],
         tracer: Tracer = NO_TRACER,
     ) -> None:
-        """now(): a clock in seconds that never goes back.  gate: checks each call before its handler runs."""
+        """now(): a clock in seconds that never goes back.  gate: checks each call before its handler runs.
+
+        catch_up(): returns when this node has the present rules and users; raises NoLeader.
+        """
+        self._catch_up = catch_up
         self._random_bytes = random_bytes
         self._now = now
         self._gate = gate
@@ -146,11 +164,13 @@ class Calls:
         request_class: type[Message] | None,
         while_stopping: bool,
     ) -> Handler:
-        name, need, is_stream = method.full_name, NEEDS[method.full_name], method.server_streaming
+        name, is_stream = method.full_name, method.server_streaming
+        operation, gate = OPERATIONS[name], self._gate
         stats = self.ended[name] = CallStats(is_stream=is_stream)
         traced = is_traced(self._tracer, method)
         # Streams are checked again when the policy changes, and the audit log has administrative calls.
-        is_always_checked = need.action is not None and (is_stream or need.is_administrative)
+        is_always_checked = is_stream or operation.is_administrative
+        is_read, takes_access = operation in READS, name in WITH_ACCESS
 
         async def guarded(data: Any, context: Any) -> Any:
             span = begin_call(self._tracer, method, context) if traced else None
@@ -162,12 +182,15 @@ class Calls:
                 if self.stopping and not while_stopping:
                     raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
                 request = None if request_class is None else parse(request_class, data)
-                if is_always_checked or not self._gate.admits_all:
-                    access = await self._gate.admit(name, need, context, is_stream=is_stream)
-                if access is None:
-                    answer = await handler(request, context)
-                else:
+                if is_always_checked or not gate.admits_all:
+                    access = await self._admit(name, request, context, is_stream=is_stream)
+                if access is not None:
                     answer = await _checked(access, handler, request, context)
+                else:
+                    was_open = is_read and gate.is_open
+                    answer = await handler(request, None if takes_access else context)
+                    if was_open and not gate.is_open:
+                        raise NoLeader("the first access rules have just arrived", RETRY_DELAY_S)
                 code, outcome = CODE_OK, DONE
                 return answer
             except DistlogError as error:
@@ -199,6 +222,27 @@ class Calls:
 
         return guarded
 
+    async def _admit(
+        self, method: str, request: Any, context: Any, *, is_stream: bool
+    ) -> Access | None:
+        """As `Gate.admit`.  Before an administrative call the node catches up, so that it decides by the present rules and users."""
+        operation = operation_of(method, request)
+        if operation.is_administrative:
+            gives_up_at_s = self._now() + LEAVE_WAIT_S
+            while True:
+                try:
+                    await self._catch_up()
+                    break
+                except NoLeader:
+                    # Clients repeat all other calls at another node.
+                    if method != LEAVE or self.stopping or self._now() >= gives_up_at_s:
+                        raise
+                await asyncio.sleep(RETRY_DELAY_S)
+        elif method == STATUS and self._gate.authorizer.is_joining:
+            # Operators must see why a node does not join.  The response has no topics yet.
+            return None
+        return await self._gate.admit(method, operation, context, is_stream=is_stream)
+
     async def _refuse(self, context: Any, error: DistlogError) -> None:
         self.refused[error.reason] += 1
         status = status_of(error)
@@ -216,35 +260,39 @@ class Calls:
 
 async def _checked(access: Access, handler: Handler, request: Any, context: Any) -> Any:
     """Run a handler if the policy allows its call; a stream runs only as long as that holds."""
-    on = access.need.on
-    if on is On.EACH_TOPIC:
+    if request is None:
         return await handler(access, context)
-    if on is On.EACH_GROUP:
-        answer = await handler(request, context)
-        await access.leave_out(answer.groups, lambda each: group_resource(each.group))
-        return answer
-    if on is On.POLICY:
-        access.check()
-        return await handler(request, access)
-    if on is On.SOME_TOPIC:
-        await access.check_some()
-    elif on is On.CLUSTER:
-        access.check()
-    elif on is On.GROUP:
+    method, rights = access.method, access.operation.rights
+    if On.GROUP in rights:
         check_group_name(request.group)
-        access.check(group_resource(request.group))
-    elif on is On.MEMBER:
-        if not access.is_node(request.node_id):
-            access.check()
-    else:
+        access.check_group(request.group)
+        if On.TOPIC in rights:
+            await access.check_each(_named_topics(GROUP_TOPICS[method](request)))
+    elif On.TOPIC in rights:
         check_topic(request.topic)
         access.check(request.topic)
+    elif On.SOME_TOPIC in rights:
+        await access.check_some()
+    elif On.CLUSTER in rights and not (method == REMOVE_MEMBER and access.is_node(request.node_id)):
+        # A node that leaves needs no permission to have itself removed.
+        access.check_cluster()
+    if method in WITH_ACCESS:
+        context = access
     if not access.is_stream:
         answer = await handler(request, context)
         access.check_answer()
         return answer
     async with access.watched():
         return await handler(request, context)
+
+
+def _named_topics(elements: Sequence[Any]) -> Collection[str]:
+    """Return each topic of a request about a group once.  Raises InvalidRequest."""
+    check_count("partitions", elements)
+    names = dict.fromkeys(each if isinstance(each, str) else each.topic for each in elements)
+    for name in names:
+        check_topic(name)
+    return names
 
 
 class OpenStreams:

@@ -100,7 +100,8 @@ class ClusterService:
         add_about(response, self._about())
         # A node that waits for its cluster, or gets a copy of the state, has no topics.
         with contextlib.suppress(NoLeader):
-            await self._add_topics(response)
+            if not self._policy.is_joining:
+                await self._add_topics(response)
         return response
 
     async def _add_topics(

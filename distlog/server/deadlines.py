@@ -93,6 +93,15 @@ async def confirm(log: ReplicatedLog, timeout_s: float) -> None:
         raise _leader_unknown(timeout_s) from None
 
 
+async def catch_up(log: ReplicatedLog, timeout_s: float) -> None:
+    """As `confirm`, before a check of permissions: afterwards the node decides by the present rules and users.  Raises NoLeader."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            await log.policy.learn()
+    except TimeoutError:
+        raise _leader_unknown(timeout_s) from None
+
+
 async def confirm_leadership(log: ReplicatedLog, timeout_s: float) -> None:
     """As `confirm`, and this node has to lead.  Raises NotLeader, NoLeader."""
     if not log.is_leader and (leader_id := log.nodes().leader_id):

@@ -6,18 +6,14 @@
 
 Without a policy and without users, calls that answer once and administer nothing pass without any check (`Gate.admits_all`).
 
-`NEEDS` has a row for every rpc; a call without one is not served.  Calls that find the cluster need no permission: a client must find the
-leader before the leader can refuse it, health probes have no names, and a node that joins is not known yet.  None of these calls tells
-anything about topics.
+`security/operations.py` lists the rights that each operation needs.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, MutableSequence
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
-from enum import Enum
 from typing import Any, Protocol
 
 from distlog.api.login import told_login
@@ -25,7 +21,8 @@ from distlog.errors import DistlogError, NotAuthenticated, NotAuthorized
 from distlog.security.audit import DENIED
 from distlog.security.authorizer import Authorizer
 from distlog.security.logins import ACCEPTED, REFUSED, TOO_OPEN, Logins
-from distlog.security.policy import ANY, Action
+from distlog.security.operations import On, Operation
+from distlog.security.policy import ANY, CLUSTER, TOPICS, Action, group_resource, topic_resource
 from distlog.security.subject import (
     ANONYMOUS,
     certificate_of,
@@ -53,89 +50,6 @@ READING = (Action.CONSUME, Action.DESCRIBE)
 NAMELESS = "anonymous (the certificate has no usable name: docs/operate/security.md#certificates)"
 # As a metric names them.
 ALLOWED, DENIED_OUTCOME = "allowed", "denied"
-
-
-class On(Enum):
-    """The object of a call's action."""
-
-    CLUSTER = "the cluster"
-    TOPIC = "the topic that the request names"
-    EACH_TOPIC = "the topic of each request of the stream"
-    SOME_TOPIC = "any topic"
-    GROUP = "the consumer group that the request names"
-    EACH_GROUP = "each consumer group in the answer; the others are left out"
-    POLICY = "the policy of the cluster; no change may take this permission from its own caller"
-    MEMBER = "the cluster, unless the request names the calling node itself"
-
-
-@dataclass(frozen=True, slots=True)
-class Requirement:
-    """The permission that a call needs: an action on an object.  Without an action, everybody may call."""
-
-    action: Action | None = None
-    on: On = On.CLUSTER
-
-    @property
-    def is_administrative(self) -> bool:
-        return self.action in (Action.ADMINISTER, Action.CREATE)
-
-
-NOTHING = Requirement()
-DESCRIBE_CLUSTER = Requirement(Action.DESCRIBE)
-ADMINISTER_CLUSTER = Requirement(Action.ADMINISTER)
-CONSUME = Requirement(Action.CONSUME, On.TOPIC)
-DESCRIBE = Requirement(Action.DESCRIBE, On.TOPIC)
-ADMINISTER = Requirement(Action.ADMINISTER, On.TOPIC)
-CONSUME_GROUP = Requirement(Action.CONSUME, On.GROUP)
-DESCRIBE_GROUP = Requirement(Action.DESCRIBE, On.GROUP)
-ADMINISTER_GROUP = Requirement(Action.ADMINISTER, On.GROUP)
-
-NEEDS: dict[str, Requirement] = {
-    "log.v1.Log.Produce": Requirement(Action.PRODUCE, On.TOPIC),
-    "log.v1.Log.ProduceStream": Requirement(Action.PRODUCE, On.EACH_TOPIC),
-    "log.v1.Log.ProduceBatch": Requirement(Action.PRODUCE, On.EACH_TOPIC),
-    # A producer belongs to no topic.
-    "log.v1.Log.OpenProducer": Requirement(Action.PRODUCE, On.SOME_TOPIC),
-    "log.v1.Log.Consume": CONSUME,
-    "log.v1.Log.ConsumeStream": CONSUME,
-    "log.v1.Log.ConsumeBatch": CONSUME,
-    "log.v1.Log.OffsetForTime": DESCRIBE,
-    "log.v1.Log.GetServers": NOTHING,
-    # It names every topic.
-    "log.v1.Cluster.Status": DESCRIBE_CLUSTER,
-    "log.v1.Cluster.ListTopics": DESCRIBE_CLUSTER,
-    "log.v1.Cluster.DescribeTopic": DESCRIBE,
-    "log.v1.Cluster.CreateTopic": Requirement(Action.CREATE, On.TOPIC),
-    "log.v1.Cluster.ConfigureTopic": ADMINISTER,
-    "log.v1.Cluster.TrimTopic": ADMINISTER,
-    "log.v1.Cluster.AddPartitions": ADMINISTER,
-    "log.v1.Cluster.DeleteTopic": ADMINISTER,
-    "log.v1.Cluster.Members": NOTHING,
-    "log.v1.Cluster.TransferLeadership": ADMINISTER_CLUSTER,
-    "log.v1.Cluster.AddMember": ADMINISTER_CLUSTER,
-    # A node that leaves asks the leader to remove it.
-    "log.v1.Cluster.RemoveMember": Requirement(Action.ADMINISTER, On.MEMBER),
-    "log.v1.Cluster.SetTarget": ADMINISTER_CLUSTER,
-    "log.v1.Cluster.Leave": ADMINISTER_CLUSTER,
-    "log.v1.Cluster.GetPolicy": ADMINISTER_CLUSTER,
-    "log.v1.Cluster.ChangePolicy": Requirement(Action.ADMINISTER, On.POLICY),
-    "log.v1.Cluster.SetUser": ADMINISTER_CLUSTER,
-    "log.v1.Cluster.RemoveUser": ADMINISTER_CLUSTER,
-    "log.v1.Cluster.ListUsers": ADMINISTER_CLUSTER,
-    "log.v1.Groups.AttendGroup": CONSUME_GROUP,
-    "log.v1.Groups.LeaveGroup": CONSUME_GROUP,
-    "log.v1.Groups.CommitOffsets": CONSUME_GROUP,
-    "log.v1.Groups.FetchOffsets": CONSUME_GROUP,
-    "log.v1.Groups.ListGroups": Requirement(Action.DESCRIBE, On.EACH_GROUP),
-    "log.v1.Groups.DescribeGroup": DESCRIBE_GROUP,
-    "log.v1.Groups.DeleteGroup": ADMINISTER_GROUP,
-    "log.v1.Groups.DeleteOffsets": ADMINISTER_GROUP,
-    "log.v1.Groups.ResetOffsets": ADMINISTER_GROUP,
-    "grpc.health.v1.Health.Check": NOTHING,
-    "grpc.health.v1.Health.List": NOTHING,
-    "grpc.health.v1.Health.Watch": NOTHING,
-    "grpc.reflection.v1alpha.ServerReflection.ServerReflectionInfo": NOTHING,
-}
 
 
 class Audit(Protocol):
@@ -194,17 +108,17 @@ class Gate:
         self._is_looking_at_users = False
 
     async def admit(
-        self, method: str, need: Requirement, context: Any, *, is_stream: bool
+        self, method: str, operation: Operation, context: Any, *, is_stream: bool
     ) -> Access | None:
         """Find out who calls, and return what checks the call; None: it needs no check.
 
         Raises NotAuthenticated for a wrong password, after a delay that only this caller waits for, and as `Logins.check` does.
         """
-        if need.action is None:
+        if not operation.needs_permission:
             return None
         login = told_login(context.invocation_metadata() or ()) if self._has_users else None
         user = None if login is None else await self._log_in(login, method, context)
-        return self.enter(method, need, context, is_stream=is_stream, user=user)
+        return self.enter(method, operation, context, is_stream=is_stream, user=user)
 
     @property
     def _has_users(self) -> bool:
@@ -232,22 +146,22 @@ class Gate:
     def enter(
         self,
         method: str,
-        need: Requirement,
+        operation: Operation,
         context: Any,
         *,
         is_stream: bool,
         user: StoredUser | None = None,
     ) -> Access | None:
         """Return what checks a call; None: it needs no check.  user: who has logged in; None: the certificate names the caller."""
-        if need.action is None:
+        if not operation.needs_permission:
             return None
-        if self.is_open and not (is_stream or need.is_administrative):
+        if self.is_open and not (is_stream or operation.is_administrative):
             return None
         shown = context.auth_context()
         subject = subject_of(shown) if user is None else user.name
-        access = Access(self, method, need, subject, context.peer(), is_stream=is_stream)
+        access = Access(self, method, operation, subject, context.peer(), is_stream=is_stream)
         access.user = user
-        if need.on is On.MEMBER:
+        if operation is Operation.CHANGE_MEMBERS:
             access.certificate = certificate_of(shown)
         access.is_nameless = not access.subject and certificate_of(shown) != b""
         return access
@@ -341,12 +255,13 @@ class Access:
         "is_nameless",
         "is_stream",
         "method",
-        "need",
+        "operation",
         "peer",
         "refusal",
         "request_id",
         "subject",
         "topic",
+        "unconfirmed",
         "user",
     )
 
@@ -354,7 +269,7 @@ class Access:
         self,
         gate: Gate,
         method: str,
-        need: Requirement,
+        operation: Operation,
         subject: str,
         peer: str,
         *,
@@ -362,10 +277,10 @@ class Access:
     ) -> None:
         self._gate = gate
         self._changes_seen = gate.change_count
-        self.need = need
+        self.operation = operation
         self.is_stream = is_stream
-        # Topics that were allowed.
-        self._topics: set[str] = set()
+        # The resources that were allowed, each with its action.
+        self._topics: dict[str, Action] = {}
         self.method = method
         self.subject = subject
         self.peer = peer
@@ -375,41 +290,61 @@ class Access:
         self.is_nameless = False
         # None: nobody has logged in with a password.
         self.user: StoredUser | None = None
-        # The topic of the last check.
+        # The first resource that was allowed, for the audit log.
         self.topic = ANY
         self.request_id = ""
         # Why the call was refused.
         self.refusal: DistlogError | None = None
+        # Why the node could not catch up before this call.  Every check raises it.
+        self.unconfirmed: DistlogError | None = None
 
-    def check(self, topic: str = ANY) -> None:
-        """Return if the policy allows the call for `topic`.  Raises NotAuthorized, and NoLeader while the policy is unknown."""
-        gate, action, topic = self._gate, self.need.action, topic or DEFAULT_TOPIC
-        assert action is not None
+    def check(self, topic: str) -> None:
+        """Return if the policy allows the call for a topic.  Raises NotAuthorized, and NoLeader while the policy is unknown."""
+        action = self.operation.topic_action
+        assert action is not None, "the operation names no topic"
+        self._check(action, topic_resource(topic or DEFAULT_TOPIC))
+
+    async def check_each(self, topics: Iterable[str]) -> None:
+        """As `check`, for many topics, in several steps of the event loop."""
+        for count, topic in enumerate(topics, 1):
+            self.check(topic)
+            if count % QUESTIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+
+    def check_group(self, name: str) -> None:
+        """As `check`, for a consumer group."""
+        self._check(self.operation.rights[On.GROUP], group_resource(name))
+
+    def check_cluster(self) -> None:
+        """As `check`, for the cluster."""
+        self._check(self.operation.rights[On.CLUSTER], ANY)
+
+    def check_all_topics(self) -> None:
+        """As `check`, for all topics at once: the refusal names none of them."""
+        self._check(self.operation.rights[On.TOPIC], TOPICS)
+
+    def _check(self, action: Action, resource: str) -> None:
+        if self.unconfirmed is not None:
+            raise self.unconfirmed
+        gate = self._gate
         # A stream asks for each request: the answer holds until the policy changes.
-        is_known = topic in self._topics and self._changes_seen == gate.change_count
-        if not is_known and not gate.authorizer.is_allowed(self.subject, action, topic):
-            raise self._denied(topic)
+        is_known = resource in self._topics and self._changes_seen == gate.change_count
+        if not is_known and not gate.authorizer.is_allowed(self.subject, action, resource):
+            raise self._denied(action, resource)
         gate.decision_counts[action, ALLOWED] += 1
-        self.topic = topic
         if not is_known and len(self._topics) < STREAM_TOPIC_COUNT_MAX:
-            self._topics.add(topic)
+            self.topic = self.topic if self._topics else resource
+            self._topics[resource] = action
 
     def allows(self, topic: str) -> bool:
-        """Tell whether the policy allows the call for `topic`, without a record of it.  Raises NoLeader while the policy is unknown."""
-        action = self.need.action
-        assert action is not None
-        return self._gate.authorizer.is_allowed(self.subject, action, topic)
+        """Tell whether the response may show a topic, without a record of it.  Raises NoLeader while the policy is unknown."""
+        action = self.operation.rights.get(On.LISTED_TOPIC) or self.operation.rights[On.TOPIC]
+        return self._gate.authorizer.is_allowed(self.subject, action, topic_resource(topic))
 
-    async def leave_out(self, listed: MutableSequence[Any], named: Callable[[Any], str]) -> None:
-        """Remove from a list everything that the policy does not allow.  named(each): its name in a policy."""
-        allowed = []
-        for number, each in enumerate(listed, 1):
-            if self.allows(named(each)):
-                allowed.append(each)
-            if number % QUESTIONS_PER_STEP == 0:
-                await asyncio.sleep(0)
-        del listed[:]
-        listed.extend(allowed)
+    def allows_group(self, name: str) -> bool:
+        """As `allows`, for a consumer group."""
+        action = self.operation.rights[On.LISTED_GROUP]
+        return self._gate.authorizer.is_allowed(self.subject, action, group_resource(name))
 
     def is_node(self, node_id: str) -> bool:
         """Tell whether the caller is this node."""
@@ -417,19 +352,20 @@ class Access:
 
     async def check_some(self) -> None:
         """Return if the policy allows the call for at least one topic.  Raises NotAuthorized, and NoLeader."""
-        authorizer, action = self._gate.authorizer, self.need.action
-        assert action is not None
-        for topic in (ANY, *authorizer.topics(self.subject, action)):
+        authorizer, action = self._gate.authorizer, self.operation.rights[On.SOME_TOPIC]
+        # In a question, these two patterns mean the cluster.  The default topic stands for a rule about everything.
+        patterns = (p for p in authorizer.topics(self.subject, action) if p not in (ANY, CLUSTER))
+        for topic in (DEFAULT_TOPIC, *patterns):
             if authorizer.is_allowed(self.subject, action, topic):
                 self._gate.decision_counts[action, ALLOWED] += 1
                 return
             # An operator's model may have a thousand.
             await asyncio.sleep(0)
-        raise self._denied(ANY)
+        raise self._denied(action, ANY)
 
     @property
     def topics(self) -> tuple[str, ...]:
-        """The topics that were allowed, up to a limit."""
+        """The resources that were allowed, up to a limit."""
         return tuple(self._topics)
 
     @property
@@ -440,16 +376,17 @@ class Access:
     def check_again(self, topic: str) -> None:
         """As `check`, for one of `topics`; the error is kept, too."""
         try:
-            self.check(topic)
+            self._check(self._topics[topic], topic)
         except DistlogError as error:
             self.refusal = error
             raise
 
     def check_answer(self) -> None:
         """Check a call that reads again if the policy has changed since it began: it may have waited for its answer."""
-        if self.is_outdated and self.need.action in READING:
-            for topic in self.topics:
-                self.check(topic)
+        if self.is_outdated and not self.operation.is_administrative:
+            for resource, action in tuple(self._topics.items()):
+                if action in READING:
+                    self._check(action, resource)
 
     def watched(self) -> Any:
         """Return the context in which a stream runs: `Gate.watch`."""
@@ -457,15 +394,15 @@ class Access:
 
     def ended(self, outcome: str) -> None:
         """Record the end of an administrative call.  A denied one is recorded already."""
-        if self.need.is_administrative and outcome != NotAuthorized.reason:
+        if self.operation.is_administrative and outcome != NotAuthorized.reason:
             self._note(self.topic, outcome)
 
-    def _denied(self, topic: str) -> NotAuthorized:
-        self._gate.decision_counts[str(self.need.action), DENIED_OUTCOME] += 1
+    def _denied(self, action: Action, topic: str) -> NotAuthorized:
+        self._gate.decision_counts[action, DENIED_OUTCOME] += 1
         self._note(topic, DENIED)
         return NotAuthorized(
             subject=self.subject or (NAMELESS if self.is_nameless else "anonymous"),
-            action=str(self.need.action),
+            action=str(action),
             resource=topic,
             request_id=self.request_id,
         )

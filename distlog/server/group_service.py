@@ -29,9 +29,9 @@ from distlog.groups.limits import SESSIONS
 from distlog.groups.stored import NAME_SIZE_MAX, OUTSIDE, StoredMember, is_group_name
 from distlog.partitions import log_name
 from distlog.server.deadlines import read_deadline, write_deadline
-from distlog.server.gate import DEFAULT_TOPIC
+from distlog.server.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP, Access
 from distlog.server.limits import ServerLimits
-from distlog.server.requests import check_topic
+from distlog.server.requests import check_count, check_topic
 
 # Groups that are described in one step of the event loop.
 GROUPS_PER_STEP = 50
@@ -58,7 +58,7 @@ class GroupService:
             if not is_group_name(text) and (text or field == "member_id"):
                 problem = f"is 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters"
                 raise InvalidRequest(field, problem)
-        _check_count("topics", request.topics)
+        check_count("topics", request.topics)
         session_s = request.session_timeout_ms / 1000
         asked = AttendRequest(
             request.member_id,
@@ -102,7 +102,7 @@ class GroupService:
         self, request: log_pb2.CommitOffsetsRequest, context: Any
     ) -> log_pb2.CommitOffsetsResponse:
         """Commit the offsets of a group."""
-        _check_count("offsets", request.offsets)
+        check_count("offsets", request.offsets)
         offsets = [
             NewOffset(_topic(each.topic), each.partition, each.offset, metadata=each.metadata)
             for each in request.offsets
@@ -121,7 +121,7 @@ class GroupService:
         return log_pb2.CommitOffsetsResponse(refused=_refusals(partitions, errors))
 
     async def fetch_offsets(
-        self, request: log_pb2.FetchOffsetsRequest, context: Any
+        self, request: log_pb2.FetchOffsetsRequest, access: Access | None
     ) -> log_pb2.FetchOffsetsResponse:
         """Return the committed offsets of a group."""
         partitions, groups = _partitions(request.partitions), self._log.groups
@@ -135,6 +135,7 @@ class GroupService:
                 )
         async with read_deadline(self._limits.read_timeout_s):
             found = await groups.committed(request.group, partitions or None)
+        hidden = await _hidden_topics(access, (partition.topic for partition in found))
         return log_pb2.FetchOffsetsResponse(
             offsets=[
                 log_pb2.GroupOffset(
@@ -144,6 +145,7 @@ class GroupService:
                     metadata=committed.metadata,
                 )
                 for partition, committed in sorted(found.items())
+                if partition.topic not in hidden
             ]
         )
 
@@ -157,17 +159,17 @@ class GroupService:
         return log_pb2.DeleteOffsetsResponse(refused=_refusals(partitions, errors))
 
     async def reset_offsets(
-        self, request: log_pb2.ResetOffsetsRequest, context: Any
+        self, request: log_pb2.ResetOffsetsRequest, access: Access | None
     ) -> log_pb2.ResetOffsetsResponse:
         """Set other committed offsets for a group without members."""
         check_topic(request.topic)
-        _check_count("partitions", request.partitions)
+        check_count("partitions", request.partitions)
         target = request.WhichOneof("target")
         if target is None:
             raise InvalidRequest("target", "say where the group is to go on")
         async with write_deadline(self._limits.write_timeout_s):
             await self._log.confirm()
-            chosen = self._to_reset(request)
+            chosen = await self._to_reset(request, access)
             if target == "offset" and len(chosen) > 1:
                 problem = "each has offsets of its own: name one"
                 raise InvalidRequest("partitions", problem)
@@ -187,8 +189,10 @@ class GroupService:
                         raise error
         return log_pb2.ResetOffsetsResponse(resets=resets)
 
-    def _to_reset(self, request: log_pb2.ResetOffsetsRequest) -> Sequence[PartitionProgress]:
-        """Return the partitions of a request.  Raises GroupNotFound, GroupNotEmpty, TopicNotFound, PartitionNotFound."""
+    async def _to_reset(
+        self, request: log_pb2.ResetOffsetsRequest, access: Access | None
+    ) -> Sequence[PartitionProgress]:
+        """Return the partitions of a request.  Raises GroupNotFound, GroupNotEmpty, NotAuthorized, TopicNotFound, PartitionNotFound."""
         groups, name = self._log.groups, request.group
         known: dict[Partition, PartitionProgress] = {}
         try:
@@ -202,6 +206,8 @@ class GroupService:
                 raise GroupNotEmpty(name, len(view.members))
             known = {Partition(each.topic, each.partition): each for each in groups.progress(view)}
         topics = [request.topic] if request.topic else sorted({each.topic for each in known})
+        if access is not None and await _hidden_topics(access, topics):
+            access.check_all_topics()
         chosen = []
         for topic in topics:
             partition_count = self._log.partition_count(topic)
@@ -238,7 +244,7 @@ class GroupService:
     # --- Groups ---
 
     async def list_groups(
-        self, request: log_pb2.ListGroupsRequest, context: Any
+        self, request: log_pb2.ListGroupsRequest, access: Access | None
     ) -> log_pb2.ListGroupsResponse:
         """List the groups, in several steps of the event loop: there may be thousands."""
         response, groups = log_pb2.ListGroupsResponse(), self._log.groups
@@ -247,13 +253,20 @@ class GroupService:
         for number, name in enumerate(groups.names(), 1):
             # Groups that are deleted meanwhile are left out.
             with contextlib.suppress(GroupNotFound):
-                response.groups.append(self._summary(groups.describe(name)))
-            if number % GROUPS_PER_STEP == 0:
+                if access is None or access.allows_group(name):
+                    response.groups.append(await self._summary(groups.describe(name), access))
+            if number % (GROUPS_PER_STEP if access is None else QUESTIONS_PER_STEP) == 0:
                 await asyncio.sleep(0)
         return response
 
-    def _summary(self, view: GroupView) -> log_pb2.GroupSummary:
+    async def _progress(self, view: GroupView, access: Access | None) -> list[PartitionProgress]:
+        """Return the progress of a group in the topics that the caller may describe."""
         progress = self._log.groups.progress(view)
+        hidden = await _hidden_topics(access, (each.topic for each in progress))
+        return [each for each in progress if each.topic not in hidden]
+
+    async def _summary(self, view: GroupView, access: Access | None) -> log_pb2.GroupSummary:
+        progress = await self._progress(view, access)
         return log_pb2.GroupSummary(
             group=view.name,
             state=view.state,
@@ -264,7 +277,7 @@ class GroupService:
         )
 
     async def describe_group(
-        self, request: log_pb2.DescribeGroupRequest, context: Any
+        self, request: log_pb2.DescribeGroupRequest, access: Access | None
     ) -> log_pb2.DescribeGroupResponse:
         """Describe the members and the offsets of a group."""
         async with read_deadline(self._limits.read_timeout_s):
@@ -286,7 +299,7 @@ class GroupService:
                     lag=each.lag,
                     metadata=each.metadata,
                 )
-                for each in self._log.groups.progress(view)
+                for each in await self._progress(view, access)
             ],
         )
 
@@ -297,6 +310,18 @@ class GroupService:
         async with write_deadline(self._limits.write_timeout_s):
             await self._log.groups.delete(request.group)
         return log_pb2.DeleteGroupResponse()
+
+
+async def _hidden_topics(access: Access | None, topics: Iterable[str]) -> set[str]:
+    """Return those of `topics` that the caller may not describe."""
+    hidden: set[str] = set()
+    if access is not None:
+        for count, topic in enumerate(dict.fromkeys(topics), 1):
+            if not access.allows(topic):
+                hidden.add(topic)
+            if count % QUESTIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+    return hidden
 
 
 def member_message(member: StoredMember) -> log_pb2.GroupMember:
@@ -319,16 +344,8 @@ def _topic(name: str) -> str:
     return name or DEFAULT_TOPIC
 
 
-def _check_count(field: str, named: Sequence[Any]) -> None:
-    """Raise InvalidRequest for more partitions than can exist: a request may repeat them, and each takes time."""
-    if len(named) > SESSIONS.named_count_max:
-        raise InvalidRequest(
-            field, f"has {len(named)} elements, and at most {SESSIONS.named_count_max} exist"
-        )
-
-
 def _partitions(messages: Sequence[log_pb2.TopicPartition]) -> list[Partition]:
-    _check_count("partitions", messages)
+    check_count("partitions", messages)
     return [Partition(_topic(each.topic), each.partition) for each in messages]
 
 

@@ -12,6 +12,7 @@ from distlog.runtime import Worker
 from distlog.server.calls import OpenStreams
 from distlog.server.consume import ConsumeCalls, consistency_of
 from distlog.server.deadlines import read_deadline, write_deadline
+from distlog.server.gate import DEFAULT_TOPIC, Access
 from distlog.server.limits import ServerLimits
 from distlog.server.produce import ProduceCalls
 from distlog.server.requests import log_of, several_partitions
@@ -90,15 +91,16 @@ class LogService:
         )
 
     async def open_producer(
-        self, request: log_pb2.OpenProducerRequest, context: Any
+        self, request: log_pb2.OpenProducerRequest, access: Access | None
     ) -> log_pb2.OpenProducerResponse:
         """Open a producer.  A caller that does not know the outcome opens it again, which at worst skips an id or an epoch."""
+        is_visible = access is None or access.allows(request.topic or DEFAULT_TOPIC)
         async with write_deadline(self._limits.write_timeout_s):
             opened = await self._log.open_producer(request.producer_id)
         return log_pb2.OpenProducerResponse(
             producer_id=opened.producer_id,
             epoch=opened.epoch,
-            partition_count=several_partitions(self._log, request.topic),
+            partition_count=several_partitions(self._log, request.topic) if is_visible else 0,
             attributes_known=self._attributes_taken(),
         )
 

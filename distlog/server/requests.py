@@ -5,6 +5,7 @@ A request names topic and partition separately.  Inside a node, one log name sta
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from google.protobuf.message import DecodeError, Message
@@ -18,6 +19,7 @@ from distlog.errors import (
     PartitionNotFound,
     TopicNotFound,
 )
+from distlog.groups.limits import SESSIONS
 from distlog.partitions import SEPARATOR, log_name, split_log_name
 from distlog.server.gate import DEFAULT_TOPIC
 
@@ -57,6 +59,14 @@ def check_topic(name: str) -> None:
         raise InvalidRequest(field="topic", problem=problem)
     if SEPARATOR in name:
         raise InvalidRequest(field="topic", problem=f"no name has a {SEPARATOR!r} in it: {name!r}")
+
+
+def check_count(field: str, named: Sequence[Any]) -> None:
+    """Raise InvalidRequest for more partitions than can exist: a request may repeat them, and each takes time."""
+    if len(named) > SESSIONS.named_count_max:
+        raise InvalidRequest(
+            field, f"has {len(named)} elements, and at most {SESSIONS.named_count_max} exist"
+        )
 
 
 def log_of(request: NamesPartition) -> str:

@@ -21,6 +21,7 @@ from distlog.server.about import NOTHING_KNOWN, About
 from distlog.server.access import PolicyCalls
 from distlog.server.calls import Calls, CallStats, OpenStreams
 from distlog.server.cluster_service import ClusterService
+from distlog.server.deadlines import catch_up
 from distlog.server.gate import Gate, NoAudit
 from distlog.server.group_service import GroupService
 from distlog.server.health import Health
@@ -60,7 +61,9 @@ class Services:
         self.room = WriteRoom(self.limits.small_writes_size_max, self.limits.large_writes_size_max)
         self._streams = OpenStreams(self.limits.tail_count_max)
         gate = gate or Gate(Authorizer.open_to_all(), NoAudit(), random_bytes)
-        self.calls = Calls(random_bytes, now, gate, tracer)
+        self.calls = Calls(
+            random_bytes, now, gate, lambda: catch_up(log, self.limits.read_timeout_s), tracer
+        )
         self._health = Health(log, self._streams)
         self._log_service = LogService(
             log, self.limits, self._streams, self.room, self.calls.refused, tracer, worker

@@ -623,6 +623,11 @@ class StateMachine:
             self.level_raised()
         return LevelRaised(self.level)
 
+    @property
+    def has_access_control(self) -> bool:
+        """Tell whether there is any rule or user."""
+        return bool(self.policy.rules or len(self.users))
+
     def take_changed(self) -> set[int]:
         """Return the ids of the partitions that have grown or were deleted since the last call."""
         return self._topics.take_changed()

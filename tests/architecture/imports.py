@@ -118,6 +118,7 @@ LAYERS = (
     Layer("distlog.security.subject", never=NO_LOOP),
     # Who may do what: a value that is replicated, and Casbin, which decides by it.
     Layer("distlog.security.policy", ("distlog.errors", "distlog.security.subject"), (), NO_LOOP),
+    Layer("distlog.security.operations", ("distlog.security.policy",), (), NO_LOOP),
     # Who logs in with a password: values that are replicated, and what checks them.
     Layer("distlog.security.passwords", (), (), NO_LOOP),
     Layer(
@@ -246,6 +247,7 @@ LAYERS = (
             "distlog.security.deciding",
             "distlog.security.files",
             "distlog.security.logins",
+            "distlog.security.operations",
             "distlog.security.passwords",
             "distlog.security.peer_name",
             "distlog.security.policy",
@@ -274,6 +276,7 @@ LAYERS = (
             "distlog.storage.stored_batch",
             "distlog.security.certificates",
             "distlog.security.logins",
+            "distlog.security.operations",
             "distlog.security.passwords",
             "distlog.security.policy",
             "distlog.security.scram",

@@ -86,7 +86,7 @@ def test_what_is_asked_for_becomes_rules_that_say_the_same(
         (topic(AclOperation.DESCRIBE_CONFIGS), "grant Describe"),
         (topic(AclOperation.CLUSTER_ACTION), "there are All, Alter"),
         (topic(AclOperation.READ, "a*"), "stand for others"),
-        (topic(AclOperation.READ, ""), "a topic must be a name"),
+        (topic(AclOperation.READ, ""), "the name is empty"),
         (topic(AclOperation.READ, "a b"), "a topic must be a name"),
         (group(AclOperation.READ, "a*"), "stand for others"),
         (cluster(AclOperation.CREATE), "--topic '[*]'"),

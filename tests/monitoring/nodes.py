@@ -51,7 +51,8 @@ class Monitored:
         self.health = Health(self.place.log, OpenStreams(1))
         # What a client is told by gRPC and a probe by HTTP in each state that was seen.
         self.seen: dict[str, set[tuple[str, ...]]] = {}
-        self.served = Served(Calls(Random(1).randbytes, cluster.loop.time, gate), ServerLimits())
+        calls = Calls(Random(1).randbytes, cluster.loop.time, gate, self.place.log.policy.learn)
+        self.served = Served(calls, ServerLimits())
         self.monitor = Monitor(
             self.place.node,
             self.served,

@@ -134,10 +134,19 @@ class FakePolicy:
         self.changed: list[Callable[[], None]] = []
         # Raised by `learn` until it is None.
         self.unknown: DistlogError | None = None
+        self.has_caught_up = False
+        self.has_joined = lambda: True
+        # Entries that this node lacks: the next `learn` applies them.
+        self.lacking: list[Callable[[], object]] = []
 
     async def learn(self) -> None:
         if self.unknown is not None:
             raise self.unknown
+        while self.lacking:
+            self.lacking.pop(0)()
+        if not self.has_caught_up:
+            self.has_caught_up = True
+            self.put(self.current)
 
     async def change(
         self, added: Sequence[Rule], removed: Sequence[Rule], *, may_open: bool = False

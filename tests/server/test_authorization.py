@@ -379,7 +379,7 @@ def test_a_policy_of_a_file_is_not_changed_by_calls() -> None:
 # --- Before the policy is known -----------------------------------------------------------------------
 
 
-def test_nothing_is_allowed_before_the_policy_is_known_and_an_old_one_counts_until_then() -> None:
+def test_old_rules_count_only_after_catching_up() -> None:
     async def run() -> None:
         policy, authorizer = FakePolicy(), Authorizer()
         policy.unknown = NoLeader(problem="an election is under way", retry_delay_s=0.1)
@@ -387,9 +387,11 @@ def test_nothing_is_allowed_before_the_policy_is_known_and_an_old_one_counts_unt
         await asyncio.sleep(0)
         assert not authorizer.is_known
         policy.put(Policy((ROOT,)))
+        assert not authorizer.is_known
+        policy.unknown = None
+        await following
         assert authorizer.is_known
         assert not authorizer.is_open
-        following.cancel()
 
     asyncio.run(run())
 
@@ -414,8 +416,10 @@ def test_on_loopback_without_certificates_nobody_has_to_confirm_that_there_is_no
     async def run() -> None:
         policy, authorizer = FakePolicy(), Authorizer()
         policy.unknown = NoLeader(problem="an election is under way", retry_delay_s=0.1)
-        await follow_policy(policy, authorizer, is_strict=False)
+        following = asyncio.ensure_future(follow_policy(policy, authorizer, is_strict=False))
+        await asyncio.sleep(0)
         assert authorizer.is_open
+        following.cancel()
 
     asyncio.run(run())
 

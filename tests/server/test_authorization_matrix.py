@@ -21,7 +21,7 @@ from distlog.block import Block
 from distlog.client.users import user_request
 from distlog.errors import DistlogError, NotAuthorized
 from distlog.security.policy import Permission, RoleMembership, Rule
-from distlog.server.gate import NEEDS
+from distlog.server.rpc_operations import OPERATIONS
 from distlog.server.services import CLUSTER, GROUPS, HEALTH, LOG, REFLECTION
 from tests.server.secured import Secured, secured
 
@@ -101,7 +101,7 @@ ListUsers                       - - - - - - +
 AttendGroup group:jobs          - - - - - - +
 LeaveGroup group:jobs           - - - - - - +
 CommitOffsets group:jobs        - - - - - - +
-FetchOffsets group:jobs         - - - - - - +
+FetchOffsets group:jobs         - - - - + - +
 ListGroups                      + + + + + + +
 DescribeGroup group:jobs        - - - - + - +
 DeleteGroup group:jobs          - - - - - - +
@@ -118,8 +118,8 @@ ServerReflectionInfo            + + + + + + +
 ABSENT: set[str] = set() if hasattr(health_pb2, "HealthListRequest") else {"List"}
 ACTIONS = {
     "produce": "Produce ProduceStream ProduceBatch OpenProducer",
-    "consume": "Consume ConsumeStream ConsumeBatch AttendGroup LeaveGroup CommitOffsets FetchOffsets",
-    "describe": "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup",
+    "consume": "Consume ConsumeStream ConsumeBatch AttendGroup LeaveGroup CommitOffsets",
+    "describe": "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup FetchOffsets",
     "create": "CreateTopic",
     "administer": "ConfigureTopic TrimTopic AddPartitions DeleteTopic TransferLeadership AddMember RemoveMember SetTarget "
     "Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers DeleteGroup DeleteOffsets ResetOffsets",
@@ -261,7 +261,7 @@ def test_the_table_has_every_call_of_every_service() -> None:
     services = (LOG, CLUSTER, GROUPS, HEALTH, REFLECTION)
     methods = {method.name for service in services for method in service.methods}
     assert {row.method for row in ROWS} == methods == set(REQUESTS) - ABSENT
-    known = {name for name in NEEDS if name.rpartition(".")[2] not in ABSENT}
+    known = {name for name in OPERATIONS if name.rpartition(".")[2] not in ABSENT}
     assert known == {m.full_name for service in services for m in service.methods}
 
 

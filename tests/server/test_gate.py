@@ -10,18 +10,17 @@ import pytest
 from distlog.errors import NotAuthorized
 from distlog.security.authorizer import Authorizer
 from distlog.security.deciding import PolicyDecider
+from distlog.security.operations import Operation
 from distlog.security.policy import Action, Permission, Policy
 from distlog.server.gate import (
     QUESTIONS_PER_STEP,
     STREAM_TOPIC_COUNT_MAX,
     Access,
     Gate,
-    On,
-    Requirement,
 )
 from tests.server.secured import RecordedAudit
 
-PRODUCE = Requirement(Action.PRODUCE, On.EACH_TOPIC)
+PRODUCE = Operation.WRITE_RECORDS
 STREAM_COUNT, TOPIC_COUNT = 3, 500
 
 

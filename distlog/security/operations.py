@@ -1,0 +1,69 @@
+"""The operations that clients can ask for, and the rights that each needs.
+
+This is the only table of permissions.  Every gRPC call (`server/rpc_operations.py`) and every Kafka request (`kafka/apis.py`) names one
+row, so a caller needs the same rights by either protocol.  A node checks the rights before it looks at a topic or a group, so a refusal
+reveals nothing about them.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from distlog.security.policy import Action
+
+
+class On(Enum):
+    """The resource on which an operation needs an action."""
+
+    CLUSTER = "the cluster"
+    GROUP = "the group"
+    TOPIC = "each named topic"
+    SOME_TOPIC = "at least one topic"
+    # These two refuse nothing: the response leaves out what the caller may not describe.
+    LISTED_GROUP = "each listed group"
+    LISTED_TOPIC = "each listed topic"
+
+
+PRODUCE, CONSUME, DESCRIBE = Action.PRODUCE, Action.CONSUME, Action.DESCRIBE
+CREATE, ADMINISTER = Action.CREATE, Action.ADMINISTER
+
+
+class Operation(Enum):
+    """One row of the table: a title, and the action that the caller needs on each resource."""
+
+    # Clients must find the leader and log in, probes have no names, and a node that joins is not known yet.
+    DISCOVER = ("find the cluster, log in", dict[On, Action]())
+
+    WRITE_RECORDS = ("write records", {On.TOPIC: PRODUCE})
+    OPEN_PRODUCER = ("get a producer id", {On.SOME_TOPIC: PRODUCE, On.LISTED_TOPIC: DESCRIBE})
+    READ_RECORDS = ("read records", {On.TOPIC: CONSUME})
+    DESCRIBE_TOPIC = ("describe a topic", {On.TOPIC: DESCRIBE})
+    FIND_TOPICS = ("find topics", {On.TOPIC: DESCRIBE, On.LISTED_TOPIC: DESCRIBE})
+    CREATE_TOPIC = ("create a topic", {On.TOPIC: CREATE})
+    CHANGE_TOPIC = ("change or delete a topic", {On.TOPIC: ADMINISTER})
+
+    SUBSCRIBE = ("get partitions from a group", {On.GROUP: CONSUME, On.TOPIC: CONSUME})
+    # Kafka's members assign partitions themselves, in bytes that the node only passes on.
+    BE_MEMBER = ("join or leave a group", {On.GROUP: CONSUME})
+    COMMIT_OFFSETS = ("commit offsets", {On.GROUP: CONSUME, On.TOPIC: CONSUME})
+    READ_OFFSETS = (
+        "read committed offsets",
+        {On.GROUP: DESCRIBE, On.TOPIC: DESCRIBE, On.LISTED_TOPIC: DESCRIBE},
+    )
+    CHANGE_OFFSETS = ("reset or delete offsets", {On.GROUP: ADMINISTER, On.TOPIC: DESCRIBE})
+    LIST_GROUPS = ("list groups", {On.LISTED_GROUP: DESCRIBE, On.LISTED_TOPIC: DESCRIBE})
+    DESCRIBE_GROUP = ("describe a group", {On.GROUP: DESCRIBE, On.LISTED_TOPIC: DESCRIBE})
+    DELETE_GROUP = ("delete a group", {On.GROUP: ADMINISTER})
+
+    DESCRIBE_CLUSTER = ("describe the nodes, and the size of all topics", {On.CLUSTER: DESCRIBE})
+    CHANGE_MEMBERS = ("change the leader or the members", {On.CLUSTER: ADMINISTER})
+    MANAGE_ACCESS = ("read or change rules and users", {On.CLUSTER: ADMINISTER})
+
+    def __init__(self, title: str, rights: dict[On, Action]) -> None:
+        self.title = title
+        self.rights = rights
+        self.needs_permission = bool(rights)
+        # The node catches up with the leader before it checks these, and the audit log records them.
+        self.is_administrative = bool({ADMINISTER, CREATE} & set(rights.values()))
+        # Every write of records needs this one, so it saves a lookup.
+        self.topic_action = rights.get(On.TOPIC)

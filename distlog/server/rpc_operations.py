@@ -1,0 +1,82 @@
+"""Names the operation of every gRPC call, and finds the topics in its request.  A call without an operation is not served."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from distlog.security.operations import Operation
+
+STATUS, LEAVE = "log.v1.Cluster.Status", "log.v1.Cluster.Leave"
+REMOVE_MEMBER = "log.v1.Cluster.RemoveMember"
+FETCH_OFFSETS = "log.v1.Groups.FetchOffsets"
+
+OPERATIONS: dict[str, Operation] = {
+    "log.v1.Log.Produce": Operation.WRITE_RECORDS,
+    "log.v1.Log.ProduceStream": Operation.WRITE_RECORDS,
+    "log.v1.Log.ProduceBatch": Operation.WRITE_RECORDS,
+    "log.v1.Log.OpenProducer": Operation.OPEN_PRODUCER,
+    "log.v1.Log.Consume": Operation.READ_RECORDS,
+    "log.v1.Log.ConsumeStream": Operation.READ_RECORDS,
+    "log.v1.Log.ConsumeBatch": Operation.READ_RECORDS,
+    "log.v1.Log.OffsetForTime": Operation.DESCRIBE_TOPIC,
+    "log.v1.Log.GetServers": Operation.DISCOVER,
+    STATUS: Operation.DESCRIBE_CLUSTER,
+    "log.v1.Cluster.ListTopics": Operation.DESCRIBE_CLUSTER,
+    "log.v1.Cluster.DescribeTopic": Operation.DESCRIBE_TOPIC,
+    "log.v1.Cluster.CreateTopic": Operation.CREATE_TOPIC,
+    "log.v1.Cluster.ConfigureTopic": Operation.CHANGE_TOPIC,
+    "log.v1.Cluster.TrimTopic": Operation.CHANGE_TOPIC,
+    "log.v1.Cluster.AddPartitions": Operation.CHANGE_TOPIC,
+    "log.v1.Cluster.DeleteTopic": Operation.CHANGE_TOPIC,
+    "log.v1.Cluster.Members": Operation.DISCOVER,
+    "log.v1.Cluster.TransferLeadership": Operation.CHANGE_MEMBERS,
+    "log.v1.Cluster.AddMember": Operation.CHANGE_MEMBERS,
+    REMOVE_MEMBER: Operation.CHANGE_MEMBERS,
+    "log.v1.Cluster.SetTarget": Operation.CHANGE_MEMBERS,
+    LEAVE: Operation.CHANGE_MEMBERS,
+    "log.v1.Cluster.GetPolicy": Operation.MANAGE_ACCESS,
+    "log.v1.Cluster.ChangePolicy": Operation.MANAGE_ACCESS,
+    "log.v1.Cluster.SetUser": Operation.MANAGE_ACCESS,
+    "log.v1.Cluster.RemoveUser": Operation.MANAGE_ACCESS,
+    "log.v1.Cluster.ListUsers": Operation.MANAGE_ACCESS,
+    "log.v1.Groups.AttendGroup": Operation.SUBSCRIBE,
+    "log.v1.Groups.LeaveGroup": Operation.BE_MEMBER,
+    "log.v1.Groups.CommitOffsets": Operation.COMMIT_OFFSETS,
+    FETCH_OFFSETS: Operation.READ_OFFSETS,
+    "log.v1.Groups.ListGroups": Operation.LIST_GROUPS,
+    "log.v1.Groups.DescribeGroup": Operation.DESCRIBE_GROUP,
+    "log.v1.Groups.DeleteGroup": Operation.DELETE_GROUP,
+    "log.v1.Groups.DeleteOffsets": Operation.CHANGE_OFFSETS,
+    "log.v1.Groups.ResetOffsets": Operation.CHANGE_OFFSETS,
+    "grpc.health.v1.Health.Check": Operation.DISCOVER,
+    "grpc.health.v1.Health.List": Operation.DISCOVER,
+    "grpc.health.v1.Health.Watch": Operation.DISCOVER,
+    "grpc.reflection.v1alpha.ServerReflection.ServerReflectionInfo": Operation.DISCOVER,
+}
+# The topics in a request about a group: names, or messages with a field `topic`.  All other requests have that field themselves.
+GROUP_TOPICS: dict[str, Callable[[Any], Sequence[Any]]] = {
+    "log.v1.Groups.AttendGroup": lambda request: request.topics,
+    "log.v1.Groups.CommitOffsets": lambda request: request.offsets,
+    FETCH_OFFSETS: lambda request: request.partitions,
+    "log.v1.Groups.DeleteOffsets": lambda request: request.partitions,
+    "log.v1.Groups.ResetOffsets": lambda request: (request.topic,) if request.topic else (),
+}
+# The handlers of these calls get the `Access`, or None if everything is allowed, in place of the context.
+WITH_ACCESS = frozenset(
+    (
+        "log.v1.Log.OpenProducer",
+        "log.v1.Cluster.ChangePolicy",
+        FETCH_OFFSETS,
+        "log.v1.Groups.ListGroups",
+        "log.v1.Groups.DescribeGroup",
+        "log.v1.Groups.ResetOffsets",
+    )
+)
+
+
+def operation_of(method: str, request: Any) -> Operation:
+    """Return the operation that a request asks for."""
+    if method == FETCH_OFFSETS and request.begin_at_end:
+        return Operation.COMMIT_OFFSETS
+    return OPERATIONS[method]
