@@ -277,6 +277,7 @@ class Node:
                 disk=ReservedDisk(self._ports.disk, self.reserve, self._spares),
                 reserve=self.reserve,
                 clock=self._ports.clock,
+                leader_clock=self.replicated_log.clock,
                 random=self._ports.random,
                 journal_worker=self._journal_worker,
                 checkpoint_worker=self._checkpoint_worker,
@@ -435,7 +436,7 @@ class Node:
     def peer_connected(self, node_id: str) -> None:
         if self.group is not None:
             hello = self.peers.connected_hello(node_id)
-            self.group.peer_connected(node_id, hello.directory_id, hello.level)
+            self.group.peer_connected(node_id, hello.directory_id, hello.level, hello.reports_clock)
         self.discovery.peer_connected(node_id)
 
     def peer_disconnected(self, node_id: str) -> None:

@@ -240,6 +240,22 @@ tests:
             exp_annotations:
               summary: "the event loop of n1 is held up"
               runbook: docs/operate/alerts.md#distlogloopstalls
+  - name: ClockWrong
+    interval: 1m
+    input_series:
+      - {series: 'distlog_clock_skew_seconds{job="distlog", instance="n1"}', values: '0x4 -86400x10'}
+      - {series: 'distlog_clock_skew_seconds{job="distlog", instance="n2"}', values: '3x15'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DistlogClockWrong
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: distlog
+              instance: n1
+            exp_annotations:
+              summary: "the clock of n1 is off by 1d 0h 0m 0s"
+              runbook: docs/operate/alerts.md#distlogclockwrong
   - name: InternalErrors
     interval: 1m
     input_series:
@@ -436,6 +452,7 @@ tests:
       - {series: 'distlog_damaged_segments{job="distlog", instance="n1"}', values: '0x60'}
       - {series: 'distlog_raft_leader_changes_total{job="distlog", instance="n1"}', values: '1x60'}
       - {series: 'distlog_loop_stalls_total{job="distlog", instance="n1"}', values: '0+2x60'}
+      - {series: 'distlog_clock_skew_seconds{job="distlog", instance="n1"}', values: '2x60'}
       - {series: 'distlog_discovery_conflicts{job="distlog", instance="n1"}', values: '0x60'}
       - {series: 'distlog_proposals_bytes{job="distlog", instance="n1"}', values: '1000x60'}
       - {series: 'distlog_proposals_max_bytes{job="distlog", instance="n1"}', values: '67108864x60'}
@@ -515,6 +532,8 @@ tests:
         alertname: DistlogSlowSync
       - eval_time: 30m
         alertname: DistlogLoopStalls
+      - eval_time: 30m
+        alertname: DistlogClockWrong
       - eval_time: 30m
         alertname: DistlogInternalErrors
       - eval_time: 30m

@@ -112,6 +112,15 @@ groups:
         annotations:
           summary: "the event loop of {{ $labels.instance }} is held up"
           runbook: docs/operate/alerts.md#distlogloopstalls
+      - alert: DistlogClockWrong
+        expr: >-
+          abs(distlog_clock_skew_seconds) > 3600
+        for: 0m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
+          runbook: docs/operate/alerts.md#distlogclockwrong
       - alert: DistlogInternalErrors
         expr: >-
           sum by (job, namespace, release, instance, method) (increase(distlog_calls_total{code=~"INTERNAL|DATA_LOSS"}[10m])) > 0

@@ -8,6 +8,7 @@
         cluster_level   tracks which parts of the replicated format all members support
         delegation      forwards a few commands of Kafka clients from a follower to the leader
         stalls          measures how long the event loop is blocked
+      leader_clock      the time that the leader stamps and trims by, guarded against wrong clocks
       tails             readers that wait at the end of a log
       retention         trims old records, on the leader
       group_coordinator consumer groups, on the leader

@@ -24,6 +24,7 @@ from typing import Any, Protocol
 from distlog.consensus.checkpoints import CheckpointPorts, Checkpoints
 from distlog.consensus.cluster_level import ClusterLevel
 from distlog.consensus.delegation import Delegation
+from distlog.consensus.leader_clock import LeaderClock
 from distlog.consensus.members import MembershipChanges
 from distlog.consensus.proposals import Proposals
 from distlog.consensus.stalls import Stalls
@@ -38,6 +39,7 @@ from distlog.raft.messages import (
     RAFT_MESSAGES,
     AppendEntries,
     AppendReply,
+    ClockReport,
     Message,
 )
 from distlog.raft.pysyncobj_adapter import RaftSettings
@@ -86,6 +88,8 @@ class GroupPorts:
     # Reserved disk space, which guarantees that this node can apply the entries that it acknowledges.
     reserve: Reserve
     clock: Clock
+    # The time to put into entries.
+    leader_clock: LeaderClock
     random: Random
     journal_worker: Worker
     checkpoint_worker: Worker
@@ -157,6 +161,7 @@ class Group:
         self._rules = rules(self._transmit, settings.raft.in_flight_size_max)
         configuration = configuration if image is None else image.configuration
         self.raft = self._make_raft(node_id, directory_id, configuration, _restore_point(image))
+        ports.leader_clock.attach(self.raft, state_machine, self._transmit)
         self.reads = ReadIndex(self.raft, self._transmit)
         self.delegation = Delegation(self.raft, self._transmit, self._carry_out)
         transfer_timeout_s = settings.raft.election_timeout_max_s
@@ -237,7 +242,11 @@ class Group:
     def _make_membership(self) -> MembershipChanges:
         settings = self._settings.raft
         membership = MembershipChanges(
-            self.raft, self._rules, self.space, self._ports.clock, settings.election_timeout_max_s
+            self.raft,
+            self._rules,
+            self.space,
+            self._ports.leader_clock,
+            settings.election_timeout_max_s,
         )
         membership.is_held_up = lambda: self._transfer.under_way is not None
         membership.hand_over = self._hand_over
@@ -351,15 +360,21 @@ class Group:
 
     # --- Events --------------------------------------------------------------------------------
 
-    def peer_connected(self, node_id: str, directory_id: str, level: int) -> None:
+    def peer_connected(
+        self, node_id: str, directory_id: str, level: int, reports_clock: bool = False
+    ) -> None:
         """Handle a new connection to a node that supports cluster levels up to `level`."""
         if not self._stopped:
+            if reports_clock:
+                # The report must precede this node's vote.
+                self._ports.leader_clock.peer_connected(node_id)
             self._guarded(lambda: self.raft.peer_connected(node_id, directory_id, level))
             self.kick()
 
     def peer_disconnected(self, node_id: str) -> None:
         if not self._stopped:
             self.inbox.drop(node_id)
+            self._ports.leader_clock.peer_disconnected(node_id)
             self._guarded(lambda: self.raft.peer_disconnected(node_id))
             self.kick()
 
@@ -459,6 +474,8 @@ class Group:
                 self.raft.receive(sender, message)
             elif isinstance(message, DELEGATION_MESSAGES):
                 self.delegation.receive(sender, message)
+            elif isinstance(message, ClockReport):
+                self._ports.leader_clock.receive(sender, message)
             else:
                 self.reads.receive(sender, message)
 
@@ -512,6 +529,7 @@ class Group:
         self.kick()
 
     def _look_after(self) -> None:
+        self._ports.leader_clock.tick()
         self.checkpoints.compact()
         self.checkpoints.write_if_due()
         if self.service is not None:

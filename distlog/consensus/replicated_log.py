@@ -19,6 +19,7 @@ from distlog.block import Block
 from distlog.consensus.access import ReplicatedPolicy, ReplicatedUsers
 from distlog.consensus.group import Group
 from distlog.consensus.group_coordinator import GroupCoordinator
+from distlog.consensus.leader_clock import LeaderClock
 from distlog.consensus.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
 from distlog.consensus.retention import Trimmer
 from distlog.consensus.status import (
@@ -117,7 +118,7 @@ class ReplicatedLog:
         self._attached: Group | None = None
         # The reason why `_attached` is None although the cluster has formed.
         self._detached_because = ""
-        self._clock = clock
+        self.clock = LeaderClock(clock)
         self._read_worker = read_worker
         self._settings = settings
         self._durability = durability.value
@@ -139,7 +140,7 @@ class ReplicatedLog:
         self.policy = ReplicatedPolicy(self._settled, self.confirm, self._delegate)
         self.users = ReplicatedUsers(self._settled, self.confirm)
         self.groups = GroupCoordinator(
-            clock=clock,
+            clock=self.clock,
             propose=self._propose,
             settled=self._settled,
             confirmed_refusal=self.confirmed_refusal,
@@ -155,7 +156,7 @@ class ReplicatedLog:
         size_max = self._settings.proposals_size_max
         self.proposals = Proposals(
             group.state_machine,
-            self._clock,
+            self.clock,
             group.space,
             size_max,
             group.kick,
@@ -164,7 +165,7 @@ class ReplicatedLog:
         )
         self._trimmer = Trimmer(
             state_machine=group.state_machine,
-            clock=self._clock,
+            clock=self.clock,
             worker=self._read_worker,
             is_leader=lambda: self.is_leader,
             propose=self._propose,
@@ -250,8 +251,12 @@ class ReplicatedLog:
             self._refused_batches.accepted(producer, log)
 
     def wall_ms(self) -> int:
-        """Return the time of this node, milliseconds since the Unix epoch."""
-        return self._clock.wall_ms()
+        """Return the time to stamp records with, in milliseconds since the Unix epoch."""
+        return self.clock.wall_ms()
+
+    def latest_ms(self) -> int:
+        """Return the time to check producers' timestamps against.  It is later than `wall_ms` after a jump of the clock."""
+        return self.clock.latest_ms()
 
     async def open_producer(self, producer_id: int = 0, *, kafka: bool = False) -> ProducerOpened:
         """Open a new producer, or begin a new epoch of a known one.  Raises as `propose_append` and its future do.

@@ -3,7 +3,7 @@
 The leader decides by its own clock and files, and proposes an ordinary TrimTopic.  So every node trims the same records, and a later leader
 with a different clock cannot undo a trim.  Retention by size trims only whole segments.  Retention by age also trims within a segment, but
 only once the oldest record exceeds the age limit by a tenth.  Otherwise every check would trim one interval's records.  Each node deletes
-the files after a checkpoint, once no reader holds them.
+the files after a checkpoint, once no reader holds them.  Retention by age pauses while the leader distrusts its clock (leader_clock.py).
 
     tick -> a round is due: list the topics with limits -> plan a few of them -> [worker] find their start offsets -> TrimTopic
 
@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from distlog.consensus.leader_clock import LeaderClock
 from distlog.errors import DistlogError
 from distlog.runtime import Clock, Worker
 from distlog.state.commands import Command, TrimTopic
@@ -48,17 +49,18 @@ class Answered(NamedTuple):
     start_offset: int | DistlogError
 
 
-def plan_topics(topics: Sequence[Topic], now_ms: int) -> list[Planned]:
-    """Return a retention plan, as of `now_ms`, for each of `topics` that has records and a retention limit."""
+def plan_topics(topics: Sequence[Topic], clock: LeaderClock) -> list[Planned]:
+    """Return a retention plan for each of `topics` that has records and a retention limit."""
     planned = []
     for topic in topics:
         retention = topic.retention
         if not retention or topic.log.start_offset == topic.log.next_offset:
             continue
-        before_ms = now_ms - retention.age_ms if retention.age_ms else None
-        plan = topic.log.plan_retention(
-            size=retention.size, before_ms=before_ms, slack_ms=retention.age_ms // SLACK_PART
-        )
+        before_ms = clock.cutoff_ms(retention.age_ms) if retention.age_ms else None
+        # After a jump of the clock the cutoff stands still for a while.  The records before it have then used up their slack.
+        overdue_ms = clock.wall_ms() - retention.age_ms - retention.age_ms // SLACK_PART
+        slack_ms = 0 if before_ms is None else max(0, before_ms - overdue_ms)
+        plan = topic.log.plan_retention(size=retention.size, before_ms=before_ms, slack_ms=slack_ms)
         planned.append(Planned(topic.topic_id, plan))
     return planned
 
@@ -81,7 +83,7 @@ class Trimmer:
         self,
         *,
         state_machine: StateMachine,
-        clock: Clock,
+        clock: LeaderClock,
         worker: Worker,
         is_leader: Callable[[], bool],
         propose: Callable[[Command], Any],
@@ -129,7 +131,7 @@ class Trimmer:
         topics = [
             topic for topic in found if topic is not None and topic.topic_id not in self._in_flight
         ]
-        planned = plan_topics(topics, self._clock.wall_ms())
+        planned = plan_topics(topics, self._clock)
         if any(plan.blocking for _, plan in planned):
             self._is_asking = True
             self._worker.submit(answer_plans, planned).add_done_callback(self._answered)
@@ -181,8 +183,8 @@ class Trimmer:
 #
 # If the log's timestamps are ahead of this node's clock, either this clock or a leader's is wrong.
 #
-# A leader stamps records with its clock, and timestamps in a log never decrease.  So one entry from a leader whose clock is a year ahead
-# gives every later record that timestamp, and retention by age then keeps them all for a year.
+# Timestamps in a log never decrease.  So once a leader has accepted a clock that is a year ahead (leader_clock.py), every later record
+# gets that timestamp, and retention by age keeps them all for a year.
 
 
 # Clocks of a cluster without NTP differ by seconds.

@@ -38,7 +38,7 @@ from distlog.kafka.pacing import ELEMENTS_PER_STEP, paced
 from distlog.kafka.permission import TOPIC_NAME, KafkaRefusal, refusal_of
 from distlog.kafka_batches import BatchRefused, CheckedBatch, check_batch, is_large
 from distlog.partitions import log_name
-from distlog.runtime import Clock, Worker
+from distlog.runtime import Worker
 from distlog.server.deadlines import RefusalConfirmer
 from distlog.server.gate import Gate
 from distlog.state.commands import ProducerStamp
@@ -229,7 +229,6 @@ class ProduceService:
         log: ReplicatedLog,
         gate: Gate,
         limits: KafkaLimits,
-        clock: Clock,
         worker: Worker,
         failed: Callable[[BaseException], None],
     ) -> None:
@@ -238,7 +237,6 @@ class ProduceService:
         self.failed = failed
         self._log = log
         self._gate = gate
-        self._clock = clock
         self._worker = worker
 
     def begin(
@@ -336,7 +334,7 @@ class ProduceService:
     ) -> Refusals:
         """Propose the checked batches.  Return the refusals that `_refuse` has to confirm."""
         refused: Refusals = []
-        now_ms = self._clock.wall_ms()
+        now_ms = self._log.latest_ms()
         for batch, found in checked:
             batch.records = b""
             if isinstance(found, BatchRefused):

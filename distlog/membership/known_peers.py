@@ -108,6 +108,7 @@ class KnownPeers:
             agreed=agreement is not None and agreement.proposal.is_agreed,
             gossips=self._settings.discovery.backend is Backend.GOSSIP,
             level=HIGHEST_LEVEL,
+            reports_clock=True,
             kafka_address=self.kafka_address,
         )
 

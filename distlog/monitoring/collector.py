@@ -213,6 +213,7 @@ class NodeCollector(Collector):
             _on_their_way(samples, self._sources.node, group)
             _consensus(samples, self._sources.node, group)
             _journal(samples, self._sources.node, group)
+            _clock(samples, self._sources.node)
             _loop(samples, group)
         _files(samples, self._sources.node)
         return samples.families()
@@ -463,6 +464,12 @@ def _peers(samples: MetricSamples, node: Node) -> None:
         samples.put("discovery_view_age_seconds", view.age_s)
     discovery = node.discovery.backend
     samples.put("discovery_conflicts", len(discovery.conflicts()) if discovery else 0)
+
+
+def _clock(samples: MetricSamples, node: Node) -> None:
+    clock = node.replicated_log.clock
+    samples.put("clock_skew_seconds", clock.skew_ms / 1000)
+    samples.put("clock_distrusted", clock.is_distrusted)
 
 
 def _loop(samples: MetricSamples, group: Group) -> None:

@@ -436,6 +436,19 @@ CHAPTERS = (
         ),
     ),
     MetricGroup(
+        "The clock",
+        (
+            _gauge(
+                "clock_skew_seconds",
+                "How far the wall clock is ahead of the other voters' clocks, or of its own time before a jump. Negative if it is behind.",
+            ),
+            _gauge(
+                "clock_distrusted",
+                "1 while the node distrusts its wall clock. As leader it then stamps by the old time, and trims nothing by age.",
+            ),
+        ),
+    ),
+    MetricGroup(
         "The event loop",
         (
             _counter(

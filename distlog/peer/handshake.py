@@ -60,6 +60,8 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     level: Annotated[int, msgspec.Meta(ge=1)] = 1
     # HOST:PORT where Kafka clients reach this node; "": nowhere.
     kafka_address: NameOrNone = ""
+    # It sends and accepts ClockReport.  Nodes of versions 0.1 and 0.2 do not.
+    reports_clock: bool = False
 
 
 class Greeting(msgspec.Struct, frozen=True, tag_field="kind", tag="greeting"):

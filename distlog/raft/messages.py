@@ -175,6 +175,16 @@ class Delegated(msgspec.Struct, array_like=True, tag=15, gc=False):
     fields: dict[str, str] = {}
 
 
+class ClockReport(msgspec.Struct, array_like=True, tag=16, gc=False):
+    """The sender's wall clock, in milliseconds since the Unix epoch (consensus/leader_clock.py).
+
+    Versions that do not know this message close the connection, so a node sends it only to a peer whose hello has `reports_clock`.
+    """
+
+    sender_term: Unsigned
+    wall_ms: Annotated[int, msgspec.Meta(ge=-(1 << 62), le=1 << 62)]
+
+
 Message = (
     AppendEntries
     | AppendReply
@@ -191,8 +201,10 @@ Message = (
     | CheckpointNeeded
     | Delegate
     | Delegated
+    | ClockReport
 )
-# voter.py handles RAFT_MESSAGES, consensus/delegation.py handles DELEGATION_MESSAGES, and read_index.py handles the rest.
+# voter.py handles RAFT_MESSAGES, consensus/delegation.py handles DELEGATION_MESSAGES, consensus/leader_clock.py handles
+# ClockReport, and read_index.py handles the rest.
 RAFT_MESSAGES = (
     AppendEntries,
     AppendReply,

@@ -17,6 +17,7 @@ from distlog.raft.messages import (
     AppendEntries,
     AppendReply,
     CheckpointNeeded,
+    ClockReport,
     LeadershipQuery,
     LeadershipReply,
     PreVoteReply,
@@ -47,6 +48,7 @@ ALL = [
     TermNotice(9),
     TimeoutNow(3),
     CheckpointNeeded(3, 100),
+    ClockReport(3, 1_700_000_000_000),
 ]
 
 

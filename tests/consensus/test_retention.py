@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from distlog.consensus.leader_clock import LeaderClock
 from distlog.consensus.retention import TOPICS_PER_STEP, Trimmer, plan_topics
 from distlog.errors import Overloaded, StorageFull
 from distlog.journal.journal import JournalEntry
@@ -70,7 +71,7 @@ class Leader:
         self.proposed: list[tuple[Command, Future[Any]]] = []
         self.trimmer = Trimmer(
             state_machine=self.replica.machine,
-            clock=self.clock,
+            clock=LeaderClock(self.clock),
             worker=self.worker,
             is_leader=lambda: self.is_leader,
             propose=self._propose,
@@ -288,11 +289,13 @@ def test_a_segment_that_cannot_be_read_stays_until_a_younger_one_is_too_old() ->
 def test_an_empty_topic_is_not_asked_about(retention: Retention) -> None:
     leader = Leader(retention)
     topics = list(leader.replica.machine.topics())
-    assert plan_topics(topics, 1 << 60) == []
+    assert plan_topics(topics, LeaderClock(ManualClock())) == []
     leader.fill(1)
-    assert [planned.topic_id for planned in plan_topics(topics, 1 << 60)] == [EVENTS]
+    assert [planned.topic_id for planned in plan_topics(topics, LeaderClock(ManualClock()))] == [
+        EVENTS
+    ]
     leader.replica.apply(TrimTopic(EVENTS, 1))
-    assert plan_topics(topics, 1 << 60) == []
+    assert plan_topics(topics, LeaderClock(ManualClock())) == []
 
 
 def test_a_trim_of_the_leader_is_applied_to_the_same_bytes_on_a_node_with_another_clock() -> None:

@@ -73,6 +73,19 @@ def test_a_bad_batch_fails_alone(batch: bytes | None, code: Code, problem: str) 
     serve(body, limits=KafkaLimits(batch_size_max=2000, batch_unpacked_size_max=50_000))
 
 
+def test_timestamps_are_checked_against_the_later_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(server: Serving) -> None:
+        woken_ms = SystemClock().wall_ms() + 48 * HOUR_MS
+        monkeypatch.setattr(server.fake, "latest_ms", lambda: woken_ms)
+        client = await server.connect()
+        for ahead_ms, code in ((0, 0), (2 * HOUR_MS, Code.INVALID_TIMESTAMP)):
+            values = produce_values({"default": {0: kafka_batch([b"x"], woken_ms + ahead_ms)}})
+            answer = await client.call(apis.PRODUCE, 9, values)
+            assert answer.responses[0].partition_responses[0].error_code == code
+
+    serve(body)
+
+
 @pytest.mark.parametrize("version", [0, 1, 2])
 def test_the_formats_before_kafka_0_11_are_refused_in_words_of_their_time(version: int) -> None:
     async def body(server: Serving) -> None:

@@ -114,6 +114,19 @@ def test_three_nodes_in_one_process_have_all_metrics_and_each_its_own() -> None:
     monitored(body)
 
 
+def test_a_jump_of_the_clock_shows_on_its_node_only() -> None:
+    async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
+        clock: Any = nodes["n2"].place.log.clock._clock
+        clock.wall_start_ms += 7_200_000
+        await cluster.loop.pass_time(1.0)
+        for name, node in nodes.items():
+            assert node.value("distlog_clock_distrusted") == (name == "n2")
+            skew_s = 7200 * (name == "n2")
+            assert node.value("distlog_clock_skew_seconds") == pytest.approx(skew_s, abs=1)
+
+    monitored(body)
+
+
 def ended() -> CallStats:
     calls = CallStats()
     calls.add("OK", 0.003)

@@ -37,6 +37,7 @@ HELLO = Hello(
     durable_index=9,
     kafka_address="h:3",
     level=2,
+    reports_clock=True,
 )
 # As version 0.1.0 sends it.
 OLD_GREETING = (
@@ -49,9 +50,9 @@ OLD_GREETING = (
 GOLDEN = [
     (
         Greeting(1, 2, HELLO),
-        b"\x18\x01\x00\x00\x9d\xc6\xd0\x9a\x00\x00\x00\x00\x00\x00\x00\x00"
-        + OLD_GREETING.replace(b"hello\x8f", b"hello\xde\x00\x11")
-        + b"\xa5level\x02\xadkafka_address\xa3h:3",
+        b"\x27\x01\x00\x00\xbc\xcf\x16\xf6\x00\x00\x00\x00\x00\x00\x00\x00"
+        + OLD_GREETING.replace(b"hello\x8f", b"hello\xde\x00\x12")
+        + b"\xa5level\x02\xadkafka_address\xa3h:3\xadreports_clock\xc3",
     ),
     (
         Accepted(),
@@ -70,7 +71,7 @@ GOLDEN = [
 
 
 def test_a_greeting_of_the_last_release_knows_the_first_level() -> None:
-    older = msgspec.structs.replace(HELLO, level=1, kafka_address="")
+    older = msgspec.structs.replace(HELLO, level=1, kafka_address="", reports_clock=False)
     assert decode_message(OLD_GREETING) == Greeting(1, 2, older)
 
 

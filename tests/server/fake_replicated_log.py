@@ -47,6 +47,7 @@ from distlog.errors import (
 )
 from distlog.kafka_batches import records_of
 from distlog.partitions import log_name, split_log_name
+from distlog.runtime import SystemClock
 from distlog.security.policy import NO_POLICY, Policy, Rule
 from distlog.state.commands import ChangePolicy, ProducerStamp
 from distlog.state.machine import check_change
@@ -257,6 +258,9 @@ class FakeReplicatedLog:
 
     def wall_ms(self) -> int:
         return TIMESTAMP_MS
+
+    def latest_ms(self) -> int:
+        return SystemClock().wall_ms()
 
     async def confirmed_refusal(self, refusal: DistlogError) -> DistlogError:
         self._ask("confirmed_refusal")

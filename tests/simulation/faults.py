@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from distlog.errors import DistlogError
+from distlog.node import Node
 from tests.simulation.clients import ATTEMPT_S
 from tests.simulation.member_faults import MemberFaults
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster
@@ -15,6 +16,10 @@ from tests.simulation.simulated_machine import PowerCut
 FAULTS_PER_SECOND = 2.5
 PAUSE_MAX_S = 2.5
 CLOCK_JUMP_MAX_MS = 3_600_000
+# The clock of one machine jumps this many times as far: up to ten years.
+WILD_JUMP_FACTOR = 10 * 365 * 24
+# Two days after the start of a simulation.  The small jumps of the other clocks do not add up to that.
+TIME_MAX_MS = 1_700_000_000_000 + 48 * 3_600_000
 
 
 class Faults:
@@ -139,7 +144,15 @@ class Faults:
 
     def _turn_the_clock(self, machine: Machine) -> None:
         self._count("clock jumps")
-        machine.clock.wall_start_ms += self._random.randint(-CLOCK_JUMP_MAX_MS, CLOCK_JUMP_MAX_MS)
+        cluster = self._cluster
+        jump_ms = self._random.randint(-CLOCK_JUMP_MAX_MS, CLOCK_JUMP_MAX_MS)
+        # A released version has no guard against a wrong clock.
+        if cluster.wild_clock in (None, machine) and isinstance(machine.node, Node):
+            self._count("wild clock jumps")
+            cluster.wild_clock = machine
+            cluster.watch.time_max_ms = TIME_MAX_MS
+            jump_ms *= WILD_JUMP_FACTOR
+        machine.clock.wall_start_ms += jump_ms
         machine.clock.set_rate(self._random.choice((0.7, 0.95, 1.0, 1.05, 1.4)))
 
     def _slow_the_disk(self, machine: Machine) -> None:

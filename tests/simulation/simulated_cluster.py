@@ -81,6 +81,8 @@ class SimulatedCluster:
         self.dead_after_s = dead_after_s
         self.discovery = discovery
         self.lacks_name_server = False
+        # The one machine whose clock the faults may move by years.
+        self.wild_clock: Machine | None = None
         self.spares = spares
         # Machines on which nothing shall run.
         self.unused = set(spares)

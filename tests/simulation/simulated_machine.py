@@ -80,6 +80,8 @@ class Machine:
         self.way = "fixed"
         self.disk = SimulatedDisk()
         self.clock = VirtualClock(cluster.loop)
+        # The error of the wall clock when the next node starts.
+        self.clock_error_ms = 0
         self.node: Node | None = None
         # The process of the node that runs, or ran last.
         self.process: Process | None = None
@@ -124,6 +126,7 @@ class Machine:
         self.process = cluster.loop.start_process()
         cluster.network.contexts[self.name] = self.process.context
         self.clock.wall_start_ms = 1_700_000_000_000 + cluster.random.randint(-2000, 2000)
+        self.clock.wall_start_ms += self.clock_error_ms
         await self.process.run(self._start(self.incarnation))
 
     async def _start(self, incarnation: int) -> None:

@@ -30,6 +30,7 @@ OTHERS = (
     "power cuts of all",
     "connections broken",
     "clock jumps",
+    "wild clock jumps",
     "slow disks",
     "duplicates answered",
     "unknown",

@@ -6,6 +6,7 @@
 - What is applied at an index is the same everywhere, and when the first node applies it, it is on the disks of a majority: synced, or
   written where the node promises what is written.
 - Nothing that any node has applied is cut from a journal.
+- One wrong clock does not move the replicated time into the future.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ class Watch:
     def __init__(self, counts: Counter[str], failures: list[str]) -> None:
         self._counts = counts
         self._failures = failures
+        # The limit of the replicated time.
+        self.time_max_ms = float("inf")
         # term -> who was seen leading it.
         self.leaders: dict[int, str] = {}
         # (raft index, term) -> (checksum of the payload, term of the entry before).
@@ -74,7 +77,10 @@ class Watch:
 
         def watched_apply_payload(raft_index: int, term: int, payload: bytes) -> Any:
             self._applies(machine.name, raft_index, term, payload)
-            return apply_payload(raft_index, term, payload)
+            result = apply_payload(raft_index, term, payload)
+            if state_machine.producers.now_ms > self.time_max_ms:
+                self.fail(f"one wrong clock: entry {raft_index} is stamped in the future")
+            return result
 
         journal.append = watched_append
         journal.truncate_from = watched_truncate_from

@@ -1,0 +1,249 @@
+"""One wrong clock damages no topic, and a clock that is right after a long pause is accepted."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from distlog.consensus import leader_clock
+from distlog.consensus.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.groups.stored import CommittedOffset
+from distlog.state.commands import CommitOffsets, ProducerStamp
+from distlog.storage.retention import Retention
+from distlog.storage.segment_files import SegmentLimits
+from tests.simulation.simulated_cluster import Machine, SimulatedCluster
+from tests.simulation.stories import THREE, block, followers, led, log_of, simulated
+
+HOUR_MS = 3_600_000
+DAY_MS = 24 * HOUR_MS
+YEAR_MS = 365 * DAY_MS
+ONE = ("n1",)
+SETTINGS = ReplicatedLogSettings(retention_interval_s=0.5)
+# Ten virtual minutes of three nodes take seconds, so only the test of a single node waits that long.
+SHORT_DISTRUST_S = 8.0
+
+
+@pytest.fixture
+def short_distrust(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader_clock, "DISTRUST_S", SHORT_DISTRUST_S)
+
+
+async def prepared(cluster: SimulatedCluster) -> Machine:
+    """Create a topic that keeps a day and has one record.  Return the leader."""
+    log = await led(cluster)
+    await log.create_topic("events", SegmentLimits(), Retention(age_ms=DAY_MS))
+    await log.propose_append("events", block(b"first"))
+    await asyncio.sleep(0.1)
+    leader = cluster.leader()
+    assert leader is not None
+    return leader
+
+
+async def stamp_error_ms(cluster: SimulatedCluster, topic: str = "events") -> int:
+    """Append a record.  Return how far its timestamp is ahead of the simulation's time, rounded to hours."""
+    log = await led(cluster)
+    await log.propose_append(topic, block(b"next"))
+    now_ms = 1_700_000_000_000 + cluster.loop.time() * 1000
+    return round((log.topic(topic).last_timestamp_ms - now_ms) / HOUR_MS) * HOUR_MS
+
+
+async def start_offset(log: ReplicatedLog) -> int:
+    """Return the start of the topic after a few rounds of retention."""
+    await asyncio.sleep(2)
+    return log.topic("events").start_offset
+
+
+async def restart(machine: Machine, clock_error_ms: int) -> None:
+    await machine.stop()
+    machine.clock_error_ms = clock_error_ms
+    await machine.start()
+
+
+@pytest.mark.parametrize("jump_ms", [YEAR_MS, 2 * HOUR_MS, -YEAR_MS])
+@pytest.mark.parametrize("names", [ONE, THREE], ids=["alone", "three"])
+def test_jump_for_a_moment_changes_nothing(
+    names: tuple[str, ...], jump_ms: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        leader = await prepared(cluster)
+        log = log_of(leader)
+        leader.clock.wall_start_ms += jump_ms
+        # The topic is empty, so no earlier record hides a timestamp that is too low.
+        assert await stamp_error_ms(cluster, "default") == 0
+        assert await start_offset(log) == 0
+        assert log.clock.is_distrusted
+        assert log.clock.skew_ms == pytest.approx(jump_ms, abs=5000)
+        assert log.latest_ms() - log.wall_ms() == pytest.approx(max(0, jump_ms), abs=5000)
+        leader.clock.wall_start_ms -= jump_ms
+        assert await stamp_error_ms(cluster) == 0
+        assert not log.clock.is_distrusted
+        assert await start_offset(log) == 0
+
+    simulated(story, names, replicated_log=SETTINGS)
+    assert sum("has jumped" in each for each in caplog.messages) == 1
+
+
+def test_jump_below_an_hour_is_followed() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        leader = await prepared(cluster)
+        leader.clock.wall_start_ms += HOUR_MS - 10_000
+        assert await stamp_error_ms(cluster) == HOUR_MS
+
+    simulated(story)
+
+
+def test_jump_expires_no_producer_and_no_offsets() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        leader = await prepared(cluster)
+        log, group = log_of(leader), leader.group
+        assert group is not None
+        opened = await log.open_producer()
+        offsets = (CommittedOffset(log.topic("events").topic_id, 0, 1),)
+        await log.proposals.submit(CommitOffsets("idle", "", -1, offsets))
+        leader.clock.wall_start_ms += YEAR_MS
+        await log.proposals.submit(CommitOffsets("busy", "", -1, offsets))
+        # A change of the members is an entry with a timestamp, too.
+        await log.set_target(3)
+        stamp = ProducerStamp(opened.producer_id, opened.epoch, 0)
+        assert (await log.propose_append("events", block(b"kept"), stamp)).base_offset == 1
+        assert len(group.state_machine.groups) == 2
+
+    simulated(story)
+
+
+def test_distrust_pauses_retention_by_age_but_not_by_size() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        leader = await prepared(cluster)
+        log = log_of(leader)
+        await log.create_topic("sized", SegmentLimits(4096, 16), Retention(size=3000))
+        leader.clock.wall_start_ms += YEAR_MS
+        await log.configure_topic("events", retention_size=None, retention_age_ms=100)
+        for _ in range(3):
+            await log.propose_append("sized", block(bytes(3000)))
+        assert await start_offset(log) == 0
+        assert log.topic("sized").start_offset == 2
+        leader.clock.wall_start_ms -= YEAR_MS
+        assert await start_offset(log) == 1
+
+    simulated(story, ONE, replicated_log=SETTINGS)
+
+
+def test_suspended_laptop_accepts_the_time_after_ten_minutes() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        laptop = await prepared(cluster)
+        log = log_of(laptop)
+        laptop.clock.wall_start_ms += 3 * DAY_MS
+        await asyncio.sleep(590)
+        assert await stamp_error_ms(cluster) == 0
+        assert await start_offset(log) == 0
+        await asyncio.sleep(10)
+        assert await stamp_error_ms(cluster) == 3 * DAY_MS
+        assert await start_offset(log) == 1, "the second record only looks three days old"
+        for _ in range(30):
+            laptop.clock.wall_start_ms += HOUR_MS - 1000
+            await asyncio.sleep(0.5)
+        assert await start_offset(log) == 3
+
+    simulated(story, ONE, replicated_log=SETTINGS)
+
+
+@pytest.mark.usefixtures("short_distrust")
+def test_second_jump_begins_the_wait_again() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        leader = await prepared(cluster)
+        for _ in range(2):
+            leader.clock.wall_start_ms += YEAR_MS
+            await asyncio.sleep(SHORT_DISTRUST_S - 1)
+            assert await stamp_error_ms(cluster) == 0
+
+    simulated(story, ONE)
+
+
+def test_majority_confirms_a_jump_at_once() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        leader = await prepared(cluster)
+        first, second, *_ = followers(cluster)
+        for machine, expected_ms in ((leader, 0), (first, 0), (second, 3 * DAY_MS)):
+            machine.clock.wall_start_ms += 3 * DAY_MS
+            await asyncio.sleep(0.5)
+            assert await stamp_error_ms(cluster) == expected_ms
+        assert await start_offset(log_of(leader)) == 1
+
+    simulated(story, (*THREE, "n4", "n5"), replicated_log=SETTINGS)
+
+
+@pytest.mark.usefixtures("short_distrust")
+@pytest.mark.parametrize("error_ms", [YEAR_MS, -YEAR_MS])
+@pytest.mark.parametrize("is_third_up", [True, False], ids=["three up", "two up"])
+def test_new_leader_with_a_wrong_clock_uses_the_others(error_ms: int, is_third_up: bool) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = log_of(await prepared(cluster))
+        wrong, third = followers(cluster)
+        if not is_third_up:
+            await third.stop()
+        await restart(wrong, error_ms)
+        await asyncio.sleep(SHORT_DISTRUST_S + 2)
+        await led(cluster)
+        await log.transfer_leadership(wrong.name)
+        assert await led(cluster) is wrong.log
+        assert await stamp_error_ms(cluster, "default") == 0
+        assert await start_offset(log) == 0
+        await asyncio.sleep(SHORT_DISTRUST_S)
+        clock = log_of(wrong).clock
+        assert clock.wall_ms() == wrong.clock.wall_ms()
+        # Without a majority, the node that disagrees with the last entry raises the alert.
+        alerting = [clock] if is_third_up else [clock, log.clock]
+        assert max(abs(each.skew_ms) for each in alerting) == pytest.approx(YEAR_MS, abs=5000)
+
+    simulated(story, replicated_log=SETTINGS)
+
+
+@pytest.mark.parametrize("error_ms", [YEAR_MS, -YEAR_MS])
+def test_wrong_follower_does_not_disturb_the_leader(error_ms: int) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        leader = await prepared(cluster)
+        wrong, third = followers(cluster)
+        await third.stop()
+        wrong.clock.wall_start_ms += error_ms
+        await asyncio.sleep(1)
+        assert await stamp_error_ms(cluster, "default") == 0
+        assert not log_of(leader).clock.is_distrusted
+        assert log_of(wrong).clock.is_distrusted
+
+    simulated(story)
+
+
+@pytest.mark.parametrize("names", [ONE, THREE], ids=["alone", "three"])
+def test_cluster_that_was_off_for_a_month_works_at_once(names: tuple[str, ...]) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await prepared(cluster)
+        for machine in cluster.machines.values():
+            await machine.stop()
+            machine.clock_error_ms = 30 * DAY_MS
+        await cluster.restart_all()
+        assert await stamp_error_ms(cluster) == 30 * DAY_MS
+        assert await start_offset(await led(cluster)) == 1
+
+    simulated(story, names, replicated_log=SETTINGS)
+
+
+@pytest.mark.usefixtures("short_distrust")
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
+def test_old_nodes_confirm_no_jump(version: str) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        await asyncio.sleep(1)
+        await log.transfer_leadership("n1")
+        assert await led(cluster) is cluster.machines["n1"].log
+        await prepared(cluster)
+        term = log.status().term
+        for machine in cluster.machines.values():
+            machine.clock.wall_start_ms += YEAR_MS
+        await asyncio.sleep(SHORT_DISTRUST_S - 1)
+        assert await stamp_error_ms(cluster) == 0
+        await asyncio.sleep(2)
+        assert await stamp_error_ms(cluster) == YEAR_MS
+        assert log.status().term == term
+
+    simulated(story, released=("n2", "n3"), version=version)
