@@ -89,6 +89,17 @@ def test_what_is_asked_for_becomes_rules_that_say_the_same(
         (topic(AclOperation.READ, ""), "the name is empty"),
         (topic(AclOperation.READ, "a b"), "a topic must be a name"),
         (group(AclOperation.READ, "a*"), "stand for others"),
+        (topic(AclOperation.ALL, "group:x"), "a topic must be a name"),
+        *(
+            (acl._replace(pattern=Pattern.PREFIXED), problem)
+            for acl, problem in (
+                (topic(AclOperation.ALL, ""), "the name is empty"),
+                (group(AclOperation.ALL, ""), "the name is empty"),
+                (topic(AclOperation.ALL, "cluster:"), "a topic must be a name"),
+                (topic(AclOperation.ALL, "group:"), "a topic must be a name"),
+                (topic(AclOperation.ALL, "topic:"), "a topic must be a name"),
+            )
+        ),
         (cluster(AclOperation.CREATE), "--topic '[*]'"),
         (cluster(AclOperation.IDEMPOTENT_WRITE), "leave out --idempotent"),
         (
@@ -107,6 +118,14 @@ def test_what_the_policy_cannot_say_is_refused_with_what_to_do(acl: Acl, problem
     view = AclView(Policy([RoleMembership("bob", "writers")]))
     with pytest.raises(AclRefused, match=problem):
         view.rule_for(acl, [acl])
+
+
+@pytest.mark.parametrize("name", ["topic:x", "group:x", "cluster:"])
+def test_group_with_a_colon_keeps_its_name(name: str) -> None:
+    acl = group(AclOperation.READ, name)
+    rule = AclView(Policy()).rule_for(acl, [acl])
+    assert rule is not None
+    assert list(AclView(Policy([rule])).acls) == [acl]
 
 
 def test_a_part_of_a_rule_stays_with_everything_that_others_show_of_it() -> None:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -101,6 +102,23 @@ def run(body: Callable[[Guarded], Awaitable[None]], *arguments: Any, **settings:
             await body(server)
 
     asyncio.run(main())
+
+
+def test_user_removed_while_the_node_lagged_changes_nothing() -> None:
+    async def body(server: Guarded) -> None:
+        fake = server.fake
+        fake.policy.put(Policy([Permission("alice", "*", "*")]))
+        client = await server.server.connect()
+        await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+        assert (await said(client, f"\0alice\0{PASSWORD}".encode())).error_code == Code.NONE
+        fake.policy.lacking.append(lambda: fake.users.add("alice", "another password"))
+        answer = await client.call(
+            apis.DELETE_TOPICS, 5, {"topic_names": ["orders"], "timeout": timedelta()}
+        )
+        assert answer.responses[0].error_code == Code.SASL_AUTHENTICATION_FAILED
+        assert "orders" in fake.topics
+
+    run(body, None, takes_open_passwords=True)
 
 
 # --- Clients that people use.  Each returns the topics that it sees ---

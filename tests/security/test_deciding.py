@@ -162,6 +162,14 @@ def test_a_model_of_the_operators_decides_in_its_own_way() -> None:
     assert not decider.decide("eve", Action.CONSUME, "orders")
 
 
+def test_topic_prefix_of_an_own_model_grants_no_group() -> None:
+    rows = [("p", "alice", "gr*", "consume"), ("p", "alice", "group:a*", "consume")]
+    decider = ModelDecider(MODEL, rows)
+    assert decider.decide("alice", Action.CONSUME, "grapes")
+    assert decider.decide("alice", Action.CONSUME, "group:apples")
+    assert not decider.decide("alice", Action.CONSUME, "group:bills")
+
+
 @pytest.mark.parametrize(
     ("model", "rows"),
     [

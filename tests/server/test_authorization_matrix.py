@@ -214,11 +214,11 @@ STUBS = (
 )
 
 
-async def outcome(channel: grpc.aio.Channel, method: str, topic: str) -> Any:
+async def outcome(channel: grpc.aio.Channel, method: str, topic: str, request: Any = None) -> Any:
     """Call; return the answer, the first one of a stream, or what it is refused with."""
     stubs: list[Any] = [stub(channel) for stub in STUBS]
     call = next(getattr(stub, method) for stub in stubs if hasattr(stub, method))
-    request = REQUESTS[method](topic)
+    request = REQUESTS[method](topic) if request is None else request
     try:
         if method in BOTH_STREAMS:
             return await first(call(iter([request])))

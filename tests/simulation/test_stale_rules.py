@@ -1,0 +1,91 @@
+"""Which nodes decide about permissions before they have caught up: restarted ones, and ones that join."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from distlog.errors import NoLeader
+from distlog.security.authorizer import Authorizer
+from distlog.security.policy import Action, Permission
+from distlog.server.authorization import follow_policy
+from tests.server.fake_users import user_with
+from tests.simulation.simulated_cluster import Machine, SimulatedCluster
+from tests.simulation.stories import followers, led, log_of, simulated
+
+ROOT, MALLORY = Permission("root", "*", "*"), Permission("mallory", "*", "*")
+QUESTION = ("mallory", Action.CONSUME, "orders")
+
+
+@asynccontextmanager
+async def authorizer_of(machine: Machine, *, is_strict: bool = False) -> AsyncIterator[Authorizer]:
+    log, authorizer = log_of(machine), Authorizer()
+    following = asyncio.create_task(
+        follow_policy(log.policy, authorizer, is_strict=is_strict, users=log.users)
+    )
+    await asyncio.sleep(0)
+    try:
+        yield authorizer
+    finally:
+        following.cancel()
+
+
+def cut_off(cluster: SimulatedCluster, machine: Machine) -> None:
+    cluster.network.partition([machine.name], set(cluster.machines) - {machine.name})
+
+
+@pytest.mark.parametrize("protection", ["rules", "users", "certificates", "none"])
+def test_restarted_node_decides_alone_only_in_an_open_cluster(protection: str) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        await asyncio.sleep(1)
+        if protection == "rules":
+            await log.policy.change((ROOT, MALLORY), ())
+        elif protection == "users":
+            await log.users.set(user_with("alice", "a password"))
+        # No regular checkpoint is due, and the node crashes: the first rule or user must have caused one.
+        await asyncio.sleep(1)
+        machine = followers(cluster)[0]
+        machine.crash()
+        await log.policy.change((ROOT,), (MALLORY,))
+        cut_off(cluster, machine)
+        await machine.start()
+        async with authorizer_of(machine, is_strict=protection == "certificates") as authorizer:
+            await asyncio.sleep(3)
+            if protection == "none":
+                assert authorizer.is_allowed(*QUESTION)
+            else:
+                assert not authorizer.is_joining
+                with pytest.raises(NoLeader):
+                    authorizer.is_allowed(*QUESTION)
+            cluster.network.heal()
+            assert await cluster.wait_until(
+                lambda: log_of(machine).policy.has_caught_up, "caught up"
+            )
+            assert not authorizer.is_allowed(*QUESTION)
+            assert authorizer.is_allowed("root", Action.CONSUME, "orders")
+
+    simulated(story, checkpoint_interval_s=3600)
+
+
+def test_joining_node_is_never_open() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await (await led(cluster)).policy.change((ROOT,), ())
+        machine = cluster.machines["n2"]
+        machine.way = "join"
+        cluster.unused.discard("n2")
+        cut_off(cluster, machine)
+        await machine.start()
+        async with authorizer_of(machine) as authorizer:
+            seen = [authorizer.is_open]
+            authorizer.changed.append(lambda: seen.append(authorizer.is_open))
+            assert authorizer.is_joining
+            cluster.network.heal()
+            assert await cluster.wait_until(lambda: authorizer.is_known, "caught up")
+            assert not any(seen)
+            assert not authorizer.is_allowed(*QUESTION)
+
+    simulated(story, names=("n1",), spares=("n2",), is_fixed=False)
