@@ -17,11 +17,11 @@ class On(Enum):
 
     CLUSTER = "the cluster"
     GROUP = "the group"
-    TOPIC = "each named topic"
+    TOPIC = "named topics"
     SOME_TOPIC = "at least one topic"
     # These two refuse nothing: the response leaves out what the caller may not describe.
-    LISTED_GROUP = "each listed group"
-    LISTED_TOPIC = "each listed topic"
+    LISTED_GROUP = "listed groups"
+    LISTED_TOPIC = "listed topics"
 
 
 PRODUCE, CONSUME, DESCRIBE = Action.PRODUCE, Action.CONSUME, Action.DESCRIBE

@@ -14,7 +14,7 @@ from kio.index import load_request_schema
 
 from distlog.api.log.v1 import log_pb2
 from distlog.consensus.status import KEEP_ALL, SegmentLimits
-from distlog.errors import NoLeader, NotAuthorized
+from distlog.errors import InvalidRequest, NoLeader, NotAuthorized
 from distlog.groups.stored import CommittedOffset, GroupTable
 from distlog.kafka import apis
 from distlog.kafka.acl_view import AclOperation
@@ -65,6 +65,10 @@ NAMING = {
 CHANGING: dict[int, dict[str, Any]] = {
     apis.CREATE_ACLS: {"creations": [creation(AclOperation.ALL)]},
     apis.DELETE_ACLS: {"filters": [wanted(principal_filter="User:root")]},
+    apis.OFFSET_COMMIT: {
+        **sample(load_request_schema(apis.OFFSET_COMMIT, 9)),
+        "generation_id_or_member_epoch": -1,
+    },
     apis.INCREMENTAL_ALTER_CONFIGS: {
         "resources": [
             {
@@ -72,7 +76,8 @@ CHANGING: dict[int, dict[str, Any]] = {
                 "resource_name": NAME,
                 "configs": [{"name": "retention.ms", "config_operation": 0, "value": "60000"}],
             }
-        ]
+        ],
+        "validate_only": False,
     },
 }
 
@@ -109,7 +114,12 @@ def all_calls() -> Iterator[Call]:
     )
     whole_group = {"groups": [{"group_id": NAME, "topics": None}]}
     yield Call(Operation.READ_OFFSETS, apis.OFFSET_FETCH, whole_group, True)
-    yield Call(Operation.FIND_TOPICS, apis.METADATA, {"topics": None}, True)
+    yield Call(
+        Operation.FIND_TOPICS,
+        apis.METADATA,
+        {**sample(load_request_schema(apis.METADATA, 12)), "topics": None},
+        True,
+    )
 
 
 CALLS = list(all_calls())
@@ -270,7 +280,7 @@ def test_topic_name_cannot_borrow_other_rights(topic: str) -> None:
         await node.reset(all_rights_but(On.TOPIC, Action.DESCRIBE))
         request = log_pb2.ProduceRequest(topic=topic, record=b"x")
         response = await node.send(Call(Operation.WRITE_RECORDS, "ProduceStream", request))
-        assert isinstance(response, NotAuthorized)
+        assert isinstance(response, NotAuthorized if topic == "*" else InvalidRequest)
 
     serve(body)
 
