@@ -6,7 +6,6 @@ It contains the password: send it only over encrypted connections.
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Iterable
 
 NAME = "authorization"
@@ -25,7 +24,7 @@ def told_login(metadata: Iterable[tuple[str, str | bytes]]) -> tuple[str, str] |
         if name == NAME and isinstance(value, str) and value.startswith(SCHEME):
             try:
                 text = base64.b64decode(value[len(SCHEME) :], validate=True).decode()
-            except (binascii.Error, UnicodeDecodeError):
+            except ValueError:
                 return "", ""
             user, _, password = text.partition(":")
             return user, password

@@ -7,6 +7,10 @@ after the answers of all earlier ones, and the next request begins after its ans
 for each answer, and a long Fetch delays only the requests behind it.
 
 While a connection waits for anything, the node does not read it, and TCP makes the client wait.
+
+A producer with acks=0 closes its connection right behind its last request.  So the end of a connection ends only the reading: the complete
+requests that the node has received still run, in their order.  Only `abort` drops them, for a client that has broken the protocol or lost
+its login, and when a time limit has passed.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ from distlog.kafka import traced
 from distlog.kafka.apis import (
     API_VERSIONS,
     APIS,
+    FETCH,
     JOIN_GROUP,
     OF_LOGIN,
     OFFSET_COMMIT,
@@ -41,6 +46,7 @@ from distlog.kafka.encoding import (
 )
 from distlog.kafka.reading import read_body
 from distlog.measures import DURATIONS_S, Histogram
+from distlog.security.network import take_received
 from distlog.server.write_room import SMALL_SIZE_MAX
 from distlog.tracing.spans import Span
 
@@ -68,6 +74,8 @@ SPEAKS_HTTP = "the client speaks HTTP, and this port is for Kafka clients"
 PIPELINED = (PRODUCE, OFFSET_COMMIT)
 # Requests that may wait for other clients for minutes.
 LONG = (JOIN_GROUP, SYNC_GROUP)
+# Requests that wait, and are useless without their answer.  They are dropped when their client has gone.
+WAITING = (FETCH, *LONG)
 
 
 class Request:
@@ -182,7 +190,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._limits = listener.limits
         self._room = listener.room
         self._loop = asyncio.get_running_loop()
+        # None after the connection is lost: requests may still run, but nobody gets their answers.
         self._transport: asyncio.Transport | None = None
+        # The `ssl_object` of the transport; None: there is no TLS.
+        self._tls: Any = None
         self._caller: Caller | None = None
         # Bytes that have arrived and wait: `_rest[:_filled]`; None: there are none.
         self._rest: memoryview | None = None
@@ -195,6 +206,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # Unanswered requests in their order, and their size in bytes.
         self._requests: deque[Request] = deque()
         self._in_flight_size = 0
+        # The Produce requests among them.  While there are any, the connection counts as a holder of room.
+        self._produce_count = 0
         # The next request begins after the answer to the last one.
         self._awaits_answers = False
         # The next request begins after its end.
@@ -207,8 +220,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # Since when the client does not read its answers, and their size; None: it has read all of them.
         self._unread_since_s: float | None = None
         self._unread_size = 0
-        # No more requests begin, and the connection closes after the last answer.
+        # The node reads no more, and closes the connection after it has answered the complete requests in `_rest`, or at this time.
         self._is_ending = False
+        self._ends_at_s = float("inf")
+        # No more requests begin.
         self._is_closed = False
         # When the last request began, and since when the next one arrives.
         self._active_at_s = self._loop.time()
@@ -220,32 +235,31 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._transport = cast(asyncio.Transport, transport)
         # With 0, `resume_writing` is called when everything is sent, and not as soon as there is room for more.
         self._transport.set_write_buffer_limits(JOINED_SIZE_MAX, 0)
+        self._tls = transport.get_extra_info("ssl_object")
         self._caller = self._listener.caller_of(transport)
         if not self._listener.opened(self):
             limit = self._limits.connection_count_max
             self._refuse("too_many", f"{limit} connections are open, which is the limit")
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._is_closed = True
-        if self._task is not None:
-            self._task.cancel()
-        room = self._room
-        room.small.withdraw(self._take_turn)
-        room.large.withdraw(self._has_room)
-        room.large.release(self._rest_room)
-        self._rest, self._rest_room, self._in_flight_size = None, 0, 0
-        while self._requests:
-            request = self._requests.popleft()
-            if request.api.key == PRODUCE:
-                room.release(request.size, is_last=not self._requests)
+        self._transport = None
         self._has_read()
-        self._listener.closed(self)
+        if self._is_closed:
+            self._release()
+            return
+        if self._task is not None and self._requests and self._requests[0].api.key in WAITING:
+            self._task.cancel()
+            self._requests.clear()
+            self._in_flight_size, self._awaits_answers = 0, False
+        self.end()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._listener.scratch if self._rest is None else self._rest[self._filled :]
+        if self._rest is None or self._is_ending:
+            return self._listener.scratch
+        return self._rest[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self._is_closed:
+        if self._is_closed or self._is_ending:
             return
         if self._rest is None:
             self._take_all(self._listener.scratch, nbytes)
@@ -254,9 +268,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._take_all(self._rest, self._filled)
 
     def eof_received(self) -> bool:
-        # A client that closes its sending side may still wait for answers.
+        # A client that closes its sending side may still wait for answers.  The TLS of the event loop does not support that.
         self.end()
-        return bool(self._requests) and not self._is_watched
+        return self._tls is None and not self._is_watched
 
     def pause_writing(self) -> None:
         self._unread_since_s = self._loop.time()
@@ -273,7 +287,6 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._awaits_answers
             or self._task is not None
             or self._unread_since_s is not None
-            or self._is_ending
             or self._is_closed
             or not self._has_room_for_small
         ):
@@ -316,7 +329,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if position == end and self._rest is None and self._is_reading and self._may_take():
             # Nothing is left, and reading goes on.
             return
-        if not self._is_closed:
+        if self._is_closed:
+            return
+        if self._is_ending:
+            self._keep_last(data[position:end])
+        else:
             self._keep(data, position, end, needed)
 
     def _no_request(self, beginning: bytes, size: int) -> MalformedRequest:
@@ -347,7 +364,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             raise MalformedRequest(f"a {api.name} without the login that was begun")
         self._active_at_s, self._arriving_since_s = request.began_at_s, None
         if api.key == PRODUCE:
-            self._room.hold(size, is_first=not requests)
+            self._room.hold(size, is_first=not self._produce_count)
+            self._produce_count += 1
+        elif self._transport is None and api.key in WAITING:
+            return True
         else:
             request.body = read_body(request, frame, self._limits.element_count_max)
         requests.append(request)
@@ -375,9 +395,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         self._task, self._is_watched = None, False
         self._active_at_s = self._loop.time()
-        if task.cancelled() or self._is_closed:
+        if self._is_closed:
             return
-        error = task.exception()
+        error = None if task.cancelled() else task.exception()
         if isinstance(error, MalformedRequest):
             self._refuse("malformed", str(error))
         elif error is not None:
@@ -403,6 +423,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._arriving_since_s = self._loop.time()
         self._read_if((may_take and not self._awaits_room) or (self._is_watched and not left))
         self._ask_turn()
+
+    def _keep_last(self, left: memoryview) -> None:
+        """Keep the bytes that are left of a connection that ends, unless they are only a part of a request."""
+        if not left or self._may_take():
+            self._replace_rest(None, 0)
+            self._go_on()
+        else:
+            self._rest, self._filled = left, len(left)
+            self._ask_turn()
 
     def _replace_rest(self, rest: memoryview | None, filled: int) -> None:
         room = self._room.large
@@ -454,8 +483,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Begin the requests that wait, if they may begin now."""
         if self._is_taking or self._is_closed:
             return
-        if self._is_ending and not self._requests and self._task is None:
-            self._close()
+        if self._is_ending and self._rest is None:
+            if self.is_idle:
+                self._close()
         elif self._may_take() and not self._awaits_room:
             if self._rest is None:
                 self._read_if(True)
@@ -469,7 +499,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def flush(self) -> None:
         """Send the answers that are next in order."""
         requests, transport = self._requests, self._transport
-        if self._is_closed or transport is None:
+        if self._is_closed:
             return
         ready: list[bytes | memoryview] = []
         size = 0
@@ -478,23 +508,29 @@ class KafkaConnection(asyncio.BufferedProtocol):
             ready += parts
             size += request.size
             if request.api.key == PRODUCE:
-                self._room.release(request.size, is_last=not requests)
+                self._release_produce(request)
             stats = self._listener.answered_by_api[request.api.name]
             stats.errors[request.error] += 1
             stats.durations.add(self._loop.time() - request.began_at_s)
             if request.span is not None:
                 traced.end(request.span, request)
-            self._is_ending |= request.closes_connection
+            if request.closes_connection:
+                # Later, because `_take_all` may be running.
+                self._loop.call_soon(self.end)
         if not size:
             return
         self._in_flight_size -= size
         self._listener.received_size += size
-        if ready:
+        if ready and transport is not None and not transport.is_closing():
             self._send(transport, ready)
         if not requests:
             self._awaits_answers = False
         if self._rest is not None or self._is_ending or not self._is_reading:
             self._go_on()
+
+    def _release_produce(self, request: Request) -> None:
+        self._produce_count -= 1
+        self._room.release(request.size, is_last=not self._produce_count)
 
     def _send(self, transport: asyncio.Transport, parts: list[bytes | memoryview]) -> None:
         size = sum(map(len, parts))
@@ -519,21 +555,49 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return not self._requests and self._task is None
 
     def end(self) -> None:
-        """Begin no more requests, answer the others, and close."""
-        self._is_ending = True
+        """Read no more, answer the complete requests that have arrived, and close."""
+        if not self._is_ending and not self._is_closed:
+            self._is_ending = True
+            self._ends_at_s = self._loop.time() + self._limits.request_timeout_s
+            self._read_if(False)
+            # The bytes are in memory already, and no more come, so they need no room.
+            self._room.large.withdraw(self._has_room)
+            self._awaits_room = False
+            left = b"" if self._rest is None else bytes(self._rest[: self._filled])
+            left += b"" if self._tls is None else take_received(self._tls)
+            self._replace_rest(None, 0)
+            if left:
+                self._rest, self._filled = memoryview(left), len(left)
         self._go_on()
 
     def abort(self) -> None:
-        """Close at once."""
+        """Close at once, and drop the requests that have not begun."""
         self._is_closed = True
-        if self._transport is not None:
+        if self._transport is None:
+            self._loop.call_soon(self._release)
+        else:
             self._transport.abort()
 
     def _close(self) -> None:
         """Close after the last answer."""
         self._is_closed = True
-        if self._transport is not None:
+        if self._transport is None:
+            self._loop.call_soon(self._release)
+        else:
             self._transport.close()
+
+    def _release(self) -> None:
+        """Give back all that a closed connection holds."""
+        if self._task is not None:
+            self._task.cancel()
+        self._room.small.withdraw(self._take_turn)
+        self._room.large.withdraw(self._has_room)
+        self._replace_rest(None, 0)
+        while self._requests:
+            request = self._requests.popleft()
+            if request.api.key == PRODUCE:
+                self._release_produce(request)
+        self._listener.closed(self)
 
     def _refuse(self, why: str, problem: str) -> None:
         self._listener.refused(self._caller, why, problem)
@@ -556,11 +620,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._close()
             else:
                 self._refuse("late", f"its login took more than {limits.login_timeout_s:g} s")
-        elif self._unread_since_s is not None:
+        elif self._ends_at_s <= now_s:
+            problem = f"its last requests took more than {limits.request_timeout_s:g} s"
+            self._refuse("late", problem)
+        elif self._unread_since_s is not None and self._transport is not None:
             if now_s - self._unread_since_s >= limits.unread_timeout_s:
-                self._refuse("unread", "the client does not read its answers")
+                self._listener.refused(caller, "unread", "the client does not read its answers")
+                self._transport.abort()
         elif since_s is not None and self._is_reading and now_s - since_s >= timeout_s:
             self._refuse("late", f"no complete request came within {timeout_s:g} s")
         elif self.is_idle and now_s - self._active_at_s >= limits.idle_timeout_s:
             # Clients expect this, and connect again later.
-            self._close()
+            self.end()

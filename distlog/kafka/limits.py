@@ -25,6 +25,7 @@ class KafkaLimits:
     # Open connections.  The node closes further ones.
     connection_count_max: int = 10_000
     # From the first byte of a request to its last, and from the connect to the first request.  The node closes the connection.
+    # The requests that are left at the end of a connection have the same time.
     request_timeout_s: float = 60.0
     # The same while other connections wait for room.
     request_timeout_if_full_s: float = 5.0

@@ -143,7 +143,7 @@ class KafkaListener:
         return int(sockets[0].getsockname()[1])
 
     async def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
-        """Begin no more requests, answer the others within `timeout_s`, and close all connections."""
+        """Read no more requests, answer those that have arrived within `timeout_s`, and close all connections."""
         if self._server is None:
             return
         self._server.close()

@@ -115,6 +115,7 @@ class LoginService:
             # After a refused login, clients give up.  After a closed connection, they try another node.
             logins.counts[UNANSWERED] += 1
             self._refused(request.caller, "login", str(error))
+            _end(request.caller)
             request.closes_connection = True
             return ()
         return _answer(request, Code.NONE, None, answer)

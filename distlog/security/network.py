@@ -7,6 +7,7 @@ gets the newest certificates, and the log says why a handshake failed.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import ssl
 from collections.abc import Callable
@@ -26,6 +27,7 @@ CLOSING_TIMEOUT_S = 1.0
 HANDSHAKE_COUNT_MAX = 64
 # Size limit of the data that arrives with the last message of a handshake, before the protocol is ready.
 EARLY_SIZE_MAX = 1 << 20
+TLS_RECORD_SIZE_MAX = 1 << 14
 # The log reports at most one failed handshake in this time.
 COMPLAINT_INTERVAL_S = 5.0
 # Errors of OpenSSL, each with a word for the metric and an explanation.  None quotes the other end.
@@ -320,6 +322,19 @@ def feed(protocol: asyncio.BaseProtocol, data: bytes) -> None:
         buffer[:size] = left[:size]
         buffered.buffer_updated(size)
         left = left[size:]
+
+
+def take_received(tls: ssl.SSLObject) -> bytes:
+    """Return the data that TLS has received and not passed on.  Call it only when nothing more is read from the connection.
+
+    While a protocol pauses reading, the event loop buffers up to 512 KiB, and drops them when the connection ends.
+    """
+    parts = []
+    # The error says that there is no further complete and valid record.
+    with contextlib.suppress(ssl.SSLError):
+        while part := tls.read(TLS_RECORD_SIZE_MAX):
+            parts.append(part)
+    return b"".join(parts)
 
 
 class _EarlyData(asyncio.Protocol):

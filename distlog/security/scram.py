@@ -80,7 +80,8 @@ class ServerExchange:
         signed = f"{self._first.bare},{self._challenge},{unsigned}".encode()
         try:
             proof = binascii.a2b_base64(proof_text, strict_mode=True)
-        except binascii.Error:
+        except ValueError:
+            # Also for text that is not ASCII, which is no binascii.Error.
             raise BadMessage("the proof is not base64") from None
         signature = mechanism.sign(credential.stored_key, signed)
         if len(proof) != len(signature):

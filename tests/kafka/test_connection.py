@@ -16,6 +16,7 @@ from distlog.kafka.limits import KafkaLimits
 from distlog.server.write_room import WriteRoom
 from tests.kafka.protocol import fetch_values, produce_values, request
 from tests.kafka.serving import TIMEOUT_S, Client, Serving, serve, until
+from tests.kafka.test_groups import OUTSIDE, committing
 from tests.kafka_batches import kafka_batch
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1"}
@@ -285,6 +286,27 @@ def test_every_request_is_answered_however_little_room_there_is(seed: int) -> No
         assert server.listener.room.size == 0
 
     serve(body, room=WriteRoom(100_000, 300_000))
+
+
+@pytest.mark.parametrize("order", ["pc", "cp", "pcp", "cpc"])
+def test_pipelined_commits_leave_no_holder_of_room(order: str) -> None:
+    requests = {
+        "p": (apis.PRODUCE, 9, produce(b"a")),
+        "c": (apis.OFFSET_COMMIT, 9, committing({"default": {0: 0}}, OUTSIDE)),
+    }
+
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        client.writer.write(b"".join(request(*requests[each]) for each in order))
+        await server.fake.until(lambda: len(server.fake.held) == order.count("p"))
+        assert server.listener.room.holder_count == 1
+        server.fake.release()
+        for each in order:
+            await client.receive(*requests[each][:2])
+        assert server.listener.room.holder_count == 0
+
+    serve(body)
 
 
 QUICK = KafkaLimits(request_timeout_s=0, idle_timeout_s=0, unread_timeout_s=0)

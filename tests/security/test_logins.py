@@ -62,6 +62,14 @@ def test_a_first_message_that_is_none_is_refused(message: bytes) -> None:
         ClientFirst.read(message)
 
 
+@pytest.mark.parametrize("proof", ["ä", "AAAAä", "A", "", "AAAA"])
+def test_malformed_proof_is_a_bad_message(proof: str) -> None:
+    credential = user_with("a", "password").credentials[0]
+    exchange = ServerExchange(ClientFirst.read(b"n,,n=a,r=x"), credential, "y")
+    with pytest.raises(BadMessage, match="proof"):
+        exchange.finish(f"c=biws,r=xy,p={proof}".encode())
+
+
 def test_names_with_commas_and_equal_signs_arrive() -> None:
     assert ClientFirst.read(b"n,a=a=2Cb=3D,n=a=2Cb=3D,r=x").user == "a,b="
 

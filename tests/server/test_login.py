@@ -210,3 +210,4 @@ def test_every_call_is_allowed_or_denied_as_with_a_certificate(user: str, column
 
 def test_names_and_passwords_arrive_as_they_are() -> None:
     assert told_login(login_metadata("Jäne Doe", "a:b:")) == ("Jäne Doe", "a:b:")
+    assert told_login([("authorization", "Basic ä")]) == ("", "")
