@@ -372,7 +372,9 @@ async def durability_of(client: Client) -> str:
         # If the load has not ended, it reports the problem.
         return UNKNOWN
     statuses = await asyncio.gather(*(status_of(client, server) for server in servers))
-    found = {status.durability for status in statuses if status}
+    found = {
+        status.durability for status in statuses if status and not isinstance(status, DistlogError)
+    }
     return found.pop() if len(found) == 1 else MIXED if found else UNKNOWN
 
 

@@ -20,7 +20,7 @@ from distlog.cli.arguments import (
 from distlog.cli.connecting import connected
 from distlog.cli.terminal import UNKNOWN, cell, printable, table
 from distlog.cli.units import size_text, time_text
-from distlog.errors import DistlogError, MemberNotAdded
+from distlog.errors import DistlogError, MemberNotAdded, NoLeader, NotAuthenticated, NotAuthorized
 
 if TYPE_CHECKING:
     from distlog.client import Client, Member, NodeStatus, Server
@@ -255,10 +255,17 @@ async def set_target(namespace: argparse.Namespace) -> None:
 
 
 async def look(namespace: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return what `--json` prints of each node, by node id.  Raises Unreachable if no node answers."""
+    """Return what `--json` prints of each node, by node id.
+
+    Raises Unreachable if no node answers, and NotAuthorized or NotAuthenticated if that is why no node shows its status.
+    """
     async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
         servers = await client.servers()
-        answers = await asyncio.gather(*(status_of(client, server) for server in servers))
+        results = await asyncio.gather(*(status_of(client, server) for server in servers))
+    answers = [None if isinstance(each, DistlogError) else each for each in results]
+    denials = [each for each in results if isinstance(each, NotAuthorized | NotAuthenticated)]
+    if denials and not any(answers):
+        raise denials[0]
     clusters = Counter(answer.cluster_id for answer in answers if answer and answer.cluster_id)
     own = clusters.most_common(1)[0][0] if clusters else ""
     # A member that lost its disk may have started a cluster of its own, and then reports that one.
@@ -269,16 +276,14 @@ async def look(namespace: argparse.Namespace) -> list[dict[str, Any]]:
     leading = next((status for status in statuses if status and status.role == "leader"), None)
     members = {member.node_id: member for member in leading.members} if leading else {}
     nodes = []
-    for server, answer, status in zip(servers, answers, statuses, strict=True):
+    for server, result, status in zip(servers, results, statuses, strict=True):
         member = members.get(server.node_id)
-        silence = "it does not answer"
-        if answer and not status:
-            silence = f"it is in cluster {answer.cluster_id}, the others in {own}: stop it, empty its data directory, start it with --join"
+        role, problem = (status.role, status.problem) if status else why_no_status(result, own)
         nodes.append(
             {
                 "node_id": server.node_id,
                 "address": server.address,
-                "role": status.role if status else "other cluster" if answer else "unreachable",
+                "role": role,
                 "votes": member.is_voter if member else None,
                 "peer_address": member.peer_address if member else None,
                 "connected": member.is_connected if member else server.is_connected,
@@ -298,7 +303,7 @@ async def look(namespace: argparse.Namespace) -> list[dict[str, Any]]:
                 "topics": topics_of(status),
                 "ready": status.is_ready if status and status.state else None,
                 "state": (status.state or None) if status else None,
-                "problem": status.problem if status else silence,
+                "problem": problem,
                 "uptime_s": round(status.uptime_s, 1) if status and status.state else None,
                 "disk_free": status.disk_free if status else None,
                 "last_problems": [dataclasses.asdict(each) for each in status.last_problems]
@@ -309,6 +314,16 @@ async def look(namespace: argparse.Namespace) -> list[dict[str, Any]]:
             }
         )
     return nodes
+
+
+def why_no_status(result: NodeStatus | DistlogError | None, cluster_id: str) -> tuple[str, str]:
+    """Return the role and the problem to show for a node that has not reported its status in the cluster `cluster_id`."""
+    if result is None:
+        return "unreachable", "it does not answer"
+    if isinstance(result, DistlogError):
+        return "unknown", str(result)
+    problem = f"it is in cluster {result.cluster_id}, the others in {cluster_id}: stop it, empty its data directory, start it with --join"
+    return "other cluster", problem
 
 
 async def why_none(namespace: argparse.Namespace) -> list[str]:
@@ -324,12 +339,15 @@ async def why_none(namespace: argparse.Namespace) -> list[str]:
     return lines
 
 
-async def status_of(client: Client, server: Server) -> NodeStatus | None:
-    """Return the status of a node; None if it does not answer or its address is unknown."""
+async def status_of(client: Client, server: Server) -> NodeStatus | DistlogError | None:
+    """Return the status of a node, or why it refuses to show it; None if it does not answer or its address is unknown."""
     if not server.address:
         return None
     try:
         return await client.node_status(server.address)
+    except (NotAuthorized, NotAuthenticated, NoLeader) as error:
+        # NoLeader: the node cannot check the permission yet.
+        return error
     except DistlogError:
         return None
 

@@ -24,11 +24,15 @@ from distlog.cli.cluster import (
 )
 from distlog.cli.terminal import table
 from distlog.errors import (
+    DistlogError,
     LeadershipNotTransferred,
     MemberExists,
     MemberNotAdded,
     MemberNotFound,
     MembershipChangeRefused,
+    NoLeader,
+    NotAuthenticated,
+    NotAuthorized,
 )
 from tests.cli.commands import distlog, parsed
 from tests.client.fake_cluster import FakeCluster
@@ -66,6 +70,33 @@ def test_a_node_that_does_not_answer_is_shown_as_unreachable() -> None:
             assert [node["role"] for node in nodes] == ["leader", "follower", "unreachable"]
             assert (nodes[2]["connected"], nodes[2]["term"], nodes[2]["lag"]) == (False, None, 2)
             assert nodes[2]["topics"] == {}
+
+    run(scenario())
+
+
+DENIED = NotAuthorized(subject="alice", action="describe", resource="*", request_id="1")
+
+
+@pytest.mark.parametrize("error", [DENIED, NotAuthenticated("unknown user or wrong password")])
+def test_status_fails_with_the_denial_if_no_node_shows_it(error: DistlogError) -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            for node in cluster.nodes:
+                node.refusals["Status"] = error
+            with pytest.raises(type(error)):
+                await looked(cluster)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("error", [DENIED, NoLeader(problem="no rules yet", retry_delay_s=1.0)])
+def test_node_that_refuses_its_status_is_not_unreachable(error: DistlogError) -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            cluster.nodes[2].refusals["Status"] = error
+            nodes = await looked(cluster)
+            assert [node["role"] for node in nodes] == ["leader", "follower", "unknown"]
+            assert nodes[2]["problem"] == str(error)
 
     run(scenario())
 

@@ -23,6 +23,7 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.errors import (
+    DistlogError,
     InvalidRequest,
     NoLeader,
     NotLeader,
@@ -38,7 +39,7 @@ from distlog.errors import (
     TopicExists,
     TopicNotFound,
 )
-from tests.client.fake_services import Broken, FakeClusterService, FakeLogService, Muted
+from tests.client.fake_services import Broken, FakeClusterService, FakeLogService, Muted, fail
 from tests.client.faults import REFUSALS, UNTOLD, Fault
 
 REMEMBERED_COUNT = 16
@@ -491,6 +492,8 @@ class FakeNode:
         self._has_call = asyncio.Event()
         # While set, every call breaks.
         self.is_down = False
+        # The errors with which it answers calls, by their method.
+        self.refusals: dict[str, DistlogError] = {}
         # Whether it is connected with no other node.
         self.is_cut_off = False
         # The cluster that it began for itself, after it lost its disk.
@@ -548,3 +551,5 @@ class FakeNode:
         self.note(method)
         if self.is_down:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "the fake is down")
+        if method in self.refusals:
+            await fail(context, self.refusals[method])
