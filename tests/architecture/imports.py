@@ -276,6 +276,7 @@ LAYERS = (
             "distlog.storage.stored_batch",
             "distlog.security.certificates",
             "distlog.security.logins",
+            "distlog.security.network",
             "distlog.security.operations",
             "distlog.security.passwords",
             "distlog.security.policy",
