@@ -12,7 +12,16 @@ from distlog.cli.arguments import add_action, add_partition_argument
 from distlog.cli.connecting import ActionResult, tell
 from distlog.cli.terminal import UNKNOWN, cell, printable, table
 from distlog.cli.topic import topic_name
-from distlog.cli.units import MOMENT_WORDS, count_text, is_offset, moment_ms, searched_ms
+from distlog.cli.units import (
+    FOREVER,
+    MOMENT_WORDS,
+    age_text,
+    count_text,
+    is_offset,
+    kept_age_ms,
+    moment_ms,
+    searched_ms,
+)
 from distlog.errors import ConfigurationInvalid
 
 if TYPE_CHECKING:
@@ -67,6 +76,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "distlog group delete workers",
     )
     _add_name(delete)
+    lifetime = add_action(
+        actions,
+        "lifetime",
+        "show or change how long a group without members keeps its offsets",
+        "distlog group lifetime",
+        "distlog group lifetime 400d",
+    )
+    lifetime.add_argument(
+        "lifetime_ms",
+        nargs="?",
+        type=kept_age_ms,
+        metavar=f"AGE|{FOREVER}",
+        help="the new lifetime, for existing groups too: 400d, 12h (default: show the present one)",
+    )
 
 
 def _add_name(parser: argparse.ArgumentParser) -> None:
@@ -130,11 +153,23 @@ async def delete_group(client: Client, namespace: argparse.Namespace) -> ActionR
     return {"name": namespace.name, "deleted": True}, f"deleted {printable(namespace.name)}"
 
 
+async def offset_lifetime(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    lifetime_ms = namespace.lifetime_ms
+    if lifetime_ms is None:
+        lifetime_ms = await client.offset_lifetime_ms()
+    else:
+        await client.set_offset_lifetime(lifetime_ms)
+    kept = f"for {age_text(lifetime_ms)}" if lifetime_ms else FOREVER
+    fields = {"lifetime_ms": lifetime_ms or None}
+    return fields, f"groups without members keep their offsets {kept}"
+
+
 ACTIONS: dict[str, Callable[[Client, argparse.Namespace], Awaitable[ActionResult]]] = {
     "list": list_groups,
     "describe": describe_group,
     "reset": reset_group,
     "delete": delete_group,
+    "lifetime": offset_lifetime,
 }
 
 

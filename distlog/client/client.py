@@ -706,6 +706,14 @@ class Client:
         """Delete a group without members, and its offsets.  Raises GroupNotEmpty, GroupNotFound."""
         await self._groups.delete(group, self._deadline())
 
+    async def offset_lifetime_ms(self) -> int:
+        """Return how long a group without members keeps its offsets; 0: for ever."""
+        return await self._groups.lifetime_ms(self._deadline())
+
+    async def set_offset_lifetime(self, lifetime_ms: int) -> None:
+        """Set how long a group without members keeps its offsets, also for existing groups; 0: for ever.  Raises UpgradeNeeded."""
+        await self._groups.set_lifetime(lifetime_ms, self._deadline())
+
     # --- Who may do what ---
 
     async def policy(self) -> Sequence[Rule]:

@@ -69,6 +69,23 @@ class Groups:
         )
         return [reset_of(reset) for reset in answer.resets]
 
+    async def lifetime_ms(self, deadline: Deadline) -> int:
+        request = log_pb2.GetOffsetLifetimeRequest()
+        answer: log_pb2.GetOffsetLifetimeResponse = await self._routing.write(
+            lambda node, timeout_s: node.groups.GetOffsetLifetime(request, timeout=timeout_s),
+            deadline,
+        )
+        return answer.lifetime_ms
+
+    async def set_lifetime(self, lifetime_ms: int, deadline: Deadline) -> None:
+        request = log_pb2.SetOffsetLifetimeRequest(
+            lifetime_ms=whole_number("lifetime_ms", lifetime_ms)
+        )
+        await self._routing.write(
+            lambda node, timeout_s: node.groups.SetOffsetLifetime(request, timeout=timeout_s),
+            deadline,
+        )
+
     # --- Calls of members ---
 
     async def leave(self, group: str, member_id: str, deadline: Deadline) -> None:

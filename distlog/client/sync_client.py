@@ -142,6 +142,8 @@ class SyncClient:
     describe_group = _waiting(Client.describe_group)
     reset_group = _waiting(Client.reset_group)
     delete_group = _waiting(Client.delete_group)
+    offset_lifetime_ms = _waiting(Client.offset_lifetime_ms)
+    set_offset_lifetime = _waiting(Client.set_offset_lifetime)
     read = _waiting(Client.read)
     describe_topic = _waiting(Client.describe_topic)
     offset_for_time = _waiting(Client.offset_for_time)

@@ -12,6 +12,7 @@
       tails             readers that wait at the end of a log
       retention         trims old records, on the leader
       group_coordinator consumer groups, on the leader
+        group_lifetime  expires idle groups, and logs their deletion
       access            the replicated access policy and users
       status            the status and readiness of a node
     formation           forms or joins a cluster, and decides which peers belong to it

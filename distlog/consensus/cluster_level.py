@@ -2,7 +2,8 @@
 
 A node stops when it applies a command that its version does not support.  So the leader proposes a newer kind of command only when every
 member has reported support for it, and proposes `RaiseLevel` first.  The level never falls, and it rises only when a client uses a new
-feature.  Until then every node can be downgraded.
+feature.  Until then every node can be downgraded.  Consumer groups work at level 3, but lose their offsets early there.  So their commands
+raise the level to 4 as soon as all members support it.
 
     command -> check: a member is too old or not connected -> UpgradeNeeded
                       all members support it               -> RaiseLevel, then the command
@@ -18,15 +19,18 @@ from distlog.errors import UpgradeNeeded
 from distlog.security.policy import Action, Permission, Rule
 from distlog.state.commands import (
     FIRST_LEVEL,
+    GROUP_LIFETIME_LEVEL,
     AddPartitions,
     Append,
     ChangePolicy,
     Command,
     CommitOffsets,
     CreateTopic,
+    ExpireGroups,
     ForgetOffsets,
     OpenProducer,
     RemoveUser,
+    SetOffsetLifetime,
     SetTopicSettings,
     SetUser,
     StoreGroup,
@@ -53,6 +57,7 @@ CONDITIONS = Need(3, "Appends with an expected offset")
 TOPIC_SETTINGS = Need(3, "Per-topic record limits and changes to segment limits")
 NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
 USERS = Need(3, "Users with passwords")
+GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
 
 
 def need_of(command: Command) -> Need:
@@ -81,6 +86,8 @@ def need_of(command: Command) -> Need:
             return PARTITIONS
         case CommitOffsets() | StoreGroup() | ForgetOffsets():
             return GROUPS
+        case ExpireGroups() | SetOffsetLifetime():
+            return GROUP_LIFETIME
         case SetUser() | RemoveUser():
             return USERS
         case _:
@@ -111,8 +118,11 @@ class ClusterLevel:
 
     def missing(self, command: Command) -> int:
         """Return the level that must be reached before `command` is proposed; 0: it may be proposed now."""
-        needed = need_of(command).level
-        return needed if needed > FIRST_LEVEL and needed > self.reached else 0
+        need = need_of(command)
+        better = GROUP_LIFETIME_LEVEL
+        if need is GROUPS and self.reached < better and not self._lacking(better):
+            return better
+        return need.level if need.level > FIRST_LEVEL and need.level > self.reached else 0
 
     def check(self, command: Command) -> UpgradeNeeded | None:
         """Return an error if the cluster cannot reach the level that `command` needs; otherwise None."""

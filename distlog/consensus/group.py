@@ -315,6 +315,11 @@ class Group:
         """The time between two calls of `Service.ticked`."""
         return self._settings.raft.heartbeat_interval_s
 
+    @property
+    def entry_size_max(self) -> int:
+        """The largest entry that may be proposed, in bytes."""
+        return self._settings.raft.entry_size_max
+
     def transfer_leadership(
         self, target: str | None = None, *, avoid: Collection[str] = ()
     ) -> asyncio.Future[str]:

@@ -5,7 +5,8 @@
 The leader keeps the members in memory, and stores every completed rebalance in the replicated state.  So a new leader resumes each group,
 and only the members' session timeouts restart.
 
-Offset commits are batched: the first is proposed at once, and those that arrive within the next 20 ms share an entry.
+Offset commits are batched: the first is proposed at once, and those that arrive within the next 20 ms share an entry.  Each stays a
+command of its own, so it succeeds or fails as it would alone.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ import heapq
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from typing import Any, NamedTuple, TypeVar, cast
 from weakref import WeakValueDictionary
 
+from distlog.consensus.group_lifetime import GroupLifetime
 from distlog.errors import (
     DistlogError,
     GroupMemberUnknown,
@@ -45,7 +48,7 @@ from distlog.groups.classic import (
 from distlog.groups.consumer_protocol import (
     PROTOCOL_TYPE,
     Partition,
-    decode_assignment,
+    decode_assignments,
     decode_subscription,
 )
 from distlog.groups.cooperative import PROTOCOL, AttendAnswer, AttendRequest, CooperativeGroup
@@ -57,11 +60,13 @@ from distlog.groups.stored import (
     StoredGroup,
     StoredMember,
     check_group_name,
+    is_group_name,
 )
 from distlog.partitions import SEPARATOR
 from distlog.runtime import Clock
 from distlog.state.commands import Command, CommitOffsets, ForgetOffsets, StoreGroup
 from distlog.state.machine import StateMachine
+from distlog.state.topics import Topic
 
 logger = logging.getLogger(__name__)
 
@@ -70,11 +75,14 @@ Answer = TypeVar("Answer")
 Commit = tuple[CommitOffsets, asyncio.Future[None]]
 # Commits that arrive within this time after the last batch share an entry.
 GATHER_COMMITS_S = 0.02
-COMMITS_WAITING_MAX = 10_000
-# The maximum number of one group's commits in one command.  The metadata limit below may allow fewer.
-COMMITS_TOGETHER_MAX = 100
-# Limit on the characters of metadata in one command.  At four bytes each they still fit an entry; an oversized entry would stop the node.
+# Limits on the commits that wait for an entry, and on their offsets.
+COMMITS_WAITING_MAX, OFFSETS_WAITING_MAX = 10_000, 500_000
+# A batch ends after this many offsets, because proposing and applying each takes microseconds of the event loop.
+OFFSETS_PER_BATCH = 10_000
+# Limit on the characters of metadata in one commit.  At four bytes each they still fit an entry.
 METADATA_TOGETHER_MAX = 1 << 20
+# No member id is this long.  Longer ones are cut, because errors repeat them.
+MEMBER_ID_LENGTH_MAX = 300
 # All session timeouts restart after a gap between ticks of at least STALL_S and at least STALL_TICK_COUNT tick intervals.
 STALL_S, STALL_TICK_COUNT = 0.5, 3
 # The deadline heap keeps stale items.  It is rebuilt when it has more than this many items beyond two per running group.
@@ -175,6 +183,7 @@ class GroupCoordinator:
         self._confirmed_refusal = confirmed_refusal
         self._leading_term = leading_term
         self._learn = learn
+        self.lifetime = GroupLifetime(clock, propose, settled)
         self._state: StateMachine | None = None
         self._random: Random | None = None
         # The term that `_running` belongs to; 0 if this node is not the leader.
@@ -190,8 +199,9 @@ class GroupCoordinator:
         self._complained_s = float("-inf")
         self._ticked_s = 0.0
         self._stall_s = STALL_S
-        # Commits that wait for the next entry, and the earliest time to propose it.
-        self._commits: list[Commit] = []
+        # Commits that wait for an entry, the number of their offsets, and the earliest time to propose the next batch.
+        self._commits: deque[Commit] = deque()
+        self._waiting_offset_count = 0
         self._commits_leave_s = 0.0
         # Group name -> the lock of `begin_at_end`, while a call uses it.
         self._beginnings: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -204,6 +214,7 @@ class GroupCoordinator:
         tick_interval_s: the time between two calls of `tick`.
         """
         self._state, self._random = state, random
+        self.lifetime.attach(state)
         self._stall_s = max(STALL_S, STALL_TICK_COUNT * tick_interval_s)
         self._term = 0
 
@@ -315,7 +326,7 @@ class GroupCoordinator:
         if running is None:
             raise GroupProtocolMismatch(name, "Kafka's protocol")
         assert isinstance(running.group, CooperativeGroup)
-        refused = running.group.leave(member_id, self._now)
+        refused = running.group.leave(member_id[:MEMBER_ID_LENGTH_MAX], self._now)
         self._changed(name, running)
         if refused is not None:
             raise refused
@@ -384,9 +395,11 @@ class GroupCoordinator:
             check_group_name(name)
             running = self._load(name)
         found = [self._offset_of(offset) for offset in offsets]
+        # Kafka's clients may send any member id with a commit from outside.
+        member_id = "" if generation == OUTSIDE else member_id[:MEMBER_ID_LENGTH_MAX]
         if generation != OUTSIDE:
             if running is None:
-                raise GroupMemberUnknown(name, member_id[:NAME_SIZE_MAX])
+                raise GroupMemberUnknown(name, member_id)
             group, now = running.group, self._now
             if isinstance(group, ClassicGroup):
                 if problem := group.check_commit(member_id, instance_id, generation, now):
@@ -397,10 +410,12 @@ class GroupCoordinator:
                     group.check_commit(member_id, generation, each, now) for each in partitions
                 ]
                 found = [error or each for error, each in zip(refused, found, strict=True)]
-        known = tuple([offset for offset in found if isinstance(offset, CommittedOffset)])
+        # The last offset of a repeated partition counts.
+        known = {each[:2]: each for each in found if isinstance(each, CommittedOffset)}
         committed = None
         if known:
-            committed = self._gather(CommitOffsets(name, member_id, generation, known))
+            command = CommitOffsets(name, member_id, generation, tuple(known.values()))
+            committed = self._gather(command)
         return [None if isinstance(each, CommittedOffset) else each for each in found], committed
 
     async def committed(
@@ -459,7 +474,8 @@ class GroupCoordinator:
     def _check_cooperative(self, name: str, member_id: str, generation: int) -> None:
         """Raise GroupMemberUnknown or GroupGenerationOld unless this is a current member of a cooperative group."""
         running = self._find(name)
-        refused: DistlogError | None = GroupMemberUnknown(name, member_id[:NAME_SIZE_MAX])
+        member_id = member_id[:MEMBER_ID_LENGTH_MAX]
+        refused: DistlogError | None = GroupMemberUnknown(name[:NAME_SIZE_MAX], member_id)
         if running is not None and isinstance(running.group, CooperativeGroup):
             refused = running.group.check(member_id, generation, self._now)
         if refused is not None:
@@ -468,6 +484,8 @@ class GroupCoordinator:
     async def delete(self, name: str) -> None:
         """Delete a group and its offsets.  Raises GroupNotFound, GroupNotEmpty, and as `join` does."""
         self._lead()
+        if not is_group_name(name):
+            raise GroupNotFound(name[:NAME_SIZE_MAX])
         running = self._running.get(name)
         if running is not None and running.group.is_idle:
             del self._running[name]
@@ -481,11 +499,8 @@ class GroupCoordinator:
         A partition is refused if a member subscribes to its topic.  Raises GroupNotFound, and as `join` does.
         """
         self._lead()
-        read = {
-            topic
-            for member in self.describe(name).members
-            for topic in decode_subscription(member.subscription)
-        }
+        subscriptions = {member.subscription for member in self.describe(name).members}
+        read = {topic for each in subscriptions for topic in decode_subscription(each)}
         found: list[tuple[int, int]] = []
         refusals: list[DistlogError | None] = []
         for partition in partitions:
@@ -501,7 +516,7 @@ class GroupCoordinator:
                 found.append((topic.topic_id, partition.number))
             refusals.append(refusal)
         if found:
-            await self._settled(lambda: ForgetOffsets(name, tuple(found)))
+            await self._settled(lambda: ForgetOffsets(name, tuple(dict.fromkeys(found))))
         return refusals
 
     def _offset_of(self, new: NewOffset) -> CommittedOffset | DistlogError:
@@ -510,9 +525,10 @@ class GroupCoordinator:
         topic = state.topic_by_name(new.topic)
         if topic is None or SEPARATOR in new.topic:
             return TopicNotFound(new.topic)
-        if not 0 <= new.partition < topic.partition_count:
+        partition = topic.partition_at(new.partition)
+        if partition is None:
             return PartitionNotFound(new.topic, new.partition)
-        log = topic.partitions[new.partition].log
+        log = partition.log
         if not 0 <= new.offset <= log.next_offset:
             # A consumer that resumed at this offset would be reset to another one, and skip or repeat records.
             return OffsetOutOfRange(new.offset, log.start_offset, log.next_offset)
@@ -526,80 +542,56 @@ class GroupCoordinator:
         """Propose a commit, together with others that come at about the same time."""
         if len(self._commits) >= COMMITS_WAITING_MAX:
             raise Overloaded("commits of consumer groups waiting", COMMITS_WAITING_MAX)
+        if self._waiting_offset_count >= OFFSETS_WAITING_MAX:
+            raise Overloaded("offsets of consumer groups waiting", OFFSETS_WAITING_MAX)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         self._commits.append((command, future))
+        self._waiting_offset_count += len(command.offsets)
         if len(self._commits) == 1:
             loop.call_later(max(0.0, self._commits_leave_s - self._now), self._propose_commits)
         return future
 
     def _propose_commits(self) -> None:
-        """Propose the waiting commits.  Commits of the same group and generation share a command, up to its limits."""
-        commits, self._commits = self._commits, []
+        """Propose the next batch of the waiting commits, in the order of their arrival."""
         self._commits_leave_s = self._now + GATHER_COMMITS_S
         try:
             self._lead()
         except DistlogError as error:
             # Only a leader can propose them, and they would be stale by the time this node leads again.
-            self._settle_commits(commits, error)
+            self._refuse_commits(error)
             return
-        together: dict[tuple[str, int], list[Commit]] = {}
-        for commit in commits:
-            command, future = commit
-            if not future.cancelled():
-                together.setdefault((command.group, command.generation), []).append(commit)
-        for found in together.values():
-            some: list[Commit] = []
-            size = 0
-            for commit in found:
-                added = sum(len(offset.metadata) for offset in commit[0].offsets)
-                if len(some) == COMMITS_TOGETHER_MAX or size + added > METADATA_TOGETHER_MAX:
-                    self._propose_together(some)
-                    some, size = [], 0
-                some.append(commit)
-                size += added
-            self._propose_together(some)
-
-    def _propose_together(self, commits: Sequence[Commit]) -> None:
-        command = commits[0][0]
-        if len(commits) > 1:
-            offsets = tuple([offset for each, _ in commits for offset in each.offsets])
-            command = replace(command, offsets=offsets)
-        try:
-            proposed = self._propose(command)
-        except DistlogError as error:
-            self._settle_commits(commits, error)
-            return
-
-        def settled(done: asyncio.Future[Any]) -> None:
-            self._settle_commits(commits, done.exception())
-
-        proposed.add_done_callback(settled)
-
-    def _settle_commits(self, commits: Sequence[Commit], error: BaseException | None) -> None:
-        """Report the outcome of a command to the callers that still wait for it."""
-        if error is None:
-            self.commit_count += len(commits)
-        for command, future in commits:
-            if future.done():
+        room = OFFSETS_PER_BATCH
+        while self._commits and room > 0:
+            command, future = self._commits.popleft()
+            self._waiting_offset_count -= len(command.offsets)
+            if future.cancelled():
                 continue
-            if error is None:
-                future.set_result(None)
-            elif isinstance(error, GroupMemberUnknown) and len(commits) > 1:
-                # The merged command names only its first member.  That member has left, but the others may not have.
-                future.set_exception(self._refusal_of(command))
-            else:
+            room -= len(command.offsets)
+            try:
+                self._propose(command).add_done_callback(partial(self._commit_settled, future))
+            except DistlogError as error:
                 future.set_exception(error)
+        if self._commits:
+            asyncio.get_running_loop().call_later(GATHER_COMMITS_S, self._propose_commits)
 
-    def _refusal_of(self, command: CommitOffsets) -> DistlogError:
-        """Return the error for one commit of a merged command that was refused.
+    def _commit_settled(self, future: asyncio.Future[None], proposed: asyncio.Future[Any]) -> None:
+        """Report the outcome of a commit, if its caller still waits."""
+        error = proposed.exception()
+        self.commit_count += error is None
+        if future.done():
+            return
+        if error is None:
+            future.set_result(None)
+        else:
+            future.set_exception(error)
 
-        The commit is not proposed again, because later commits of the same member may be stored by now.
-        """
-        refusal = self._known_state.check(command)
-        if isinstance(refusal, DistlogError):
-            return refusal
-        return NoLeader("the members of the group have just changed", RETRY_DELAY_S)
+    def _refuse_commits(self, refusal: DistlogError) -> None:
+        """Fail all commits that wait for an entry."""
+        commits, self._commits, self._waiting_offset_count = self._commits, deque(), 0
+        for _, future in commits:
+            if not future.done():
+                future.set_exception(refusal)
 
     # --- Listing and describing groups -----------------------------------------------------------
 
@@ -616,12 +608,16 @@ class GroupCoordinator:
     def progress(self, view: GroupView) -> Sequence[PartitionProgress]:
         """Return a group's progress per partition, including assigned partitions without a committed offset.  Raises as `join` does."""
         self._lead()
-        owned = (
-            partition
-            for member in view.members
-            for partition in decode_assignment(member.assignment)
-        )
+        owned = (partition for each in self.assignments(view) for partition in each)
         return progress_of(self._known_state, view.name, owned)
+
+    def assignments(self, view: GroupView) -> Sequence[Sequence[Partition]]:
+        """Return the partitions of each member, in order.  Leave out those that do not exist: a faulty client may assign anything."""
+        state = self._known_state
+        return [
+            [each for each in dict.fromkeys(partitions) if _find_partition(state, each)]
+            for partitions in decode_assignments(member.assignment for member in view.members)
+        ]
 
     def describe(self, name: str) -> GroupView:
         """Return one group.  Raises GroupNotFound, and as `join` does."""
@@ -629,7 +625,7 @@ class GroupCoordinator:
         stored = self._known_state.groups.find(name)
         running = self._running.get(name)
         if stored is None and (running is None or running.group.is_idle):
-            raise GroupNotFound(name)
+            raise GroupNotFound(name[:NAME_SIZE_MAX])
         stored = stored or StoredGroup(name)
         state = GroupState.STABLE if stored.members else GroupState.EMPTY
         if running is not None and isinstance(running.group, ClassicGroup):
@@ -663,20 +659,20 @@ class GroupCoordinator:
             if self._running:
                 self.abandon(NoLeader("another node led meanwhile", RETRY_DELAY_S))
             self._term = term
+            self.lifetime.begin_term()
             self._running, self._due = {}, []
             self._unloaded = deque(self._known_state.groups.names())
 
     def abandon(self, refusal: DistlogError) -> None:
         """Drop all running groups and fail the waiting requests, because this node no longer leads.  Clients retry on the new leader."""
         running, self._running, self._term = self._running, {}, 0
-        commits, self._commits = self._commits, []
         self._unloaded.clear()
         for each in running.values():
             each.abandon(refusal)
-        self._settle_commits(commits, refusal)
+        self._refuse_commits(refusal)
 
     def tick(self) -> None:
-        """Load stored groups, handle expired deadlines, and check for changed topics.  Call it often while this node leads."""
+        """Load stored groups, handle expired deadlines and groups, and check for changed topics.  Call it often while this node leads."""
         self._lead()
         now = self._now
         if now - self._ticked_s >= self._stall_s:
@@ -703,6 +699,7 @@ class GroupCoordinator:
         if now >= self._topics_due_s:
             self._topics_due_s = now + TOPICS_INTERVAL_S
             self._look_at_topics(now)
+        self.lifetime.tick(self._running)
 
     def _look_at_topics(self, now: float) -> None:
         """Tell cooperative groups when topics were created or deleted, or have more partitions."""
@@ -771,10 +768,18 @@ class GroupCoordinator:
         if running is None:
             check_group_name(name)
             if len(self._running) >= STORED.group_count_max:
-                raise Overloaded("consumer groups with members", STORED.group_count_max)
+                self._drop_memberless()
             stored = stored or StoredGroup(name)
             running = self._begin(stored, is_cooperative=other is ClassicGroup)
         return running
+
+    def _drop_memberless(self) -> None:
+        """Drop the oldest running group that has only promised member ids; their clients ask again.  Raises Overloaded if there is none."""
+        for name, each in self._running.items():
+            if not each.group.members and each.storing is None and each.group.to_store is None:
+                self._running.pop(name).tell()
+                return
+        raise Overloaded("consumer groups with members", STORED.group_count_max)
 
     def _begin(self, stored: StoredGroup, *, is_cooperative: bool) -> _Running:
         group: ClassicGroup | CooperativeGroup
@@ -907,8 +912,8 @@ def progress_of(
     found: dict[Partition, PartitionProgress] = {}
     for committed in state.groups.offsets_of(group):
         topic = state.topic_by_id(committed.topic_id)
-        if topic is not None and committed.partition < topic.partition_count:
-            log = topic.partitions[committed.partition].log
+        if topic is not None and (read := topic.partition_at(committed.partition)):
+            log = read.log
             found[Partition(topic.name, committed.partition)] = PartitionProgress(
                 topic.name,
                 committed.partition,
@@ -918,9 +923,13 @@ def progress_of(
                 committed.metadata,
             )
     for partition in owned:
-        topic = state.topic_by_name(partition.topic)
-        if partition in found or topic is None or partition.number >= topic.partition_count:
-            continue
-        log = topic.partitions[partition.number].log
-        found[partition] = PartitionProgress(*partition, None, log.start_offset, log.next_offset)
+        if partition not in found and (read := _find_partition(state, partition)):
+            ends = read.log.start_offset, read.log.next_offset
+            found[partition] = PartitionProgress(*partition, None, *ends)
     return [found[partition] for partition in sorted(found)]
+
+
+def _find_partition(state: StateMachine, partition: Partition) -> Topic | None:
+    """Return the partition that a client has named; None if it does not exist."""
+    topic = None if SEPARATOR in partition.topic else state.topic_by_name(partition.topic)
+    return None if topic is None else topic.partition_at(partition.number)

@@ -7,12 +7,13 @@ submit -> admission -> waiting --(next step of the group)--> entry -> proposed -
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
 from distlog import measures
-from distlog.consensus.cluster_level import ClusterLevel, need_of
+from distlog.consensus.cluster_level import ClusterLevel
 from distlog.errors import (
     DescriptorsExhausted,
     DistlogError,
@@ -20,6 +21,7 @@ from distlog.errors import (
     GroupMemberUnknown,
     GroupNotEmpty,
     GroupNotFound,
+    InvalidRequest,
     NoLeader,
     NotLeader,
     OffsetMismatch,
@@ -29,6 +31,7 @@ from distlog.errors import (
     Overloaded,
     ProducerFenced,
     ProducerUnknown,
+    RecordTooLarge,
     ShuttingDown,
     StorageFull,
     TopicExists,
@@ -37,7 +40,7 @@ from distlog.errors import (
     UserNotFound,
 )
 from distlog.raft.entry_traces import EntryTraces
-from distlog.raft.pysyncobj_adapter import Done
+from distlog.raft.pysyncobj_adapter import Done, RaftSettings
 from distlog.raft.read_index import no_leader
 from distlog.raft.space import (
     ENTRY_CREATED_COUNT_MAX,
@@ -125,8 +128,14 @@ class Proposals:
         kick: Callable[[], None],
         level: ClusterLevel,
         traces: EntryTraces | None = None,
+        entry_size_max: int = RaftSettings().entry_size_max,
     ) -> None:
-        """size_max: the limit on the bytes of pending commands.  kick(): schedules a step of the group."""
+        """size_max: the limit on the bytes of pending commands.  kick(): schedules a step of the group.
+
+        entry_size_max: the largest entry that the voter accepts.
+        """
+        assert entry_size_max >= ENTRY_SIZE_TARGET, "commands that share an entry must fit"
+        self._command_size_max = entry_size_max - ENTRY_HEADER.size
         self._traces = traces or EntryTraces()
         self._clock = clock
         self._space = space
@@ -172,8 +181,9 @@ class Proposals:
         """Queue a command, or recognize it as a retry.  `waiter` gets its result later.
 
         Raises Overloaded, StorageFull, DescriptorsExhausted, UpgradeNeeded, and any error with which admission refuses the command.
+        Raises RecordTooLarge or InvalidRequest if no entry can hold the command.
         """
-        size = command_size(command)
+        size = self._size_of(command)
         if (
             self._space.is_full
             or self._size + size > self.size_max
@@ -203,6 +213,19 @@ class Proposals:
             self._size += size
             if self._may_go:
                 self._kick()
+
+    def _size_of(self, command: Command) -> int:
+        """Return the encoded size of a command.  Refuse one that fits no entry here, because later it would stop the node."""
+        try:
+            size = command_size(command)
+        except struct.error:
+            raise InvalidRequest("request", "a name or a number is too large") from None
+        if size <= self._command_size_max:
+            return size
+        if isinstance(command, Append):
+            raise RecordTooLarge(size, self._command_size_max)
+        problem = f"{size} bytes exceed the limit of {self._command_size_max}: split the request"
+        raise InvalidRequest("request", problem)
 
     def repeats(self, command: Command) -> bool:
         """Tell whether a command is a retry of one that is in flight or applied.  A retry needs no room."""
@@ -265,25 +288,15 @@ class Proposals:
     def _needs_level(self) -> bool:
         """Tell whether the cluster level must be raised before the waiting commands are proposed.
 
-        The members may have changed since admission.  If one does not support the level, refuse the commands that need a higher level.
+        The members may have changed since admission.  Refuse the commands whose level one of them does not support.
         """
         if self._level_wanted <= self._level.reached:
             return False
-        # The command that needed the level may have been refused for lack of space.
-        self._level_wanted = max(self._level.missing(each.command) for each in self.waiting)
-        if not self._level_wanted:
-            return False
-        nodes = self._level.lacking(self._level_wanted)
-        if nodes:
-            self._level_wanted = 0
-            self._refuse_waiting(
-                lambda command: (
-                    UpgradeNeeded(need_of(command).feature, nodes)
-                    if self._level.missing(command)
-                    else None
-                )
-            )
-        return not nodes
+        self._refuse_waiting(self._level.check)
+        # The command that needed the level may have been refused, here or for lack of space.
+        missing = (self._level.missing(each.command) for each in self.waiting)
+        self._level_wanted = max(missing, default=0)
+        return self._level_wanted > 0
 
     @property
     def _may_go(self) -> bool:

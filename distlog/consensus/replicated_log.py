@@ -162,6 +162,7 @@ class ReplicatedLog:
             group.kick,
             group.level,
             group.traces,
+            group.entry_size_max,
         )
         self._trimmer = Trimmer(
             state_machine=group.state_machine,

@@ -7,7 +7,7 @@
     consumer_protocol.py   the bytes in which both kinds of members say what they subscribe to and what they are assigned
 
 There is no clock, socket, disk or event loop here.  Each method is told the time, and answers through a callback that came with the
-request.  `consensus/group_coordinator.py` runs the groups on the leader.
+request.  `consensus/group_coordinator.py` runs the groups on the leader, and `consensus/group_lifetime.py` expires them.
 
 Invariants:
 

@@ -149,6 +149,8 @@ class ClassicGroup:
     members: dict[str, ClassicMember] = field(default_factory=dict)
     # The next group to store.  The caller takes it with `take_to_store`.
     to_store: StoredGroup | None = None
+    # The static members, by instance id.
+    _statics: dict[str, ClassicMember] = field(default_factory=dict)
     # Assigned ids that have not joined yet, with the time at which they expire.
     _promised_ids: dict[str, float] = field(default_factory=dict)
     # When a running rebalance continues without the missing members.
@@ -181,6 +183,9 @@ class ClassicGroup:
                 member.assignment,
                 expires_s=now_s + member.session_ms / 1000,
             )
+        self._statics = {
+            each.instance_id: each for each in self.members.values() if each.instance_id
+        }
         self.state = GroupState.STABLE if self.members else GroupState.EMPTY
 
     # --- Requests ---
@@ -190,7 +195,8 @@ class ClassicGroup:
         problem, member = self._admit(request, now_s)
         if problem is GroupProblem.MEMBER_ID_REQUIRED:
             member_id = self.new_member_id(request.client_id)
-            self._promised_ids[member_id] = now_s + request.session_s
+            promise_s = min(request.session_s, self.sessions.promise_s_max)
+            self._promised_ids[member_id] = now_s + promise_s
             reply(JoinAnswer(problem, member_id))
             return
         if problem:
@@ -264,7 +270,7 @@ class ClassicGroup:
         """Remove a member.  For a static one, the instance id is enough."""
         if self._promised_ids.pop(member_id, None) is not None:
             return GroupProblem.NONE
-        member = self._static(instance_id) if instance_id else self.members.get(member_id)
+        member = self._statics.get(instance_id) if instance_id else self.members.get(member_id)
         if member is None:
             return GroupProblem.UNKNOWN_MEMBER_ID
         if instance_id and member_id and member_id != member.member_id:
@@ -275,10 +281,9 @@ class ClassicGroup:
 
     def check(self, member_id: str, instance_id: str, generation: int) -> GroupProblem:
         """Check that the caller is a member of this generation."""
-        if instance_id:
-            static = self._static(instance_id)
-            if static is not None and static.member_id != member_id:
-                return GroupProblem.FENCED_INSTANCE_ID
+        static = self._statics.get(instance_id)
+        if static is not None and static.member_id != member_id:
+            return GroupProblem.FENCED_INSTANCE_ID
         if member_id not in self.members:
             return GroupProblem.UNKNOWN_MEMBER_ID
         return (
@@ -402,10 +407,13 @@ class ClassicGroup:
         sessions = self.sessions
         if not sessions.session_s_min <= request.session_s <= sessions.session_s_max:
             return GroupProblem.INVALID_SESSION_TIMEOUT, None
-        if not request.protocols or not request.protocol_type:
+        if (
+            not 0 < len(request.protocols) <= sessions.protocol_count_max
+            or not request.protocol_type
+        ):
             return GroupProblem.INCONSISTENT_GROUP_PROTOCOL, None
         member = self.members.get(request.member_id)
-        static = self._static(request.instance_id) if request.instance_id else None
+        static = self._statics.get(request.instance_id)
         if static is not None:
             if request.member_id and request.member_id != static.member_id:
                 return GroupProblem.FENCED_INSTANCE_ID, None
@@ -449,6 +457,8 @@ class ClassicGroup:
             request.rebalance_s,
             request.protocols,
         )
+        if member.instance_id:
+            self._statics[member.instance_id] = member
         return member
 
     def _replace(
@@ -496,11 +506,6 @@ class ClassicGroup:
         self._store()
         return True
 
-    def _static(self, instance_id: str) -> ClassicMember | None:
-        return next(
-            (member for member in self.members.values() if member.instance_id == instance_id), None
-        )
-
     @property
     def _size(self) -> int:
         return sum(member.size for member in self.members.values())
@@ -510,6 +515,7 @@ class ClassicGroup:
 
     def _remove(self, member: ClassicMember) -> None:
         del self.members[member.member_id]
+        self._statics.pop(member.instance_id, None)
         if member.join_reply is not None:
             member.join_reply(JoinAnswer(GroupProblem.UNKNOWN_MEMBER_ID, member.member_id))
         _end_sync(member, GroupProblem.UNKNOWN_MEMBER_ID)

@@ -19,6 +19,9 @@ PROTOCOL_TYPE = "consumer"
 INT16, INT32 = struct.Struct(">h"), struct.Struct(">i")
 VERSION = INT16.pack(0)
 NO_USER_DATA = INT32.pack(-1)
+# Limit on the topics and partitions that are decoded for one group.  A correct assignment names each partition once, and a cluster has
+# at most 10,000.
+ASSIGNED_COUNT_MAX = 40_000
 
 
 class Partition(NamedTuple):
@@ -58,18 +61,39 @@ def decode_subscription(data: bytes) -> tuple[str, ...]:
 
 def decode_assignment(data: bytes) -> tuple[Partition, ...]:
     """Return the partitions of an assignment; () if it has another format."""
-    try:
-        topic_count, position = _int32(data, INT16.size)
+    return decode_assignments([data])[0]
+
+
+def decode_assignments(assignments: Iterable[bytes]) -> list[tuple[Partition, ...]]:
+    """Return the partitions of each assignment of a group; () for one that has another format, or exceeds ASSIGNED_COUNT_MAX.
+
+    A Kafka client may have written them, so the partitions need not exist.
+    """
+    room = ASSIGNED_COUNT_MAX
+
+    def count_at(data: bytes, position: int) -> tuple[int, int]:
+        nonlocal room
+        count, position = _int32(data, position)
+        if not 0 <= count <= min(room, len(data)):
+            raise struct.error("an array is too long")
+        room -= count
+        return count, position
+
+    def decode(data: bytes) -> tuple[Partition, ...]:
         partitions = []
-        for _ in range(topic_count):
-            topic, position = _read_text(data, position)
-            count, position = _int32(data, position)
-            for _ in range(count):
-                number, position = _int32(data, position)
-                partitions.append(Partition(topic, number))
+        try:
+            topic_count, position = count_at(data, INT16.size)
+            for _ in range(topic_count):
+                topic, position = _read_text(data, position)
+                count, position = count_at(data, position)
+                numbers = struct.unpack_from(f">{count}i", data, position)
+                partitions += [Partition(topic, number) for number in numbers]
+                position += count * INT32.size
+        except (struct.error, UnicodeDecodeError):
+            return ()
         return tuple(partitions)
-    except (struct.error, UnicodeDecodeError):
-        return ()
+
+    return [decode(data) for data in assignments]
 
 
 def _text(text: str) -> bytes:

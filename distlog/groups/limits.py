@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+DAY_MS = 24 * 3600 * 1000
+
 
 @dataclass(frozen=True, slots=True)
 class StoredLimits:
@@ -18,8 +20,13 @@ class StoredLimits:
     # Number of members in a group, and the size of their subscriptions and assignments.
     member_count_max: int = 1000
     group_size_max: int = 4 << 20
-    # A group without members and commits is deleted after this time on the replicated clock: 7 days, like in Kafka.
-    idle_ms_max: int = 7 * 24 * 3600 * 1000
+    # How long a group without members stays after its last use, on the replicated clock.  With offsets: the default of the operator's
+    # setting, which outlasts a monthly job, and its maximum.  Without offsets: long enough to look at the group.
+    lifetime_ms: int = 45 * DAY_MS
+    lifetime_ms_max: int = 1 << 62
+    unused_lifetime_ms: int = 5 * 60 * 1000
+    # The same for all groups without members, below cluster level 4.
+    legacy_lifetime_ms: int = 7 * DAY_MS
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +40,10 @@ class SessionLimits:
     # The first rebalance of an empty group waits this long after each new member, and at most so long in all.
     gather_s: float = 0.3
     gather_s_max: float = 3.0
+    # A Kafka client must join with the member id that it was given within its session timeout, and at most within this time.
+    promise_s_max: float = 300.0
+    # How many assignment strategies a Kafka client may offer.
+    protocol_count_max: int = 100
     # How many partitions one request may name.  A cluster has no more.
     named_count_max: int = 10_000
     # The longest wait for an answer, as a part of the session.

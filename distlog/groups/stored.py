@@ -3,14 +3,19 @@
 This state depends only on the entries, which include the time.  Rows never change, so a checkpoint stores them as they are;
 docs/change/formats.md describes their bytes.  An offset refers to its topic by id.  So it is deleted with the topic, and a new topic
 with the same name starts without offsets.
+
+A group without members is *idle*, and one that has no offsets either is *unused*.  Idle groups expire.  They also make room when the table
+is full: first the unused ones, then the one that has been idle longest.
 """
 
 from __future__ import annotations
 
+import heapq
 import re
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -31,7 +36,7 @@ NAME = re.compile(r"[^\x00-\x1f\x7f-\x9f]+")
 NAME_SIZE_MAX = 255
 # The generation of commits from outside of the group: from a tool, or from a consumer that chooses its partitions itself.
 OUTSIDE = -1
-# How many groups to check for their age with each command.  The limit keeps every entry fast.
+# How many groups each command checks for their age, below cluster level 4.
 EXPIRED_AT_ONCE_COUNT = 16
 
 TEXT_SIZE, BYTES_SIZE = struct.Struct("<H"), struct.Struct("<I")
@@ -43,6 +48,8 @@ MEMBER_HEAD = struct.Struct("<II")
 OFFSET_HEAD = struct.Struct("<QQIi")
 # The prefix of a row in the checkpoint: the time when it was stored.
 TIME = struct.Struct("<q")
+# The lifetime of offsets in milliseconds, in a command and in the checkpoint.
+LIFETIME = struct.Struct("<Q")
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +92,24 @@ class CommittedOffset(NamedTuple):
     # The leader epoch of the last record; -1 if unknown.
     leader_epoch: int = -1
     metadata: str = ""
+
+
+class DeletionCause(StrEnum):
+    """Why the cluster deleted a group by itself."""
+
+    # The group had no offsets, so nothing is lost.
+    UNUSED = "unused"
+    EXPIRED = "expired"
+    EVICTED = "evicted"
+
+
+class DeletedGroup(NamedTuple):
+    """A group that the cluster has deleted by itself."""
+
+    name: str
+    cause: DeletionCause
+    offset_count: int
+    idle_ms: int
 
 
 # --- Bytes ---------------------------------------------------------------------------------------
@@ -178,6 +203,12 @@ class _AppliedGroup:
     used_ms: int
     # The rows for the checkpoint, by topic id and partition.
     offsets: dict[int, dict[int, bytes]] = field(default_factory=dict)
+    offset_count: int = 0
+
+    @property
+    def rank(self) -> tuple[bool, int, str]:
+        """The idle group with the lowest rank is evicted first.  A checkpoint has all that the rank depends on."""
+        return self.offset_count > 0, self.used_ms, self.stored.name
 
     def keep_time(self) -> None:
         """Copy the time of the last change into the group's own row, before the row of the offset that has it is removed."""
@@ -194,15 +225,27 @@ class GroupTable:
         # Number of committed offsets, and size of all rows.
         self.offset_count = 0
         self.rows_size = 0
+        # How long an idle group keeps its offsets; 0: for ever.
+        self.lifetime_ms = limits.lifetime_ms
+        # True below cluster level 4.  The rules of 0.2.0 then apply: a full table refuses, and each command expires some groups.
+        self.is_legacy = True
+        # Called for each group that expires or is evicted.
+        self.deleted: Callable[[DeletedGroup], None] = lambda _group: None
+        # The room that eviction can make: the number of idle groups and of their offsets, and the size of the unused groups.
+        self._idle_count = self._idle_offset_count = self._unused_size = 0
+        # A heap with the rank of every idle group.  It also keeps outdated ranks, until it is rebuilt.
+        self._ranks: list[tuple[bool, int, str]] = []
 
     @classmethod
     def restore(
         cls,
         group_rows: Iterable[bytes],
         offset_rows: Iterable[bytes],
+        setting_rows: Iterable[bytes],
+        *,
         limits: StoredLimits = STORED,
     ) -> GroupTable:
-        """Return the table from rows of `capture`.  Raises struct.error or ValueError for invalid rows."""
+        """Return the table from rows of `capture` and `setting_rows`.  Raises struct.error or ValueError for invalid rows."""
         table = cls(limits)
         for row in group_rows:
             fields = FieldReader(row)
@@ -221,8 +264,13 @@ class GroupTable:
             fields.finish()
             group.offsets.setdefault(offset.topic_id, {})[offset.partition] = row
             group.used_ms = max(group.used_ms, committed_ms)
+            group.offset_count += 1
             table.offset_count += 1
             table.rows_size += len(row)
+        for row in setting_rows:
+            (table.lifetime_ms,) = LIFETIME.unpack(row)
+        for group in table._groups.values():
+            table._count_idle(group, 1)
         return table
 
     def capture(self) -> tuple[list[bytes], list[bytes]]:
@@ -231,6 +279,11 @@ class GroupTable:
         partitions = chain.from_iterable(group.offsets.values() for group in groups)
         rows = chain.from_iterable(found.values() for found in partitions)
         return [group.row for group in groups], list(rows)
+
+    def setting_rows(self) -> list[bytes]:
+        """Return the row of the lifetime, unless it is the default."""
+        is_default = self.lifetime_ms == self._limits.lifetime_ms
+        return [] if is_default else [LIFETIME.pack(self.lifetime_ms)]
 
     def __len__(self) -> int:
         return len(self._groups)
@@ -257,6 +310,14 @@ class GroupTable:
         row = None if found is None else found.offsets.get(topic_id, {}).get(partition)
         return None if row is None else _offset_in(row)
 
+    def expired(self, now_ms: int) -> Iterator[str]:
+        """Yield the names of the groups that `expire` would delete at this time."""
+        return (name for name, group in self._groups.items() if self._is_expired(group, now_ms))
+
+    def _is_expired(self, group: _AppliedGroup, now_ms: int) -> bool:
+        lifetime_ms = self.lifetime_ms if group.offset_count else self._limits.unused_lifetime_ms
+        return not group.member_ids and 0 < lifetime_ms < now_ms - group.used_ms
+
     # --- Check -----------------------------------------------------------------------------------
 
     def check_store(self, group: StoredGroup) -> DistlogError | None:
@@ -269,7 +330,7 @@ class GroupTable:
         elif group.generation < found.stored.generation:
             return GroupGenerationOld(group.name, group.generation, found.stored.generation)
         size_max = self._limits.rows_size_max
-        if self.rows_size > size_max and group.members:
+        if self._is_too_large and group.members:
             old_size = 0 if found is None else len(found.row)
             if TIME.size + len(encode_group(group)) > old_size:
                 what = "the state of consumer groups in bytes (delete unused groups)"
@@ -293,20 +354,41 @@ class GroupTable:
         if any(len(offset.metadata.encode()) > limits.metadata_size_max for offset in offsets):
             problem = f"must have at most {limits.metadata_size_max} bytes per partition"
             return InvalidRequest("metadata", problem)
-        if (
-            self.offset_count + len(offsets) > limits.offset_count_max
-            or self.rows_size > limits.rows_size_max
+        if self._has_room(found, offsets):
+            return None
+        problem = (
+            f"the groups have committed {self.offset_count} offsets, but the limit is {limits.offset_count_max} offsets and "
+            f"{limits.rows_size_max >> 20} MiB: delete unused groups"
+        )
+        return InvalidRequest("group", problem)
+
+    def _has_room(self, group: _AppliedGroup | None, offsets: Sequence[CommittedOffset]) -> bool:
+        """Tell whether a group can store these offsets, after other groups were evicted if necessary."""
+        known = {} if group is None else group.offsets
+        room = self._limits.offset_count_max - self.offset_count
+        if (self._is_too_large or (self.is_legacy and len(offsets) > room)) and any(
+            _grows(known.get(each.topic_id, {}).get(each.partition), each) for each in offsets
         ):
-            known = {} if found is None else found.offsets
-            if any(
-                _grows(known.get(each.topic_id, {}).get(each.partition), each) for each in offsets
-            ):
-                problem = (
-                    f"the groups have committed {self.offset_count} offsets, but the limit is {limits.offset_count_max} offsets and "
-                    f"{limits.rows_size_max >> 20} MiB: delete unused groups"
-                )
-                return InvalidRequest("group", problem)
-        return None
+            return False
+        if self.is_legacy or len(offsets) <= room:
+            return True
+        room += self._idle_offset_count
+        if group is not None and not group.member_ids:
+            room -= group.offset_count
+        new = {each[:2] for each in offsets if each.partition not in known.get(each.topic_id, ())}
+        return len(new) <= room
+
+    @property
+    def _is_too_large(self) -> bool:
+        """Tell whether the rows exceed their size limit, even after eviction."""
+        evictable = 0 if self.is_legacy else self._unused_size
+        return self.rows_size - evictable > self._limits.rows_size_max
+
+    def check_lifetime(self, lifetime_ms: int) -> DistlogError | None:
+        """Return why this cannot be the lifetime of offsets, or None."""
+        if lifetime_ms <= self._limits.lifetime_ms_max:
+            return None
+        return InvalidRequest("lifetime_ms", f"must be at most {self._limits.lifetime_ms_max}")
 
     def check_forget(self, name: str, partitions: Sequence[tuple[int, int]]) -> DistlogError | None:
         """Return why offsets cannot be deleted, or None.  Without partitions: the whole group."""
@@ -323,7 +405,8 @@ class GroupTable:
                 "group",
                 f"the name must be 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters",
             )
-        if len(self._groups) < self._limits.group_count_max:
+        evictable = 0 if self.is_legacy else self._idle_count
+        if len(self._groups) - evictable < self._limits.group_count_max:
             return None
         problem = f"a cluster can have at most {self._limits.group_count_max} consumer groups: delete some with `distlog group delete`"
         return InvalidRequest("group", problem)
@@ -332,25 +415,27 @@ class GroupTable:
 
     def store(self, group: StoredGroup, now_ms: int) -> None:
         """Store a complete rebalance at the replicated time `now_ms`."""
-        self._expire(now_ms)
+        if self.is_legacy:
+            self._expire_some(now_ms)
         row = TIME.pack(now_ms) + encode_group(group)
         found = self._groups.pop(group.name, None)
         self.rows_size += len(row)
         if found is None:
             found = _AppliedGroup(group, group.member_ids, row, now_ms)
         else:
+            self._count_idle(found, -1)
             self.rows_size -= len(found.row)
             found.stored, found.member_ids, found.row = group, group.member_ids, row
-            found.used_ms = now_ms
-        self._groups[group.name] = found
+        self._put_last(found, now_ms)
 
     def commit(self, name: str, offsets: Sequence[CommittedOffset], now_ms: int) -> None:
         """Store offsets of a group, and create the group if necessary."""
         if name not in self._groups:
             self.store(StoredGroup(name), now_ms)
-        else:
-            self._expire(now_ms, but=name)
+        elif self.is_legacy:
+            self._expire_some(now_ms, but=name)
         found = self._groups.pop(name)
+        self._count_idle(found, -1)
         prefix = TIME.pack(now_ms) + encode_text(name)
         for offset in offsets:
             row = prefix + encode_offset(offset)
@@ -358,58 +443,112 @@ class GroupTable:
             old = partitions.get(offset.partition)
             partitions[offset.partition] = row
             self.rows_size += len(row) - (0 if old is None else len(old))
-            self.offset_count += old is None
-        found.used_ms = now_ms
+            if old is None:
+                self.offset_count += 1
+                found.offset_count += 1
+        self._put_last(found, now_ms)
         if not offsets:
             # The topics were deleted in the meantime, so no row of an offset has this time.
             found.keep_time()
-        self._groups[name] = found
 
     def forget(self, name: str, partitions: Sequence[tuple[int, int]]) -> None:
         """Delete the offsets of some partitions, each given by topic id and number; without partitions, the whole group."""
-        if not partitions:
-            self._drop(name)
-            return
         found = self._groups[name]
-        found.keep_time()
+        if not partitions:
+            self._drop(found)
+            return
+        removed = []
         for topic_id, partition in partitions:
             rows = found.offsets.get(topic_id, {})
             row = rows.pop(partition, None)
             if row is not None:
-                self._forgotten([row])
+                removed.append(row)
                 if not rows:
                     del found.offsets[topic_id]
+        self._offsets_removed(found, removed)
 
     def topic_deleted(self, topic_id: int) -> None:
         """Delete all committed offsets for a topic."""
         for group in self._groups.values():
             rows = group.offsets.pop(topic_id, None)
             if rows is not None:
-                group.keep_time()
-                self._forgotten(rows.values())
+                self._offsets_removed(group, list(rows.values()))
 
-    def _expire(self, now_ms: int, but: str = "") -> None:
-        """Delete some of the groups that have been unused for too long."""
+    def expire(self, names: Iterable[str], now_ms: int) -> None:
+        """Delete those of the named groups that have been idle for longer than their lifetime."""
+        for name in names:
+            group = self._groups.get(name)
+            if group is not None and self._is_expired(group, now_ms):
+                self._delete(group, DeletionCause.EXPIRED, now_ms)
+
+    def _expire_some(self, now_ms: int, but: str = "") -> None:
+        """Delete some of the groups that have been idle for too long, exactly as 0.2.0 does."""
         for name in list(islice(self._groups, EXPIRED_AT_ONCE_COUNT)):
             group = self._groups[name]
-            if now_ms - group.used_ms <= self._limits.idle_ms_max:
+            if now_ms - group.used_ms <= self._limits.legacy_lifetime_ms:
                 return
             if group.member_ids or name == but:
                 # The group has members, although it commits nothing.  Move it behind the others.
                 self._groups[name] = self._groups.pop(name)
             else:
-                self._drop(name)
+                self._delete(group, DeletionCause.EXPIRED, now_ms)
 
-    def _drop(self, name: str) -> None:
-        group = self._groups.pop(name)
-        self.rows_size -= len(group.row)
-        for partitions in group.offsets.values():
-            self._forgotten(partitions.values())
+    def _put_last(self, group: _AppliedGroup, now_ms: int) -> None:
+        """Put a changed group at the end of the table, and evict others while the table exceeds a limit."""
+        limits, own_name = self._limits, group.stored.name
+        group.used_ms = now_ms
+        self._groups[own_name] = group
+        while self._ranks and not self.is_legacy:
+            has_offsets, _, name = rank = self._ranks[0]
+            is_full = (
+                len(self._groups) > limits.group_count_max
+                or self.offset_count > limits.offset_count_max
+            )
+            # The size limit evicts no offsets: a few clients with large metadata could otherwise delete those of all idle groups.
+            if not is_full and (has_offsets or self.rows_size <= limits.rows_size_max):
+                break
+            heapq.heappop(self._ranks)
+            idle = self._groups.get(name)
+            if idle is not None and idle is not group and not idle.member_ids and idle.rank == rank:
+                self._delete(idle, DeletionCause.EVICTED, now_ms)
+        self._count_idle(group, 1)
 
-    def _forgotten(self, rows: Iterable[bytes]) -> None:
-        for row in rows:
-            self.offset_count -= 1
-            self.rows_size -= len(row)
+    def _count_idle(self, group: _AppliedGroup, sign: int) -> None:
+        """Take a group out of the totals of idle groups before it changes (-1), and put it back afterwards (1)."""
+        if group.member_ids:
+            return
+        self._idle_count += sign
+        self._idle_offset_count += sign * group.offset_count
+        if not group.offset_count:
+            self._unused_size += sign * len(group.row)
+        if sign < 0:
+            return
+        heapq.heappush(self._ranks, group.rank)
+        if len(self._ranks) > 2 * len(self._groups):
+            self._ranks = [each.rank for each in self._groups.values() if not each.member_ids]
+            heapq.heapify(self._ranks)
+
+    def _offsets_removed(self, group: _AppliedGroup, rows: Sequence[bytes]) -> None:
+        self._count_idle(group, -1)
+        group.keep_time()
+        group.offset_count -= len(rows)
+        self.offset_count -= len(rows)
+        self.rows_size -= sum(map(len, rows))
+        self._count_idle(group, 1)
+
+    def _delete(self, group: _AppliedGroup, cause: DeletionCause, now_ms: int) -> None:
+        """Delete a group that nobody has asked to delete, and report it."""
+        self._drop(group)
+        cause = cause if group.offset_count else DeletionCause.UNUSED
+        idle_ms = now_ms - group.used_ms
+        self.deleted(DeletedGroup(group.stored.name, cause, group.offset_count, idle_ms))
+
+    def _drop(self, group: _AppliedGroup) -> None:
+        del self._groups[group.stored.name]
+        self._count_idle(group, -1)
+        self.offset_count -= group.offset_count
+        rows = chain.from_iterable(each.values() for each in group.offsets.values())
+        self.rows_size -= len(group.row) + sum(map(len, rows))
 
 
 def is_group_name(name: str) -> bool:

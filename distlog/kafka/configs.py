@@ -264,6 +264,8 @@ NODE_NAMES = {
     "message.max.bytes": "max.message.bytes",
     "min.insync.replicas": "min.insync.replicas",
 }
+# The longest time that a setting in minutes can show.
+MINUTES_MAX = (1 << 31) - 1
 # How Kafka's brokers write, index, move and compact their files, and convert old formats.
 IGNORED = frozenset(
     (
@@ -381,7 +383,9 @@ def topic_entries(configuration: TopicConfiguration, cluster: ClusterFacts) -> l
     return entries
 
 
-def node_entries(cluster: ClusterFacts, *, creates_topics: bool) -> list[ConfigEntry]:
+def node_entries(
+    cluster: ClusterFacts, *, creates_topics: bool, offset_lifetime_ms: int
+) -> list[ConfigEntry]:
     """Return the settings of a node that clients read, by the names of Kafka's brokers."""
     usual = {entry.name: entry for entry in topic_entries(TopicConfiguration(), cluster)}
     found = [
@@ -407,6 +411,12 @@ def node_entries(cluster: ClusterFacts, *, creates_topics: bool) -> list[ConfigE
             "1",
             ConfigKind.INT,
             "Partitions of a topic that is created without a number.",
+        ),
+        (
+            "offsets.retention.minutes",
+            str(min(-(-offset_lifetime_ms // 60_000) or MINUTES_MAX, MINUTES_MAX)),
+            ConfigKind.INT,
+            "How long a group without members keeps its offsets. `distlog group lifetime` changes it.",
         ),
     ):
         found.append(ConfigEntry(name, value, value, False, kind, documentation, is_read_only=True))
@@ -497,7 +507,11 @@ class ConfigService:
             return KafkaRefusal(
                 Code.INVALID_REQUEST, f"this is node {own_id}: ask node {name} itself"
             )
-        return node_entries(cluster, creates_topics=self._creates_topics)
+        return node_entries(
+            cluster,
+            creates_topics=self._creates_topics,
+            offset_lifetime_ms=self._log.groups.lifetime.get(),
+        )
 
     # --- Changing ---
 

@@ -507,6 +507,8 @@ class GroupTotals:
         """Read some groups, and add the known values of all."""
         samples.put("group_commits_total", groups.commit_count)
         samples.put("group_rebalances_total", groups.rebalance_count)
+        for cause, count in groups.lifetime.deleted_counts.items():
+            samples.put("group_deletions_total", count, str(cause))
         try:
             self._look(groups)
         except DistlogError:

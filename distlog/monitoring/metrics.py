@@ -278,6 +278,12 @@ CHAPTERS = (
                 "group_rebalances",
                 "Assignments of partitions to the members of a group while this node was the leader.",
             ),
+            _counter(
+                "group_deletions",
+                "Groups without members that the cluster deleted by itself: `expired` or `evicted` with their offsets, or `unused` "
+                "without any.",
+                "cause",
+            ),
         ),
     ),
     MetricGroup(

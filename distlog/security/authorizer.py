@@ -18,6 +18,8 @@ from distlog.security.policy import NO_POLICY, Action, is_group
 
 # How many decisions to cache, at about 300 bytes each.  The oldest is dropped first.
 ANSWER_COUNT_MAX = 10_000
+# No valid resource is this long.  Longer names are cut, so that neither the cache nor Casbin keeps them; their requests fail anyway.
+RESOURCE_LENGTH_MAX = 300
 UNKNOWN_RETRY_DELAY_S = 0.5
 
 Question = tuple[str, Action, str]
@@ -80,11 +82,10 @@ class Authorizer:
 
         Raises NoLeader while the policy is unknown.
         """
-        question = (subject, action, topic)
+        question = (subject, action, topic[:RESOURCE_LENGTH_MAX])
         answer = self._answers.get(question)
         if answer is None:
             answer = self._decide(question)
-            # The caller chooses these texts, so long ones are not cached.
             if len(self._answers) >= ANSWER_COUNT_MAX:
                 del self._answers[next(iter(self._answers))]
             self._answers[question] = answer

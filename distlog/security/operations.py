@@ -57,6 +57,7 @@ class Operation(Enum):
 
     DESCRIBE_CLUSTER = ("describe the nodes, and the size of all topics", {On.CLUSTER: DESCRIBE})
     CHANGE_MEMBERS = ("change the leader or the members", {On.CLUSTER: ADMINISTER})
+    CONFIGURE_CLUSTER = ("change the lifetime of offsets", {On.CLUSTER: ADMINISTER})
     MANAGE_ACCESS = ("read or change rules and users", {On.CLUSTER: ADMINISTER})
 
     def __init__(self, title: str, rights: dict[On, Action]) -> None:

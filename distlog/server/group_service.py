@@ -23,7 +23,7 @@ from distlog.errors import (
     PartitionNotFound,
 )
 from distlog.groups.classic import MemberRefused
-from distlog.groups.consumer_protocol import Partition, decode_assignment
+from distlog.groups.consumer_protocol import Partition
 from distlog.groups.cooperative import AttendRequest
 from distlog.groups.limits import SESSIONS
 from distlog.groups.stored import NAME_SIZE_MAX, OUTSIDE, StoredMember, is_group_name
@@ -288,7 +288,7 @@ class GroupService:
             state=view.state,
             protocol=view.protocol,
             generation=view.generation,
-            members=[member_message(member) for member in view.members],
+            members=map(_member_message, view.members, self._log.groups.assignments(view)),
             partitions=[
                 log_pb2.GroupPartition(
                     topic=each.topic,
@@ -311,6 +311,22 @@ class GroupService:
             await self._log.groups.delete(request.group)
         return log_pb2.DeleteGroupResponse()
 
+    async def get_offset_lifetime(
+        self, request: log_pb2.GetOffsetLifetimeRequest, context: Any
+    ) -> log_pb2.GetOffsetLifetimeResponse:
+        """Return how long a group without members keeps its offsets."""
+        async with read_deadline(self._limits.read_timeout_s):
+            await self._log.confirm()
+        return log_pb2.GetOffsetLifetimeResponse(lifetime_ms=self._log.groups.lifetime.get())
+
+    async def set_offset_lifetime(
+        self, request: log_pb2.SetOffsetLifetimeRequest, context: Any
+    ) -> log_pb2.SetOffsetLifetimeResponse:
+        """Change how long a group without members keeps its offsets."""
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.groups.lifetime.set(request.lifetime_ms)
+        return log_pb2.SetOffsetLifetimeResponse()
+
 
 async def _hidden_topics(access: Access | None, topics: Iterable[str]) -> set[str]:
     """Return those of `topics` that the caller may not describe."""
@@ -324,12 +340,12 @@ async def _hidden_topics(access: Access | None, topics: Iterable[str]) -> set[st
     return hidden
 
 
-def member_message(member: StoredMember) -> log_pb2.GroupMember:
+def _member_message(member: StoredMember, partitions: Iterable[Partition]) -> log_pb2.GroupMember:
     return log_pb2.GroupMember(
         member_id=member.member_id,
         client_id=member.client_id,
         host=member.client_host.removeprefix("/"),
-        partitions=_messages(decode_assignment(member.assignment)),
+        partitions=_messages(partitions),
     )
 
 

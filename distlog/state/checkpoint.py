@@ -61,9 +61,9 @@ LEVEL = struct.Struct("<I")
 # kind, zero, row_count, size of the rows in bytes; then the rows, each with its size before it.
 SECTION_HEAD = struct.Struct("<HHIQ")
 ROW_SIZE = struct.Struct("<I")
-# Section kinds: consumer groups, their committed offsets, users, and settings of topics.
-GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS = 1, 2, 4, 5
-SECTIONS = (GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS)
+# Section kinds: consumer groups, their committed offsets, users, settings of topics, and the lifetime of offsets.
+GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS, OFFSET_LIFETIME = 1, 2, 4, 5, 6
+SECTIONS = (GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS, OFFSET_LIFETIME)
 # Rows joined at once: about 1 MiB, so that the worker never holds the interpreter's lock for milliseconds.
 ROWS_PER_PART = 4096
 TEMPORARY_SUFFIX = ".new"

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from distlog.block import ATTRIBUTES_KNOWN, Block
 from distlog.block import HEADER as BLOCK_HEADER
 from distlog.errors import EntryCorrupt, EntryUnknown, InvalidRequest
-from distlog.groups.stored import CommittedOffset, StoredGroup, encode_group
+from distlog.groups.stored import LIFETIME, CommittedOffset, StoredGroup, encode_group
 from distlog.security.passwords import Mechanism
 from distlog.security.policy import Rule
 from distlog.security.users import StoredUser
@@ -32,9 +32,11 @@ from distlog.state.access import (
 from distlog.state.groups import (
     decode_commit,
     decode_forgotten,
+    decode_names,
     decode_stored_group,
     encode_commit,
     encode_forgotten,
+    encode_names,
 )
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -58,7 +60,9 @@ COMMAND_COUNT_MAX = 1 << 16
 
 # The cluster level determines the parts of this format that members may write (distlog/consensus/cluster_level.py).  The first release
 # supports only level 1.
-FIRST_LEVEL, HIGHEST_LEVEL = 1, 3
+FIRST_LEVEL, HIGHEST_LEVEL = 1, 4
+# From this level on, offsets have a replicated lifetime, and a full table of consumer groups evicts idle ones.
+GROUP_LIFETIME_LEVEL = 4
 
 APPEND, CREATE_TOPIC, TRIM_TOPIC, DELETE_TOPIC, OPEN_PRODUCER, CONFIGURE_TOPIC, CHANGE_POLICY = (
     range(1, 8)
@@ -67,6 +71,7 @@ RAISE_LEVEL, ADD_PARTITIONS = 8, 9
 COMMIT_OFFSETS, STORE_GROUP, FORGET_OFFSETS = 10, 11, 12
 SET_USER, REMOVE_USER = 13, 14
 SET_TOPIC_SETTINGS = 15
+EXPIRE_GROUPS, SET_OFFSET_LIFETIME = 16, 17
 # The append carries a producer stamp.
 FLAG_PRODUCER = 1
 # The append carries an expected offset.  (Bit 1 is reserved for transactions.)
@@ -98,6 +103,8 @@ FLAGS = {
     SET_USER: 0,
     REMOVE_USER: 0,
     SET_TOPIC_SETTINGS: FLAG_RETENTION | FLAG_PARTITIONS | FLAG_CREATION,
+    EXPIRE_GROUPS: 0,
+    SET_OFFSET_LIFETIME: 0,
 }
 
 ENTRY_HEADER = struct.Struct("<BBBHIq")
@@ -260,6 +267,20 @@ class ForgetOffsets:
 
 
 @dataclass(frozen=True, slots=True)
+class ExpireGroups:
+    """Delete those of the named consumer groups that have been idle for longer than their lifetime."""
+
+    groups: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SetOffsetLifetime:
+    """Set how long a consumer group without members keeps its offsets.  0 means for ever."""
+
+    lifetime_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class SetUser:
     """Add a user, or replace its credentials for the mechanisms that `user` has."""
 
@@ -276,7 +297,7 @@ class RemoveUser:
 
 # Commands whose body is a few fixed-size numbers.  Unlike appends, they are applied one by one.
 SmallCommand = TrimTopic | DeleteTopic | OpenProducer | ConfigureTopic | RaiseLevel | AddPartitions
-GroupCommand = CommitOffsets | StoreGroup | ForgetOffsets
+GroupCommand = CommitOffsets | StoreGroup | ForgetOffsets | ExpireGroups | SetOffsetLifetime
 UserCommand = SetUser | RemoveUser
 OtherCommand = (
     CreateTopic | SetTopicSettings | ChangePolicy | SmallCommand | GroupCommand | UserCommand
@@ -365,6 +386,10 @@ def _encode_body(command: OtherCommand) -> tuple[int, int, bytes]:
             return STORE_GROUP, 0, encode_group(stored)
         case ForgetOffsets(group, partitions):
             return FORGET_OFFSETS, 0, encode_forgotten(group, partitions)
+        case ExpireGroups(groups):
+            return EXPIRE_GROUPS, 0, encode_names(groups)
+        case SetOffsetLifetime(lifetime_ms):
+            return SET_OFFSET_LIFETIME, 0, LIFETIME.pack(lifetime_ms)
         case SetUser(user):
             return SET_USER, 0, encode_user(user)
         case RemoveUser(name, mechanisms):
@@ -431,7 +456,7 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
         return _decode_settings(payload, body, end, flags), end
     if kind == CHANGE_POLICY:
         return ChangePolicy(*decode_change(payload[body:end], body), may_open=bool(flags)), end
-    if kind in (COMMIT_OFFSETS, STORE_GROUP, FORGET_OFFSETS):
+    if kind in (COMMIT_OFFSETS, STORE_GROUP, FORGET_OFFSETS, EXPIRE_GROUPS, SET_OFFSET_LIFETIME):
         return _decode_group_command(kind, payload[body:end], body), end
     if kind in (SET_USER, REMOVE_USER):
         return _decode_user_command(kind, payload[body:end], body), end
@@ -526,6 +551,10 @@ def _decode_group_command(kind: int, body: bytes, position: int) -> GroupCommand
             return CommitOffsets(*decode_commit(body))
         if kind == STORE_GROUP:
             return StoreGroup(decode_stored_group(body))
+        if kind == EXPIRE_GROUPS:
+            return ExpireGroups(decode_names(body))
+        if kind == SET_OFFSET_LIFETIME:
+            return SetOffsetLifetime(*LIFETIME.unpack(body))
         return ForgetOffsets(*decode_forgotten(body))
     except (struct.error, ValueError) as error:
         raise EntryCorrupt(position=position, problem=f"consumer group: {error}") from error

@@ -47,6 +47,18 @@ def decode_stored_group(body: bytes) -> StoredGroup:
     return group
 
 
+def encode_names(names: Sequence[str]) -> bytes:
+    return b"".join((COUNT.pack(len(names)), *map(encode_text, names)))
+
+
+def decode_names(body: bytes) -> tuple[str, ...]:
+    fields = FieldReader(body)
+    (count,) = fields.unpack(COUNT)
+    names = tuple([fields.text() for _ in range(count)])
+    fields.finish()
+    return names
+
+
 def encode_forgotten(group: str, partitions: Sequence[tuple[int, int]]) -> bytes:
     rows = [PARTITION.pack(*partition) for partition in partitions]
     return b"".join((COUNT.pack(len(rows)), encode_text(group), *rows))

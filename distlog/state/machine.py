@@ -43,12 +43,14 @@ from distlog.state.access import UserTable
 from distlog.state.checkpoint import (
     COMMITTED_OFFSETS,
     GROUPS,
+    OFFSET_LIFETIME,
     TOPIC_SETTINGS,
     USERS,
     CheckpointImage,
 )
 from distlog.state.commands import (
     FIRST_LEVEL,
+    GROUP_LIFETIME_LEVEL,
     NO_OP,
     AddPartitions,
     Append,
@@ -59,12 +61,15 @@ from distlog.state.commands import (
     CreateTopic,
     DeleteTopic,
     Entry,
+    ExpireGroups,
     ForgetOffsets,
+    GroupCommand,
     OpenProducer,
     OtherCommand,
     ProducerStamp,
     RaiseLevel,
     RemoveUser,
+    SetOffsetLifetime,
     SetTopicSettings,
     SetUser,
     StoreGroup,
@@ -82,6 +87,7 @@ from distlog.state.results import (
     AppendResult,
     GroupStored,
     LevelRaised,
+    OffsetLifetimeSet,
     OffsetsCommitted,
     OffsetsForgotten,
     PartitionsAdded,
@@ -212,7 +218,9 @@ class StateMachine:
         producers = ProducerTable.restore(topics.by_id, others, image.now_ms)
         # `capture` puts the Kafka rows last.
         kafka_producers = KafkaProducerTable.restore(image.producer_rows[len(others) :])
-        rows = image.sections.get(GROUPS, ()), image.sections.get(COMMITTED_OFFSETS, ())
+        rows = [
+            image.sections.get(kind, ()) for kind in (GROUPS, COMMITTED_OFFSETS, OFFSET_LIFETIME)
+        ]
         try:
             groups = GroupTable.restore(*rows)
         except (struct.error, ValueError) as error:
@@ -229,6 +237,7 @@ class StateMachine:
         machine.last_applied_index, machine.last_applied_term = image.raft_index, image.term
         machine.policy = image.policy
         machine.level = image.level
+        groups.is_legacy = image.level < GROUP_LIFETIME_LEVEL
         return machine
 
     def close(self) -> None:
@@ -295,7 +304,7 @@ class StateMachine:
                 return self._check_trim(topic_id, start_offset)
             case DeleteTopic(topic_id):
                 return self._check_delete(topic_id)
-            case RaiseLevel():
+            case RaiseLevel() | ExpireGroups():
                 return None
             case CommitOffsets(group, member_id, generation, offsets):
                 return self.groups.check_commit(group, member_id, generation, offsets)
@@ -303,6 +312,8 @@ class StateMachine:
                 return self.groups.check_store(stored)
             case ForgetOffsets(group, partitions):
                 return self.groups.check_forget(group, partitions)
+            case SetOffsetLifetime(lifetime_ms):
+                return self.groups.check_lifetime(lifetime_ms)
             case SetUser(user):
                 return self.users.check_set(user)
             case RemoveUser(name, mechanisms):
@@ -571,17 +582,6 @@ class StateMachine:
                 return ProducerOpened(*self.producers.open(producer_id, new_id))
             case RaiseLevel(level):
                 return self._apply_raise(level)
-            case CommitOffsets(group, _, _, offsets):
-                # An offset's topic may have been deleted since the commit was proposed.
-                known = [each for each in offsets if each.topic_id in self._topics.by_id]
-                self.groups.commit(group, known, self.producers.now_ms)
-                return OffsetsCommitted()
-            case StoreGroup(stored):
-                self.groups.store(stored, self.producers.now_ms)
-                return GroupStored(stored.generation)
-            case ForgetOffsets(group, partitions):
-                self.groups.forget(group, partitions)
-                return OffsetsForgotten()
             case SetUser(user):
                 self.users.set(user)
                 self.users_changed()
@@ -590,6 +590,29 @@ class StateMachine:
                 self.users.remove(name, mechanisms)
                 self.users_changed()
                 return UsersChanged()
+            case _:
+                return self._apply_group(command)
+
+    def _apply_group(self, command: GroupCommand) -> Result:
+        now_ms = self.producers.now_ms
+        match command:
+            case CommitOffsets(group, _, _, offsets):
+                # An offset's topic may have been deleted since the commit was proposed.
+                known = [each for each in offsets if each.topic_id in self._topics.by_id]
+                self.groups.commit(group, known, now_ms)
+                return OffsetsCommitted()
+            case StoreGroup(stored):
+                self.groups.store(stored, now_ms)
+                return GroupStored(stored.generation)
+            case ForgetOffsets(group, partitions):
+                self.groups.forget(group, partitions)
+                return OffsetsForgotten()
+            case ExpireGroups(groups):
+                self.groups.expire(groups, now_ms)
+                return OffsetsForgotten()
+            case SetOffsetLifetime(lifetime_ms):
+                self.groups.lifetime_ms = lifetime_ms
+                return OffsetLifetimeSet()
 
     def _new_ids(self, count: int) -> Sequence[int]:
         """Return ids for `count` new partitions.  An entry's first id is its raft index, and its further ids are above any raft index."""
@@ -620,6 +643,7 @@ class StateMachine:
     def _apply_raise(self, level: int) -> LevelRaised:
         if level > self.level:
             self.level = level
+            self.groups.is_legacy = level < GROUP_LIFETIME_LEVEL
             self.level_raised()
         return LevelRaised(self.level)
 
@@ -672,6 +696,7 @@ class StateMachine:
             COMMITTED_OFFSETS: offset_rows,
             USERS: self.users.rows(),
             TOPIC_SETTINGS: self._topics.settings_rows(),
+            OFFSET_LIFETIME: self.groups.setting_rows(),
         }
         return CheckpointImage(
             previous=previous,

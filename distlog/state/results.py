@@ -91,7 +91,12 @@ class GroupStored:
 
 @dataclass(frozen=True, slots=True)
 class OffsetsForgotten:
-    """The group's committed offsets for these partitions were deleted."""
+    """The committed offsets for these partitions, or of the expired groups, were deleted."""
+
+
+@dataclass(frozen=True, slots=True)
+class OffsetLifetimeSet:
+    """The lifetime of committed offsets was changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +117,7 @@ Result = (
     | OffsetsCommitted
     | GroupStored
     | OffsetsForgotten
+    | OffsetLifetimeSet
     | UsersChanged
     | DistlogError
 )

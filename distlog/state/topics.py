@@ -67,8 +67,14 @@ class Topic:
 
     @property
     def partitions(self) -> Sequence[Topic]:
-        """All partitions of the topic, in order.  Valid only on partition 0."""
+        """A new sequence of all partitions of the topic, in order.  Valid only on partition 0."""
         return (self, *self.others)
+
+    def partition_at(self, number: int) -> Topic | None:
+        """Return one partition of the topic in constant time; None if there is no such partition.  Valid only on partition 0."""
+        if not 0 <= number <= len(self.others):
+            return None
+        return self.others[number - 1] if number else self
 
 
 class Topics:

@@ -117,3 +117,14 @@ def test_a_wrong_command_is_refused_before_anybody_is_called(
 ) -> None:
     assert main(arguments.split()) == 2
     assert problem in capsys.readouterr().err
+
+
+def test_the_lifetime_of_offsets_is_shown_and_changed(
+    distlog: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert said(distlog, capsys, "lifetime").endswith("keep their offsets for 45d\n")
+    assert said(distlog, capsys, "lifetime", "forever").endswith("keep their offsets forever\n")
+    assert json.loads(said(distlog, capsys, "lifetime", "--json")) == {"lifetime_ms": None}
+    said(distlog, capsys, "lifetime", "45d")
+    with SyncClient(distlog.address) as log:
+        assert log.offset_lifetime_ms() == 45 * 24 * 3600 * 1000

@@ -22,11 +22,13 @@ from distlog.state.commands import (
     ConfigureTopic,
     CreateTopic,
     DeleteTopic,
+    ExpireGroups,
     ForgetOffsets,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
     RemoveUser,
+    SetOffsetLifetime,
     SetTopicSettings,
     SetUser,
     StoreGroup,
@@ -150,6 +152,8 @@ def group_commands() -> st.SearchStrategy[Command]:
         st.builds(
             ForgetOffsets, names, st.lists(st.tuples(topic_ids, partitions), max_size=2).map(tuple)
         ),
+        st.builds(ExpireGroups, st.lists(names, max_size=3).map(tuple)),
+        st.builds(SetOffsetLifetime, st.integers(0, 1 << 30) | U64),
     )
 
 

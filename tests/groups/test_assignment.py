@@ -14,6 +14,7 @@ from distlog.groups.assignment import assign
 from distlog.groups.consumer_protocol import (
     Partition,
     decode_assignment,
+    decode_assignments,
     decode_subscription,
     encode_assignment,
     encode_subscription,
@@ -95,3 +96,8 @@ def test_anything_else_is_no_partition_at_all(data: bytes) -> None:
     decode_subscription(data)
     decode_assignment(data)
     assert decode_subscription(data[:5]) == ()
+
+
+def test_decoding_one_group_is_bounded() -> None:
+    wide = encode_assignment(Partition("jobs", number) for number in range(10_000))
+    assert [len(each) for each in decode_assignments([wide] * 5)] == [10_000] * 3 + [0] * 2

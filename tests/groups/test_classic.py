@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import count
 from typing import Any
 
@@ -221,3 +222,16 @@ def test_a_group_that_could_never_be_stored_is_given_up_with_its_last_member() -
     leader.group.not_stored(storing, leader.now)
     assert leader.group.take_to_store() is None
     assert leader.group.is_idle
+
+
+def test_a_promised_id_ends_after_five_minutes_and_protocols_are_limited() -> None:
+    group, answers = Leader().group, list[JoinAnswer]()
+    request = JoinRequest("", "", "test", "/::1", 1800.0, 5.0, "consumer", (("range", b""),), True)
+    group.join(replace(request, protocols=request.protocols * 101), 0.0, answers.append)
+    group.join(request, 0.0, answers.append)
+    assert [each.problem for each in answers] == [
+        GroupProblem.INCONSISTENT_GROUP_PROTOCOL,
+        GroupProblem.MEMBER_ID_REQUIRED,
+    ]
+    group.tick(300.0)
+    assert group.is_idle

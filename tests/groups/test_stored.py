@@ -114,7 +114,7 @@ def test_offsets_go_with_their_topic() -> None:
     assert workers.machine.groups.offset_count == 1
 
 
-def test_a_group_that_nobody_uses_expires_and_one_with_members_stays() -> None:
+def test_level_3_expires_idle_groups_after_a_week() -> None:
     workers = replica()
     workers.apply(group(1, "a", name="alive"), commit(1, name="idle"), timestamp_ms=0)
     workers.apply(commit(1, name="other"), timestamp_ms=7 * DAY_MS)
@@ -177,7 +177,7 @@ def test_every_limit_names_itself() -> None:
 
 @settings(max_examples=60)
 @given(
-    st.lists(st.tuples(group_commands(), st.integers(0, 9)), max_size=25),
+    st.lists(st.tuples(group_commands() | st.just(RaiseLevel(4)), st.integers(0, 9)), max_size=25),
     st.randoms(use_true_random=False),
 )
 def test_a_restart_at_any_place_changes_nothing(

@@ -219,6 +219,7 @@ def test_a_node_shows_its_own_settings() -> None:
         shown = {each.name: each.value for each in found.configs}
         assert shown["auto.create.topics.enable"] == "false"
         assert shown["log.retention.ms"] == "-1"
+        assert shown["offsets.retention.minutes"] == str(45 * 24 * 60)
         assert all(each.read_only for each in found.configs)
         # Of all nodes together there are none, and another one is asked itself.
         assert (await describe(client, "", BROKER)).configs == ()

@@ -31,11 +31,13 @@ from distlog.state.commands import (
     ConfigureTopic,
     CreateTopic,
     DeleteTopic,
+    ExpireGroups,
     ForgetOffsets,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
     RemoveUser,
+    SetOffsetLifetime,
     SetTopicSettings,
     SetUser,
     StoreGroup,
@@ -52,7 +54,7 @@ from tests.kafka_batches import kafka_batch
 from tests.releases.node_files import NodeFiles
 
 # The cluster level of each directory.  Its name begins with the version that first wrote it.
-LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.2.0-level-3": 3}
+LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.2.0-level-3": 3, "0.3.0": 4}
 RELEASES = Path(__file__).parents[1] / "data" / "releases"
 BEGIN_MS = 1_700_000_000_000
 SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
@@ -211,6 +213,14 @@ def write_level_3(writer: Writer, group: str, user: str) -> None:
     noted["record_size_max"] = record_size_max
 
 
+def write_level_4(writer: Writer, lifetime_ms: int) -> None:
+    """Set a short lifetime of offsets, and let a group expire."""
+    offsets = (CommittedOffset(FIRST_INDEX, 0, 5),)
+    writer.commit(SetOffsetLifetime(lifetime_ms), CommitOffsets("expired", "", OUTSIDE, offsets))
+    writer.commit(ExpireGroups(("expired", "billing")))
+    writer.level_3["offset_lifetime_ms"] = lifetime_ms
+
+
 def write(path: Path, name: str) -> dict[str, Any]:
     """Write the directory with this name; return what it holds."""
     version, level = name.partition("-")[0], LEVELS[name]
@@ -241,6 +251,9 @@ def write(path: Path, name: str) -> dict[str, Any]:
     if level >= 3:
         writer.commit(RaiseLevel(3))
         write_level_3(writer, "billing", "alice")
+    if level >= 4:
+        writer.commit(RaiseLevel(4))
+        write_level_4(writer, 100)
     # Another leader wins, and two entries that nobody committed are taken back.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
@@ -256,6 +269,8 @@ def write(path: Path, name: str) -> dict[str, Any]:
     writer.trim("default", 3)
     if level >= 3:
         write_level_3(writer, "audit", "bob")
+    if level >= 4:
+        write_level_4(writer, 200)
     node.close()
     for topic in writer.topics.values():
         topic["records"] = topic["records"][topic["start_offset"] :]

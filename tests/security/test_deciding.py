@@ -144,6 +144,14 @@ def test_answers_are_remembered_up_to_a_limit_and_forgotten_when_the_policy_chan
     assert authorizer.answer_count == 0
 
 
+def test_long_names_are_not_kept() -> None:
+    authorizer = Authorizer(PolicyDecider(POLICY))
+    name = "group:" + "x" * 100_000
+    reference_count = sys.getrefcount(name)
+    assert not authorizer.is_allowed("nobody", Action.CONSUME, name)
+    assert sys.getrefcount(name) == reference_count
+
+
 def test_many_subjects_are_asked_about_and_few_are_kept_ready() -> None:
     decider = PolicyDecider(POLICY)
     for number in range(SUBJECT_COUNT_MAX + 10):

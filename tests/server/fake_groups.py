@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING, Any
 from distlog.consensus.group_coordinator import GroupCoordinator
 from distlog.errors import DistlogError
 from distlog.groups.stored import GroupTable
-from distlog.state.commands import Command, CommitOffsets, ForgetOffsets, StoreGroup
+from distlog.state.commands import (
+    Command,
+    CommitOffsets,
+    ForgetOffsets,
+    SetOffsetLifetime,
+    StoreGroup,
+)
 
 if TYPE_CHECKING:
     from tests.server.fake_replicated_log import FakeTopic
@@ -41,6 +47,9 @@ class KnownTopic:
     def log(self) -> KnownTopic:
         return self
 
+    def partition_at(self, number: int) -> KnownTopic | None:
+        return self.partitions[number] if 0 <= number < self.partition_count else None
+
 
 class FakeState:
     """The groups, and the topics of the log."""
@@ -48,6 +57,7 @@ class FakeState:
     def __init__(self, topics: Callable[[], Mapping[str, FakeTopic]]) -> None:
         self._topics = topics
         self.groups = GroupTable()
+        self.groups.is_legacy = False
 
     @property
     def partitions_seen(self) -> tuple[int, int]:
@@ -116,6 +126,10 @@ class FakeGroups:
                 refused = groups.check_forget(group, partitions)
                 if refused is None:
                     groups.forget(group, partitions)
+            case SetOffsetLifetime(lifetime_ms):
+                refused = groups.check_lifetime(lifetime_ms)
+                if refused is None:
+                    groups.lifetime_ms = lifetime_ms
         if refused is not None:
             raise refused
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()

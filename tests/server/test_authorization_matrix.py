@@ -107,6 +107,8 @@ DescribeGroup group:jobs        - - - - + - +
 DeleteGroup group:jobs          - - - - - - +
 DeleteOffsets group:jobs        - - - - - - +
 ResetOffsets group:jobs         - - - - - - +
+GetOffsetLifetime               - - - - + - +
+SetOffsetLifetime               - - - - - - +
 Members                         + + + + + + +
 GetServers                      + + + + + + +
 Check                           + + + + + + +
@@ -119,10 +121,10 @@ ABSENT: set[str] = set() if hasattr(health_pb2, "HealthListRequest") else {"List
 ACTIONS = {
     "produce": "Produce ProduceStream ProduceBatch OpenProducer",
     "consume": "Consume ConsumeStream ConsumeBatch AttendGroup LeaveGroup CommitOffsets",
-    "describe": "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup FetchOffsets",
+    "describe": "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup FetchOffsets GetOffsetLifetime",
     "create": "CreateTopic",
     "administer": "ConfigureTopic TrimTopic AddPartitions DeleteTopic TransferLeadership AddMember RemoveMember SetTarget "
-    "Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers DeleteGroup DeleteOffsets ResetOffsets",
+    "Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers DeleteGroup DeleteOffsets ResetOffsets SetOffsetLifetime",
 }
 
 
@@ -187,6 +189,8 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "DeleteGroup": lambda group: log_pb2.DeleteGroupRequest(group=named(group)),
     "DeleteOffsets": lambda group: log_pb2.DeleteOffsetsRequest(group=named(group)),
     "ResetOffsets": lambda group: log_pb2.ResetOffsetsRequest(group=named(group), earliest=True),
+    "GetOffsetLifetime": lambda topic: log_pb2.GetOffsetLifetimeRequest(),
+    "SetOffsetLifetime": lambda topic: log_pb2.SetOffsetLifetimeRequest(),
     "Check": lambda topic: health_pb2.HealthCheckRequest(service="log.v1.Log"),
     "List": lambda topic: health_pb2.HealthListRequest(),
     "ConsumeStream": lambda topic: log_pb2.ConsumeRequest(topic=topic),

@@ -13,6 +13,8 @@ from distlog import errors
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import error_from_message
 from distlog.errors import DistlogError
+from distlog.groups.consumer_protocol import Partition, encode_assignment
+from distlog.groups.stored import StoredGroup, StoredMember
 from distlog.server.group_service import host_of
 from distlog.server.limits import ServerLimits
 from tests.server.serving import Serving, refusal, serve
@@ -230,3 +232,22 @@ def test_members_that_wait_are_limited_and_told_when_the_leader_changes() -> Non
 )
 def test_a_member_is_shown_with_the_address_that_it_calls_from(peer: str, host: str) -> None:
     assert host_of(peer) == host
+
+
+@pytest.mark.parametrize(
+    "faulty",
+    [("jobs", -1), ("jobs", -9), ("jobs", 4), ("jobs", 0), ("jobs:1", 0), ("none", -2), ("\0", 0)],
+)
+def test_a_faulty_assignment_shows_only_existing_partitions(faulty: tuple[str, int]) -> None:
+    async def body(server: Serving) -> None:
+        await create(server)
+        assignment = encode_assignment([Partition("jobs", 0), Partition(*faulty)])
+        member = StoredMember("m", "", "", "", 9000, 9000, b"", assignment)
+        stored = StoredGroup("faulty", 1, "consumer", "range", "m", (member,))
+        server.fake.stored_groups.state.groups.store(stored, 1)
+        (listed,) = (await server.groups.ListGroups(log_pb2.ListGroupsRequest())).groups
+        assert (listed.lag, list(listed.topics)) == (3, ["jobs"])
+        described = await server.groups.DescribeGroup(log_pb2.DescribeGroupRequest(group="faulty"))
+        assert list(described.members[0].partitions) == partitions(0)
+
+    serve(body)

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from itertools import accumulate
 
 import pytest
 
 from distlog.consensus.group_coordinator import NewOffset
-from distlog.errors import GroupMemberUnknown, InvalidRequest
+from distlog.errors import GroupMemberUnknown, GroupNotFound, InvalidRequest, RecordTooLarge
 from distlog.groups.classic import GroupProblem, JoinRequest
 from distlog.groups.consumer_protocol import Partition
+from distlog.state.commands import CreateTopic, ForgetOffsets
+from distlog.state.topics import Topic
+from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.stories import led, simulated
+from tests.simulation.stories import block, led, simulated
 
 JOINING = JoinRequest("", "", "test", "/::1", 5.0, 5.0, "consumer", (("range", b"jobs"),))
 LONG = "x" * 70_000
@@ -65,3 +69,74 @@ def test_commits_beyond_the_size_of_an_entry_are_refused_or_divided() -> None:
         ].metadata == full.metadata
 
     simulated(story)
+
+
+def test_many_large_commits_at_once_all_succeed_in_small_entries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # This list takes linear time, so a commit that builds it for each offset is quadratic.
+    monkeypatch.delattr(Topic, "partitions")
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        await log.create_topic("wide", SegmentLimits(), partition_count=4000)
+        offsets = [NewOffset("wide", number, 0) for number in range(4000)]
+        await log.groups.commit("workers", offsets)
+        before = log.status().last_index
+        answers = await asyncio.gather(*(log.groups.commit("workers", offsets) for _ in range(9)))
+        assert answers == [[None] * 4000] * 9
+        # They would fit one entry, but applying it would hold up the event loop.
+        assert log.status().last_index - before == 3
+
+    simulated(story, names=("n1",))
+
+
+def test_repeated_partitions_count_once_and_the_last_offset_wins() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        await log.propose_append("", block(b"x"))
+        offsets = [NewOffset("default", 0, 1)] * 50_000 + [NewOffset("default", 0, 0)]
+        assert await log.groups.commit("workers", offsets) == [None] * len(offsets)
+        assert (await log.groups.committed("workers"))[Partition("default", 0)].offset == 0
+        assert log.proposals.sizes.total < 1000
+
+    simulated(story, names=("n1",))
+
+
+def test_a_long_member_id_from_outside_holds_up_nobody() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        groups = (await led(cluster)).groups
+        offsets = [NewOffset("default", 0, 0)]
+        commits = groups.commit("others", offsets, member_id=LONG), groups.commit("own", offsets)
+        assert await asyncio.wait_for(asyncio.gather(*commits), 5.0) == [[None], [None]]
+        with pytest.raises(GroupNotFound):
+            await groups.delete(LONG)
+
+    simulated(story, names=("n1",))
+
+
+def test_commands_that_fit_no_entry_are_refused() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        with pytest.raises(RecordTooLarge):
+            await log.propose_append("", block(bytes(9 << 20)))
+        for command in (ForgetOffsets(LONG), CreateTopic("x" * (9 << 20), SegmentLimits())):
+            with pytest.raises(InvalidRequest):
+                log.proposals.submit(command)
+        assert (await log.propose_append("", block(b"next"))).base_offset == 0
+
+    simulated(story, names=("n1",))
+
+
+def test_appends_that_share_entries_succeed_as_they_would_alone() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        # Together they exceed an entry, a batch and a segment.
+        await log.create_topic("small", SegmentLimits(4096, 16))
+        blocks = [block(bytes(size)) for size in (1, 500_000, 1, 7 << 20, 600_000, 0, 600_000)]
+        blocks += [block(*[b""] * 20_000)] * 6
+        results = await asyncio.gather(*(log.propose_append("small", each) for each in blocks))
+        ends = list(accumulate(each.record_count for each in blocks))
+        assert [each.base_offset for each in results] == [0, *ends[:-1]]
+
+    simulated(story, names=("n1",))

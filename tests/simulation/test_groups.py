@@ -172,7 +172,7 @@ def test_a_fault_in_one_group_ends_neither_the_node_nor_other_groups(
     assert "consumer group was reset" in caplog.text
 
 
-def test_who_shares_a_command_with_a_replaced_member_may_try_again() -> None:
+def test_a_refused_commit_fails_no_other_in_its_batch() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         static = replace(classic(), instance_id="one")
@@ -194,8 +194,8 @@ def test_who_shares_a_command_with_a_replaced_member_may_try_again() -> None:
         again = await groups.join("readers", static)
         assert (again.problem, again.generation) == (GroupProblem.NONE, 1)
         results = await asyncio.gather(*commits, return_exceptions=True)
-        assert [type(each) for each in results] == [GroupMemberUnknown, NoLeader]
-        assert await commit(two.member_id) == [None]
+        assert isinstance(results[0], GroupMemberUnknown)
+        assert results[1] == [None]
 
     simulated(story)
 
@@ -323,7 +323,9 @@ def forgets_members_with_their_leader(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def forgets_offsets_at_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     restore = GroupTable.restore
-    monkeypatch.setattr(GroupTable, "restore", lambda groups, _offsets: restore(groups, ()))
+    monkeypatch.setattr(
+        GroupTable, "restore", lambda groups, _offsets, setting: restore(groups, (), setting)
+    )
 
 
 @pytest.mark.timeout(600)

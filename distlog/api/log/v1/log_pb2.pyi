@@ -986,6 +986,26 @@ class DeleteGroupResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class GetOffsetLifetimeRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetOffsetLifetimeResponse(_message.Message):
+    __slots__ = ("lifetime_ms",)
+    LIFETIME_MS_FIELD_NUMBER: _ClassVar[int]
+    lifetime_ms: int
+    def __init__(self, lifetime_ms: _Optional[int] = ...) -> None: ...
+
+class SetOffsetLifetimeRequest(_message.Message):
+    __slots__ = ("lifetime_ms",)
+    LIFETIME_MS_FIELD_NUMBER: _ClassVar[int]
+    lifetime_ms: int
+    def __init__(self, lifetime_ms: _Optional[int] = ...) -> None: ...
+
+class SetOffsetLifetimeResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class DeleteOffsetsRequest(_message.Message):
     __slots__ = ("group", "partitions")
     GROUP_FIELD_NUMBER: _ClassVar[int]

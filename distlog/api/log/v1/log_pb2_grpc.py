@@ -1364,6 +1364,16 @@ class GroupsStub:
                 request_serializer=log_dot_v1_dot_log__pb2.ResetOffsetsRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.ResetOffsetsResponse.FromString,
                 _registered_method=True)
+        self.GetOffsetLifetime = channel.unary_unary(
+                '/log.v1.Groups/GetOffsetLifetime',
+                request_serializer=log_dot_v1_dot_log__pb2.GetOffsetLifetimeRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.GetOffsetLifetimeResponse.FromString,
+                _registered_method=True)
+        self.SetOffsetLifetime = channel.unary_unary(
+                '/log.v1.Groups/SetOffsetLifetime',
+                request_serializer=log_dot_v1_dot_log__pb2.SetOffsetLifetimeRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.SetOffsetLifetimeResponse.FromString,
+                _registered_method=True)
 
 
 class GroupsServicer:
@@ -1435,6 +1445,20 @@ class GroupsServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetOffsetLifetime(self, request, context):
+        """Return how long a group without members keeps its offsets.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetOffsetLifetime(self, request, context):
+        """Change that time for all groups, also for existing ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_GroupsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -1482,6 +1506,16 @@ def add_GroupsServicer_to_server(servicer, server):
                     servicer.ResetOffsets,
                     request_deserializer=log_dot_v1_dot_log__pb2.ResetOffsetsRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.ResetOffsetsResponse.SerializeToString,
+            ),
+            'GetOffsetLifetime': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetOffsetLifetime,
+                    request_deserializer=log_dot_v1_dot_log__pb2.GetOffsetLifetimeRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.GetOffsetLifetimeResponse.SerializeToString,
+            ),
+            'SetOffsetLifetime': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetOffsetLifetime,
+                    request_deserializer=log_dot_v1_dot_log__pb2.SetOffsetLifetimeRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.SetOffsetLifetimeResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1728,6 +1762,60 @@ class Groups:
             '/log.v1.Groups/ResetOffsets',
             log_dot_v1_dot_log__pb2.ResetOffsetsRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.ResetOffsetsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetOffsetLifetime(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Groups/GetOffsetLifetime',
+            log_dot_v1_dot_log__pb2.GetOffsetLifetimeRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.GetOffsetLifetimeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetOffsetLifetime(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Groups/SetOffsetLifetime',
+            log_dot_v1_dot_log__pb2.SetOffsetLifetimeRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.SetOffsetLifetimeResponse.FromString,
             options,
             channel_credentials,
             insecure,
