@@ -37,8 +37,8 @@ class ReplicatedPolicy:
         self._state: StateMachine | None = None
         # A read index has succeeded since the start of this process.
         self.has_caught_up = False
-        # Tells whether this node has applied the entry that made it a member, and so all rules and users from before it joined.
-        self.has_joined: Callable[[], bool] = lambda: False
+        # The first state of this process had this node as a member, so it has all rules and users from before the node joined.
+        self.began_as_member = False
         # Called on the event loop whenever this node's policy may have changed, and when it has first caught up.
         self.changed: list[Callable[[], None]] = []
 
@@ -54,9 +54,14 @@ class ReplicatedPolicy:
             self.has_caught_up = True
             self._tell()
 
-    def attach(self, state: StateMachine) -> None:
-        """Use `state` from now on.  Call it when the cluster has formed, or this node has replaced its state machine."""
-        if self._state is not None:
+    def attach(self, state: StateMachine, *, has_joined: bool) -> None:
+        """Use `state` from now on.  Call it when the cluster has formed, or this node has replaced its state machine.
+
+        has_joined: `state` includes the entry that made this node a member.
+        """
+        if self._state is None:
+            self.began_as_member = has_joined
+        else:
             self._state.policy_changed = _nobody
         self._state = state
         state.policy_changed = self._tell

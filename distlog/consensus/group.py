@@ -597,8 +597,7 @@ class Group:
         """Tell whether this node has applied the entry that made it a member."""
         raft, own = self.raft, self.raft.replicas
         applied = raft.configurations.at(raft.last_applied)
-        was_member = (own.node_id, own.directory_id) in applied.removed
-        return was_member or applied.directory_of(own.node_id) == own.directory_id
+        return applied.directory_of(own.node_id) == own.directory_id
 
 
 def _window_size(settings: RaftSettings) -> int:

@@ -173,10 +173,8 @@ class ReplicatedLog:
             interval_s=self._settings.retention_interval_s,
         )
         self.tails.wake_all(self._high_watermark)
-        self.policy.has_joined = lambda: group.has_joined
-        # Users first: a listener of the policy reads them, too.
+        self.policy.attach(group.state_machine, has_joined=group.has_joined)
         self.users.attach(group.state_machine)
-        self.policy.attach(group.state_machine)
         self.groups.attach(group.state_machine, group.random, group.tick_interval_s)
 
     def detach(self, why: str) -> None:

@@ -47,6 +47,11 @@ class Caller:
         # Why the last `catch_up` failed; None: it succeeded.
         self._unconfirmed: DistlogError | None = None
 
+    @property
+    def is_node_behind(self) -> bool:
+        """Tell whether the node cannot check permissions yet, because it has never caught up."""
+        return self._gate.authorizer.is_behind
+
     async def catch_up(self, catching_up: Awaitable[None]) -> None:
         """Wait until the node has the present rules and users.  Raises NoLeader, and NotAuthenticated if they end the client's login."""
         await catching_up

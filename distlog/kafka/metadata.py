@@ -12,6 +12,7 @@ import asyncio
 import re
 import struct
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from distlog.addresses import host_and_port
@@ -32,7 +33,7 @@ from distlog.kafka.reading import (
     Metadata,
 )
 from distlog.security.operations import Operation
-from distlog.server.deadlines import confirm, confirm_if_possible, write_deadline
+from distlog.server.deadlines import catch_up, confirm, confirm_if_possible, write_deadline
 from distlog.server.gate import DONE, QUESTIONS_PER_STEP, Access
 
 NUMBER_AT_END = re.compile(r"[0-9]+\Z")
@@ -137,8 +138,12 @@ class MetadataService:
 
     async def reply(self, request: Request) -> Sequence[bytes]:
         """Return the answer to a Metadata request."""
-        access = request.caller.enter(request.api)
         body: Metadata = request.body
+        if body.names is None and request.caller.is_node_behind:
+            # The response cannot say "try again", and clients would take an empty list for the truth.
+            with suppress(DistlogError):
+                await catch_up(self._log, self._limits.read_timeout_s)
+        access = request.caller.enter(request.api)
         if body.names is None:
             topics = await self._all_topics(access)
         else:

@@ -160,13 +160,13 @@ async def follow_policy(
     """Put the replicated policy into force on this node, and every change of it.  Returns once the node has caught up.
 
     A node that starts has old rules and users, or none, so it decides nothing until it has caught up.  The exception keeps local reads
-    available in an open cluster: the node is a member, knows no rule and no user, and is not `is_strict`.
+    available in an open cluster: the node began as a member, knows no rule and no user, and is not `is_strict`.
     """
 
     def use() -> None:
         seems_open = not (is_strict or policy.current.rules or (users is not None and len(users)))
         # The rules of a file are never behind.
-        is_member = bool(authorizer.file) or policy.has_joined()
+        is_member = bool(authorizer.file) or policy.began_as_member
         authorizer.is_behind = not (policy.has_caught_up or (seems_open and is_member))
         authorizer.is_joining = authorizer.is_behind and seems_open
         authorizer.replace(None if authorizer.file else PolicyDecider(policy.current))
@@ -184,6 +184,4 @@ async def follow_policy(
             async with asyncio.timeout(LEARN_TIMEOUT_S):
                 await policy.learn()
         except (DistlogError, TimeoutError):
-            if authorizer.is_joining and policy.has_joined():
-                use()
             await asyncio.sleep(LEARN_PAUSE_S)

@@ -97,6 +97,14 @@ class Call:
         return self.method if isinstance(self.method, str) else f"kafka.{APIS[self.method].name}"
 
 
+ALL_TOPICS = Call(
+    Operation.FIND_TOPICS,
+    apis.METADATA,
+    {**sample(load_request_schema(apis.METADATA, 12)), "topics": None},
+    True,
+)
+
+
 def all_calls() -> Iterator[Call]:
     for full_name, operation in OPERATIONS.items():
         name = full_name.rpartition(".")[2]
@@ -114,12 +122,7 @@ def all_calls() -> Iterator[Call]:
     )
     whole_group = {"groups": [{"group_id": NAME, "topics": None}]}
     yield Call(Operation.READ_OFFSETS, apis.OFFSET_FETCH, whole_group, True)
-    yield Call(
-        Operation.FIND_TOPICS,
-        apis.METADATA,
-        {**sample(load_request_schema(apis.METADATA, 12)), "topics": None},
-        True,
-    )
+    yield ALL_TOPICS
 
 
 CALLS = list(all_calls())
@@ -324,6 +327,27 @@ def test_node_that_cannot_catch_up_changes_nothing(monkeypatch: pytest.MonkeyPat
             response = await node.send(call)
             assert isinstance(response, NoLeader) or retriable & set(codes_in(response)), call
             assert (node.state(), node.fake.policy.current) == before, call
+
+    serve(body)
+
+
+def test_node_that_never_caught_up_answers_only_discovery(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(calls, "LEAVE_WAIT_S", 0)
+
+    async def body(node: Node) -> None:
+        policy = node.fake.policy
+        policy.has_caught_up, policy.unknown = False, NoLeader("an election is under way", 0.1)
+        for call in CALLS:
+            await node.reset(EVERYTHING)
+            before, response = node.state(), await node.send(call)
+            is_refused = isinstance(response, NoLeader) or any(codes_in(response))
+            assert is_refused or (call.lists and NAME not in text_of(response)), call
+            assert not is_denied(response), f"{call}: clients do not retry after a denial"
+            assert node.state() == before, call
+        response = await node.send(Call(Operation.DISCOVER, "GetServers"))
+        assert isinstance(response, log_pb2.GetServersResponse)
+        policy.unknown = None
+        assert NAME in text_of(await node.send(ALL_TOPICS))
 
     serve(body)
 

@@ -136,7 +136,7 @@ class FakePolicy:
         # Raised by `learn` until it is None.
         self.unknown: DistlogError | None = None
         self.has_caught_up = False
-        self.has_joined = lambda: True
+        self.began_as_member = True
         # Entries that this node lacks: the next `learn` applies them.
         self.lacking: list[Callable[[], object]] = []
 
