@@ -17,7 +17,7 @@ import numpy as np
 
 from distlog.addresses import address_text
 from distlog.consensus.replicated_log import ReplicatedLog
-from distlog.errors import AddressUnavailable
+from distlog.errors import AddressUnavailable, DistlogError
 from distlog.kafka import apis, traced
 from distlog.kafka.acls import AclsService
 from distlog.kafka.administration import AdministrationService
@@ -40,7 +40,7 @@ from distlog.kafka.offsets import OffsetsService
 from distlog.kafka.produce import ProduceService
 from distlog.kafka.users import UsersService
 from distlog.runtime import Clock, Network, Worker
-from distlog.server.deadlines import catch_up
+from distlog.server.deadlines import FIRST_CATCH_UP_S, catch_up
 from distlog.server.gate import Gate
 from distlog.server.write_room import WriteRoom
 from distlog.tracing.spans import NO_TRACER, SERVED, Tracer
@@ -226,6 +226,9 @@ class KafkaListener:
         return self._group_offsets.commit(request)
 
     async def reply(self, request: Request) -> Sequence[bytes | memoryview]:
+        if self._gate.authorizer.is_behind and request.api.operation.needs_permission:
+            with contextlib.suppress(DistlogError):
+                await catch_up(self._log, FIRST_CATCH_UP_S)
         if request.api.key == apis.FETCH:
             is_tight = self.unread_size >= self.limits.unread_size_max
             size_max = SMALL_FETCH_SIZE if is_tight else self.limits.fetch_size_max

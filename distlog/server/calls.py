@@ -30,7 +30,7 @@ from distlog.errors import DistlogError, InternalError, NoLeader, Overloaded, Sh
 from distlog.groups.stored import check_group_name
 from distlog.measures import DURATIONS_S, Histogram
 from distlog.security.operations import On, Operation
-from distlog.server.deadlines import RETRY_DELAY_S, expire_now
+from distlog.server.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S, expire_now
 from distlog.server.gate import CANCELLED, DONE, Access, Gate
 from distlog.server.requests import as_named, check_count, check_topic, parse
 from distlog.server.rpc_operations import (
@@ -241,6 +241,10 @@ class Calls:
         elif method == STATUS and self._gate.authorizer.is_joining:
             # Operators must see why a node does not join.  The response has no topics yet.
             return None
+        elif operation.needs_permission and self._gate.authorizer.is_behind:
+            with contextlib.suppress(DistlogError, TimeoutError):
+                async with asyncio.timeout(FIRST_CATCH_UP_S):
+                    await self._catch_up()
         return await self._gate.admit(method, operation, context, is_stream=is_stream)
 
     async def _refuse(self, context: Any, error: DistlogError) -> None:

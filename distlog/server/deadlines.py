@@ -15,6 +15,8 @@ from distlog.consensus.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, NoLeader, NotLeader, OutcomeUnknown
 
 RETRY_DELAY_S = 0.2
+# How long a call waits for a node's first catch-up.  A node that has just found its leader needs one round trip.
+FIRST_CATCH_UP_S = 1.0
 
 
 @asynccontextmanager

@@ -347,7 +347,13 @@ def test_node_that_never_caught_up_answers_only_discovery(monkeypatch: pytest.Mo
         response = await node.send(Call(Operation.DISCOVER, "GetServers"))
         assert isinstance(response, log_pb2.GetServersResponse)
         policy.unknown = None
-        assert NAME in text_of(await node.send(ALL_TOPICS))
+        # With a leader, the first call makes the node catch up.
+        for call in (ALL_TOPICS, *calls_of(Operation.DESCRIBE_TOPIC)):
+            policy.has_caught_up = False
+            await node.reset(EVERYTHING)
+            response = await node.send(call)
+            assert policy.has_caught_up, call
+            assert not isinstance(response, NoLeader), call
 
     serve(body)
 
