@@ -71,14 +71,16 @@ from distlog.state.topics import Topic
 logger = logging.getLogger(__name__)
 
 Answer = TypeVar("Answer")
-# An offset commit, and the future that resolves when it is stored.
-Commit = tuple[CommitOffsets, asyncio.Future[None]]
+# An offset commit, its weight in offsets, and the future that resolves when it is stored.
+Commit = tuple[CommitOffsets, int, asyncio.Future[None]]
 # Commits that arrive within this time after the last batch share an entry.
 GATHER_COMMITS_S = 0.02
 # Limits on the commits that wait for an entry, and on their offsets.
 COMMITS_WAITING_MAX, OFFSETS_WAITING_MAX = 10_000, 500_000
 # A batch ends after this many offsets, because proposing and applying each takes microseconds of the event loop.
 OFFSETS_PER_BATCH = 10_000
+# For both limits, this many characters of metadata weigh as much as an offset.
+METADATA_PER_OFFSET = 256
 # Limit on the characters of metadata in one commit.  At four bytes each they still fit an entry.
 METADATA_TOGETHER_MAX = 1 << 20
 # No member id is this long.  Longer ones are cut, because errors repeat them.
@@ -199,7 +201,7 @@ class GroupCoordinator:
         self._complained_s = float("-inf")
         self._ticked_s = 0.0
         self._stall_s = STALL_S
-        # Commits that wait for an entry, the number of their offsets, and the earliest time to propose the next batch.
+        # Commits that wait for an entry, their total weight, and the earliest time to propose the next batch.
         self._commits: deque[Commit] = deque()
         self._waiting_offset_count = 0
         self._commits_leave_s = 0.0
@@ -546,8 +548,10 @@ class GroupCoordinator:
             raise Overloaded("offsets of consumer groups waiting", OFFSETS_WAITING_MAX)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
-        self._commits.append((command, future))
-        self._waiting_offset_count += len(command.offsets)
+        metadata_length = sum(len(offset.metadata) for offset in command.offsets)
+        weight = len(command.offsets) + metadata_length // METADATA_PER_OFFSET
+        self._commits.append((command, weight, future))
+        self._waiting_offset_count += weight
         if len(self._commits) == 1:
             loop.call_later(max(0.0, self._commits_leave_s - self._now), self._propose_commits)
         return future
@@ -563,11 +567,11 @@ class GroupCoordinator:
             return
         room = OFFSETS_PER_BATCH
         while self._commits and room > 0:
-            command, future = self._commits.popleft()
-            self._waiting_offset_count -= len(command.offsets)
+            command, weight, future = self._commits.popleft()
+            self._waiting_offset_count -= weight
             if future.cancelled():
                 continue
-            room -= len(command.offsets)
+            room -= weight
             try:
                 self._propose(command).add_done_callback(partial(self._commit_settled, future))
             except DistlogError as error:
@@ -589,7 +593,7 @@ class GroupCoordinator:
     def _refuse_commits(self, refusal: DistlogError) -> None:
         """Fail all commits that wait for an entry."""
         commits, self._commits, self._waiting_offset_count = self._commits, deque(), 0
-        for _, future in commits:
+        for _, _, future in commits:
             if not future.done():
                 future.set_exception(refusal)
 

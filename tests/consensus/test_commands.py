@@ -21,9 +21,11 @@ from distlog.state.commands import (
     ConfigureTopic,
     CreateTopic,
     DeleteTopic,
+    ExpireGroups,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
+    SetOffsetLifetime,
     TrimTopic,
     command_size,
     decode_entry,
@@ -92,6 +94,11 @@ GOLDEN: dict[str, tuple[Command, str]] = {
         ConfigureTopic(7, 1 << 30, 604_800_000),
         "06 03 0000 18000000  0700000000000000 0000004000000000 00840c2400000000",
     ),
+    "expire groups": (
+        ExpireGroups(("a", "bc")),
+        "10 00 0000 0b000000  02000000 0100 61 0200 6263",
+    ),
+    "set offset lifetime": (SetOffsetLifetime(1000), "11 00 0000 08000000  e803000000000000"),
     "raise level": (RaiseLevel(2), "08 00 0000 04000000  02000000"),
     "configure topic, the age alone": (
         ConfigureTopic(7, None, 0),
@@ -305,3 +312,10 @@ def test_a_large_block_comes_back_whole() -> None:
     (command,) = decode_entry(encode_entry([Append(1, block)], 0)).commands
     assert isinstance(command, Append)
     assert command.block.frames == block.frames
+
+
+@pytest.mark.parametrize(("kind", "size"), [(16, 3), (16, 5), (17, 7), (17, 9)])
+def test_a_lifetime_command_of_the_wrong_size_is_corrupt(kind: int, size: int) -> None:
+    payload = bytes.fromhex(HEADER) + struct.pack("<BBHI", kind, 0, 0, size) + bytes(size)
+    with pytest.raises(EntryCorrupt, match="consumer group"):
+        decode_entry(payload)

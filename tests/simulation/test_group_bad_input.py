@@ -9,6 +9,7 @@ from itertools import accumulate
 import pytest
 
 from distlog.consensus.group_coordinator import NewOffset
+from distlog.consensus.replicated_log import ReplicatedLogSettings
 from distlog.errors import GroupMemberUnknown, GroupNotFound, InvalidRequest, RecordTooLarge
 from distlog.groups.classic import GroupProblem, JoinRequest
 from distlog.groups.consumer_protocol import Partition
@@ -89,6 +90,18 @@ def test_many_large_commits_at_once_all_succeed_in_small_entries(
         assert log.status().last_index - before == 3
 
     simulated(story, names=("n1",))
+
+
+def test_commits_with_much_metadata_wait_instead_of_filling_the_queue() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        await log.create_topic("wide", SegmentLimits(), partition_count=250)
+        offsets = [NewOffset("wide", number, 0, metadata="x" * 4096) for number in range(250)]
+        answers = await asyncio.gather(*(log.groups.commit("workers", offsets) for _ in range(12)))
+        assert answers == [[None] * 250] * 12
+
+    settings = ReplicatedLogSettings(proposals_size_max=8 << 20)
+    simulated(story, names=("n1",), replicated_log=settings)
 
 
 def test_repeated_partitions_count_once_and_the_last_offset_wins() -> None:
