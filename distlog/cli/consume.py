@@ -11,10 +11,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import logging
 import math
 import sys
-from collections.abc import Callable, Mapping
-from contextlib import aclosing
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import aclosing, contextmanager
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
 from distlog.cli.arguments import (
@@ -26,6 +27,7 @@ from distlog.cli.arguments import (
 from distlog.cli.connecting import connected
 from distlog.cli.json_records import json_line, json_lines
 from distlog.cli.streams import while_somebody_reads
+from distlog.cli.terminal import print_remark
 from distlog.cli.topic import chosen, require_one
 from distlog.cli.units import MOMENT_WORDS, is_offset, moment_ms, searched_ms
 from distlog.errors import ConfigurationInvalid, InvalidRequest, OffsetOutOfRange
@@ -56,6 +58,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "read as a member of this consumer group: continue where the group stopped, and share the partitions with its other "
             "members. --from applies only to a group that has read nothing"
         ),
+    )
+    parser.add_argument(
+        "--handler-timeout",
+        type=seconds_or_inf,
+        metavar="SECONDS|inf",
+        help="with --group: give the partitions to other members while the output blocks for longer than this (default inf: never)",
     )
     add_partition_argument(parser, "the partition to read (default: all)")
     parser.add_argument(
@@ -105,6 +113,8 @@ def run(namespace: argparse.Namespace) -> int:
         raise ConfigurationInvalid("--from", problem)
     if namespace.group is not None:
         check_group_arguments(namespace)
+    elif namespace.handler_timeout is not None:
+        raise ConfigurationInvalid("--handler-timeout", "needs --group")
     asyncio.run(consume(namespace, sys.stdout.buffer))
     return 0
 
@@ -116,13 +126,14 @@ async def consume(namespace: argparse.Namespace, output: BinaryIO) -> None:
         while_somebody_reads(output),
         connected(namespace, timeout_s=namespace.timeout or TIMEOUT_S) as client,
     ):
-        if namespace.group is not None:
-            await consume_in_group(client, namespace, output, TIMEOUT_S)
-            return
-        lines_of = raw_lines if namespace.format == "raw" else json_lines(namespace.topic)
         remaining = namespace.count
         if remaining == 0:
             return
+        if namespace.group is not None:
+            with group_warnings_printed():
+                await consume_in_group(client, namespace, output, TIMEOUT_S)
+            return
+        lines_of = raw_lines if namespace.format == "raw" else json_lines(namespace.topic)
         if namespace.last is None:
             start, end = await range_of(client, namespace)
         else:
@@ -256,6 +267,7 @@ async def consume_in_group(
         start="latest" if namespace.start == "end" else "earliest",
         end=None if namespace.follow else "latest",
         outage_timeout_s=namespace.timeout or (math.inf if namespace.follow else timeout_s),
+        handler_timeout_s=namespace.handler_timeout,
     )
     async with records:
         if namespace.count is None:
@@ -266,15 +278,34 @@ async def consume_in_group(
                     output.write(b"\n".join(lines) + b"\n")
                     # A record counts as processed when the next one is requested.
                     output.flush()
-            return
-        remaining = namespace.count
-        async for record in records:
-            output.write(line_of(record, is_raw=is_raw))
-            output.flush()
-            remaining -= 1
-            if remaining == 0:
-                await records.commit()
-                return
+        else:
+            remaining = namespace.count
+            async for record in records:
+                output.write(line_of(record, is_raw=is_raw))
+                output.flush()
+                remaining -= 1
+                if remaining == 0:
+                    break
+        # Unlike the commit at the end of the block, this one fails the command.
+        await records.commit()
+
+
+class GroupWarnings(logging.Handler):
+    """Prints the client's warnings about groups: they report records that are skipped or repeated."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.name.startswith("distlog.client.group"):
+            print_remark(f"warning: {record.getMessage()}")
+
+
+@contextmanager
+def group_warnings_printed() -> Iterator[None]:
+    logger, handler = logging.getLogger("distlog.client"), GroupWarnings(logging.WARNING)
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
 
 
 def line_of(record: Record, *, is_raw: bool) -> bytes:

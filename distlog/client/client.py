@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Mapping, Sequence
+from functools import partial
 from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
@@ -52,6 +53,8 @@ from distlog.client.environment import (
     server_credentials,
 )
 from distlog.client.group_consumer import GroupConsumer, topics_of
+from distlog.client.group_session import GroupSession
+from distlog.client.group_thread import GroupThread
 from distlog.client.group_values import (
     GroupDescription,
     GroupOptions,
@@ -62,7 +65,7 @@ from distlog.client.group_values import (
 from distlog.client.groups import Groups, reset_request
 from distlog.client.identities import open_identity
 from distlog.client.partition_reader import PREFETCH_SIZE, RECORD_TIMEOUT_S, ReadSettings
-from distlog.client.producer import ANSWER_TIMEOUT_S, Producer
+from distlog.client.producer import ANSWER_TIMEOUT_S, Producer, is_orderly
 from distlog.client.records import packer
 from distlog.client.routing import ASK_TIMEOUT_S, Carrier, Routing
 from distlog.client.single_records import SingleRecords
@@ -156,12 +159,13 @@ class Client:
             if not user:
                 user, password, is_trusted = login_in_environment()
                 insecure_passwords |= is_trusted
+        self._on_retry = on_retry or Waiting(hint).failed
         self._routing = Routing(
             address_texts(addresses),
             retry_pause_s=retry_pause_s,
             random=random,
             credentials=credentials,
-            on_retry=on_retry or Waiting(hint).failed,
+            on_retry=self._on_retry,
             carrier=carrier,
             login=login_of(
                 user, password, may_be_read=credentials is not None or insecure_passwords
@@ -174,7 +178,10 @@ class Client:
         self._timeout_s = TIMEOUT_S if timeout_s is None else seconds("timeout_s", timeout_s)
         self._follower_timeout_s = math.inf if timeout_s is None else timeout_s
         # Producers and consumers of this client that may still be open: their tasks and streams must not outlive the connections.
-        self._open: list[Producer | Consumer | GroupConsumer] = []
+        self._open: list[Producer | Consumer | GroupSession] = []
+        # Whether group sessions run in their own thread, and that thread from the first session on.
+        self.needs_group_thread = carrier is None
+        self._group_thread: GroupThread | None = None
 
     async def __aenter__(self) -> Self:
         if self._carrier is not None:
@@ -187,7 +194,7 @@ class Client:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await (self.close() if kind is None else self._abort())
+        await (self.close() if is_orderly(kind) else self._abort())
 
     @property
     def record_size_max(self) -> int:
@@ -216,13 +223,16 @@ class Client:
         # Tasks and streams of another event loop ended with that loop.
         opened = self._open if self._routing.is_of_this_loop else []
         # Concurrently: each may wait for a cluster that does not answer.
-        members = [each for each in opened if isinstance(each, GroupConsumer)]
-        await asyncio.gather(*(each.close(calls_back=False) for each in members))
+        await asyncio.gather(*(each.cut_off() for each in opened if isinstance(each, GroupSession)))
+        # From now on a new session shares the closed connections, which refuse it.
+        self.needs_group_thread = False
+        if self._group_thread is not None:
+            await self._group_thread.close()
         for each in opened:
             if isinstance(each, Producer):
-                await each.abort()
+                await each.give_up()
             elif isinstance(each, Consumer):
-                each.close()
+                each.cut_off()
         self._open.clear()
         if self._routing.is_of_this_loop:
             self._single.close()
@@ -416,7 +426,6 @@ class Client:
             prefetch_size=prefetch_size,
         )
         group_settings = settings_of(options)
-        consumer: Consumer | GroupConsumer
         if group is None:
             if not isinstance(topic, str | Sequence):
                 raise TypeError(
@@ -426,20 +435,27 @@ class Client:
                 what = "several topics" if not options else ", ".join(options)
                 raise InvalidRequest("group", f"name one: {what} need it")
             consumer = self._alone(settings, partition, start, end)
-        else:
-            consumer = GroupConsumer(
-                self._routing,
-                topics_of(topic, partition, start, end),
-                group,
-                process_name(),
-                group_settings,
-                settings,
-                start=str(start),
-                end=None if end is None else LATEST,
-                describe=self.describe_topic,
-            )
-        self._keep(consumer)
-        return consumer
+            self._keep(consumer)
+            return consumer
+        topics = topics_of(topic, partition, start, end)
+        thread = None
+        if self.needs_group_thread:
+            thread = self._group_thread or GroupThread(self._routing, self._on_retry)
+            self._group_thread = thread
+        routing = self._routing if thread is None else thread.routing
+        session = GroupSession(
+            routing,
+            topics,
+            group,
+            process_name(),
+            group_settings,
+            settings,
+            start=str(start),
+            end=None if end is None else LATEST,
+            describe=partial(self._describe, routing),
+        )
+        (self._keep if thread is None else thread.add)(session)
+        return GroupConsumer(session, thread)
 
     def _alone(
         self,
@@ -497,8 +513,11 @@ class Client:
 
     async def describe_topic(self, topic: str = "", *, prefer: str = "") -> TopicRange:
         """Return the readable range of a topic.  It includes every record that was acknowledged before the call."""
+        return await self._describe(self._routing, topic, prefer)
+
+    async def _describe(self, routing: Routing, topic: str, prefer: str = "") -> TopicRange:
         request = log_pb2.DescribeTopicRequest(topic=topic_name(topic))
-        answer: log_pb2.DescribeTopicResponse = await self._routing.read(
+        answer: log_pb2.DescribeTopicResponse = await routing.read(
             lambda node, timeout_s: node.cluster.DescribeTopic(request, timeout=timeout_s),
             self._deadline(),
             prefer,
@@ -888,8 +907,12 @@ class Client:
     def _deadline(self) -> Deadline:
         return Deadline(self._timeout_s)
 
-    def _keep(self, opened: Producer | Consumer | GroupConsumer) -> None:
-        self._open = [each for each in self._open if not each.is_closed]
+    def _keep(self, opened: Producer | Consumer | GroupSession) -> None:
+        self._open = [
+            each
+            for each in self._open
+            if not (each.has_left if isinstance(each, GroupSession) else each.is_closed)
+        ]
         self._open.append(opened)
 
 

@@ -57,6 +57,8 @@ class Consumer:
         # Whether a plain offset was given, which is valid only for a single partition.
         self._is_for_one = isinstance(start, int) or isinstance(end, int)
         self.is_closed = False
+        # Whether the program has reached the end, and whether the client was closed before it did.
+        self._has_ended = self._is_cut_off = False
         # By partition.  With several partitions, a task for each reader that waits for its next batch.
         self._readers: dict[int, PartitionReader] = {}
         self._tasks: dict[int, asyncio.Task[Batch | PartitionCount | None]] = {}
@@ -167,13 +169,22 @@ class Consumer:
         """Return the batch with the next record; None at the end."""
         FORKS.check()
         self._hand_out(None)
-        await self._begin()
+        if not self.is_closed:
+            await self._begin()
         while not self.is_closed:
             found = await self._next_of_any()
             if not isinstance(found, PartitionCount):
+                self._has_ended = found is None
                 return found
             self._read_all(found)
+        self.check_complete()
         return None
+
+    def check_complete(self, *, is_client_closed: bool = False) -> None:
+        """Raise InvalidRequest if the client was closed before the program reached the end that it asked for."""
+        has_end = self._end or self._ends
+        if (self._is_cut_off or is_client_closed) and has_end and not self._has_ended:
+            raise closed_before_end()
 
     async def _begin(self) -> None:
         """Open the first readers, unless they are open."""
@@ -264,6 +275,11 @@ class Consumer:
             self._positions = self.positions
         self._batch, self._records, self._last = None, iter(()), None
 
+    def cut_off(self) -> None:
+        """Close, because the client closes."""
+        self._is_cut_off = not self.is_closed
+        self.close()
+
     def close(self) -> None:
         """Close all streams.  Further iteration ends at once."""
         self.is_closed = True
@@ -289,6 +305,13 @@ class Consumer:
         trace: TracebackType | None,
     ) -> None:
         self.close()
+
+
+def closed_before_end() -> InvalidRequest:
+    problem = (
+        "it was closed before the consumer reached its end: read inside the client's `with` block"
+    )
+    return InvalidRequest("client", problem)
 
 
 def _by_partition(offsets: Offsets | str | None, partition: int) -> dict[int, int]:

@@ -1,6 +1,6 @@
 """The membership in a consumer group: heartbeats, the assigned partitions, and commits.  It does not read records.
 
-    the leader  -- assigned partitions -->  wanted  -->  GroupConsumer, which reads them
+    the leader  -- assigned partitions -->  wanted  -->  GroupSession, which reads them
                 <-- held partitions ------  held()
 
 A member holds a partition until its last record is processed and committed.  Until then, the leader assigns it to no other member.
@@ -79,6 +79,10 @@ class GroupMembership:
         # The assigned partitions.
         self.wanted: frozenset[TopicPartition] = frozenset()
         self.has_joined = False
+        # Whether the member has read its partitions to their ends, and whether the leader lets it end; see `may_end`.
+        self._is_at_end = self._is_finished = False
+        # Whether the leader answers that question.  Nodes of 0.2 do not.
+        self._is_end_checked = False
         # Interrupts the waiting AttendGroup call.
         self._waiting: asyncio.Timeout | None = None
         # Set, and replaced, with each answer.
@@ -101,7 +105,8 @@ class GroupMembership:
                 except RETRIED as error:
                     now = loop.time()
                     timeout_s = self._outage_timeout_s if self.has_joined else self._timeout_s
-                    if now - heard_at >= timeout_s:
+                    # A stall of this process is no outage of the cluster.
+                    if now - heard_at - self._loop_watch.total_s(heard_at) >= timeout_s:
                         raise
                     if now >= warn_at:
                         warn_at = now + WARN_INTERVAL_S
@@ -116,15 +121,31 @@ class GroupMembership:
         """Leave the group, so that other members get the partitions at once.  Call it after `run` has ended."""
         await self._groups.leave(self._group, self._member_id, Deadline(LEAVE_TIMEOUT_S))
 
-    def held_changed(self) -> None:
-        """Report the held partitions to the leader at once."""
+    def reset(self) -> None:
+        """Forget the membership.  The next heartbeat joins the group again."""
+        self.generation, self.wanted, self._is_finished = 0, frozenset(), False
+        self._lost()
+        self._tell()
+
+    def may_end(self, *, is_at_end: bool) -> bool:
+        """Return whether the member may end, because all other partitions have living readers.  Otherwise `changed` is called later.
+
+        is_at_end: whether the member has read its own partitions to their ends.
+        """
+        if is_at_end != self._is_at_end:
+            self._is_at_end, self._is_finished = is_at_end, False
+            self.report()
+        return is_at_end and (self._is_finished or not self._is_end_checked)
+
+    def report(self) -> None:
+        """Report the state of the member to the leader at once."""
         waiting, self._waiting = self._waiting, None
         if waiting is not None:
             # Only once: the next call reports all changes until then.
             waiting.reschedule(asyncio.get_running_loop().time())
 
     async def _hear(self) -> log_pb2.AttendGroupResponse | None:
-        """Wait for the leader's answer; None: the held partitions have changed, so the call must be repeated at once."""
+        """Wait for the leader's answer; None: the state of the member has changed, so the call must be repeated at once."""
         try:
             async with asyncio.timeout(None) as scope:
                 self._waiting = scope
@@ -152,6 +173,7 @@ class GroupMembership:
                 topics=self._topics,
                 held=messages_of(self._held() | self.wanted),
                 client_id="distlog",
+                is_at_end=self._is_at_end,
             )
             answer: log_pb2.AttendGroupResponse = await node.groups.AttendGroup(
                 request, timeout=timeout_s
@@ -162,6 +184,7 @@ class GroupMembership:
 
     def _take(self, answer: log_pb2.AttendGroupResponse) -> None:
         self.generation, self.has_joined = answer.generation, True
+        self._is_finished, self._is_end_checked = answer.is_finished, answer.HasField("is_finished")
         self.wanted = frozenset(
             TopicPartition(each.topic, each.partition) for each in answer.partitions
         )
@@ -176,11 +199,11 @@ class GroupMembership:
         """Start a new membership, because the leader has removed this member, and log the reason."""
         session_s = self._settings.session_timeout_s
         now = asyncio.get_running_loop().time()
-        stalled_s = self._loop_watch.longest_s(now - silent_s - session_s)
+        stalled_s = self._loop_watch.total_s(now - silent_s - session_s)
         if stalled_s > session_s * PATIENCE_PART:
             logger.warning(
-                "the event loop of this program was blocked, so the consumer group gave its partitions to others, which read records in "
-                "work again: run what blocks in a thread (asyncio.to_thread), or raise session_timeout_s "
+                "all threads of this program stood still, so the consumer group gave its partitions to others, which read records in "
+                "work again: if it was not suspended, look for a long call that holds the GIL, or raise session_timeout_s "
                 "group=%r blocked_s=%.1f session_timeout_s=%g",
                 self._group,
                 stalled_s,
@@ -200,9 +223,7 @@ class GroupMembership:
                 silent_s,
                 session_s,
             )
-        self.generation, self.wanted = 0, frozenset()
-        self._lost()
-        self._tell()
+        self.reset()
 
     def _warn(self, error: DistlogError, silent_s: float) -> None:
         logger.warning(
@@ -268,7 +289,11 @@ class GroupMembership:
         for (topic, partition), error in refused.items():
             if isinstance(error, PartitionNotAssigned):
                 # This member did not release the partition in time.  The new reader continues at the last committed offset.
-                logger.info("not committed group=%r problem=%s", self._group, error)
+                logger.warning(
+                    "a partition moved before its offset was committed, so its new reader repeats records: raise release_timeout_s "
+                    "if they take that long group=%r problem=%s",
+                    *(self._group, error),
+                )
                 continue
             logger.warning(
                 "an offset was refused: do what the problem says group=%r topic=%s partition=%d problem=%s",
@@ -277,7 +302,7 @@ class GroupMembership:
 
 
 class LoopWatch:
-    """Detects stalls of the event loop: the program blocks it, and the client cannot send heartbeats.
+    """Detects stalls of the event loop, during which the client cannot send heartbeats.
 
     A periodic timer that fires late shows a stall.
     """
@@ -296,9 +321,9 @@ class LoopWatch:
         if self._timer is not None:
             self._timer.cancel()
 
-    def longest_s(self, since: float) -> float:
-        """Return the longest stall that ended after `since`, in seconds."""
-        return max((late_s for ended_at, late_s in self._stalls if ended_at > since), default=0.0)
+    def total_s(self, since: float) -> float:
+        """Return the duration of the stalls that ended after `since`, in seconds."""
+        return sum(late_s for ended_at, late_s in self._stalls if ended_at > since)
 
     def _look(self, due_at: float) -> None:
         now = asyncio.get_running_loop().time()

@@ -38,10 +38,12 @@ class GroupOptions(TypedDict, total=False):
     auto_commit: bool
     # The interval of these commits.  After a crash, the records of one interval are read again.
     commit_interval_s: float
-    # If the program is silent for this long, its partitions go to other members.
+    # If the cluster does not hear from the program for this long, its partitions go to other members.
     session_timeout_s: float
     # How long a record in work may delay the move of its partition to another member.
     release_timeout_s: float
+    # If the program does not ask for the next record for this long, its partitions go to other members.  None: no limit.
+    handler_timeout_s: float | None
     # Called with partitions before their first record, and after their last record is processed.
     on_assigned: OnChange | None
     on_revoked: OnChange | None
@@ -57,12 +59,16 @@ class GroupSettings:
     release_timeout_s: float = RELEASE_TIMEOUT_S
     on_assigned: OnChange | None = None
     on_revoked: OnChange | None = None
+    handler_timeout_s: float | None = None
 
     def __post_init__(self) -> None:
         for name in ("commit_interval_s", "session_timeout_s", "release_timeout_s"):
             seconds(name, getattr(self, name))
         if not self.commit_interval_s:
             raise InvalidRequest("commit_interval_s", "must be above 0")
+        limit_s = self.handler_timeout_s
+        if limit_s is not None and not seconds("handler_timeout_s", limit_s):
+            raise InvalidRequest("handler_timeout_s", "must be above 0, or None for no limit")
 
 
 def settings_of(options: Mapping[str, Any]) -> GroupSettings:

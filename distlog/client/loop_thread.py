@@ -48,12 +48,7 @@ class LoopThread:
 
         Raises InvalidRequest after `end`, and in the loop's own thread, which would deadlock.  Raises ClientForked in a forked child.
         """
-        call = _Call(work, self._calls)
-        try:
-            loop = self._begin(call)
-        except Exception:
-            work.close()
-            raise
+        call = self.submit(work)
         try:
             while not call.outcome.done():
                 with suppress(TimeoutError):
@@ -61,10 +56,29 @@ class LoopThread:
             return call.outcome.result()
         except BaseException:
             if not call.outcome.done():
-                loop.call_soon_threadsafe(call.cancel)
+                self.call_soon(call.cancel)
                 # The coroutine must release its resources before the program continues.
                 call.outcome.exception()
             raise
+
+    async def run_async(self, work: Work[Result]) -> Result:
+        """Like `run`, for a caller in another event loop.  If the caller is cancelled, the coroutine is cancelled a little later."""
+        call = self.submit(work)
+        try:
+            return await asyncio.wrap_future(call.outcome)
+        except asyncio.CancelledError:
+            self.call_soon(call.cancel)
+            raise
+
+    def submit(self, work: Work[Result]) -> _Call[Result]:
+        """Start a coroutine in the loop.  Raises like `run`."""
+        call = _Call(work, self._calls)
+        try:
+            self._begin(call)
+        except Exception:
+            work.close()
+            raise
+        return call
 
     def call_soon(self, callback: Callable[[], object]) -> None:
         """Schedule a callback in the loop, from any thread, without waiting.  Does nothing after `end`."""
@@ -102,8 +116,8 @@ class LoopThread:
         # A thread that does not exist in the child may have held the lock.
         self._lock = threading.Lock()
 
-    def _begin(self, call: _Call[Any]) -> asyncio.AbstractEventLoop:
-        """Start a call in the loop, and return the loop.  The first call creates it."""
+    def _begin(self, call: _Call[Any]) -> None:
+        """Start a call in the loop.  The first call creates the loop."""
         FORKS.check()
         if threading.current_thread() is self._thread:
             problem = "it was called from one of its own callbacks, which must not wait: call it from another thread"
@@ -121,7 +135,6 @@ class LoopThread:
                 self._thread.start()
             # Under the lock, so that `end` waits for this call.
             self._loop.call_soon_threadsafe(call.begin)
-            return self._loop
 
 
 class _Call(Generic[Result]):
@@ -132,6 +145,8 @@ class _Call(Generic[Result]):
         self._work = work
         self._calls = calls
         self.outcome: Future[Result] = Future()
+        # Only the end of the task sets the outcome, so nobody may cancel the future.
+        self.outcome.set_running_or_notify_cancel()
         self.task: asyncio.Task[Result]
 
     def begin(self) -> None:

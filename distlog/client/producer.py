@@ -276,7 +276,21 @@ class Producer:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await (self.close() if kind is None else self.abort())
+        await (self.close() if is_orderly(kind) else self.give_up())
+
+    async def give_up(self, untaken_count: int = 0) -> None:
+        """Stop at once because of an exception in the program, and log how many records may be lost.
+
+        untaken_count: further records that the program has given to a SyncProducer.
+        """
+        count = self._window.record_count - self.acknowledged_count + untaken_count
+        if count and self.failure is None and not self.is_closed:
+            logger.warning(
+                "an exception or a signal stopped a producer, and the log may lack its last records: call flush() first if they matter "
+                "topic=%s acknowledged=%d unacknowledged=%d",
+                *(self.topic or DEFAULT_TOPIC, self.acknowledged_count, count),
+            )
+        await self.abort()
 
     async def _wait_for_room(self) -> None:
         while self._window.is_full and self.failure is None:
@@ -624,3 +638,8 @@ class Producer:
                     future.exception()
         self._room.set()
         self._idle.set()
+
+
+def is_orderly(kind: type[BaseException] | None) -> bool:
+    """Return whether a `with` block that ends with this exception ends on purpose: by `sys.exit`, or in a generator that is closed."""
+    return kind is None or issubclass(kind, SystemExit | GeneratorExit)

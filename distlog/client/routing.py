@@ -198,6 +198,20 @@ class Routing:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_closed = False
 
+    def copy(self, on_retry: OnRetry) -> Routing:
+        """Return a routing to the same cluster with its own connections, for another event loop."""
+        copy = Routing(
+            self._given,
+            retry_pause_s=self._retry_pause_s,
+            random=self._random,
+            credentials=self._credentials,
+            on_retry=on_retry,
+            login=self._login,
+        )
+        copy._announced, copy._cluster_id = self._announced, self._cluster_id
+        copy.has_answered = self.has_answered
+        return copy
+
     @property
     def addresses(self) -> tuple[str, ...]:
         """Every known address, the given ones first."""

@@ -17,7 +17,7 @@ from weakref import WeakSet, finalize
 
 from distlog.client.client import Client
 from distlog.client.loop_thread import LoopThread
-from distlog.client.producer import Producer
+from distlog.client.producer import Producer, is_orderly
 from distlog.client.sync_producer import SyncProducer
 
 P = ParamSpec("P")
@@ -94,6 +94,8 @@ class SyncClient:
     @_as_async(Client.__init__)
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._client = client = Client(*arguments, **options)
+        # The program cannot block the event loop of this client.
+        client.needs_group_thread = False
         self._thread = thread = LoopThread()
         self._producers = producers = WeakSet[SyncProducer]()
 
@@ -114,11 +116,16 @@ class SyncClient:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if kind is None:
+        async def give_up() -> None:
+            for producer in tuple(self._producers):
+                await producer.give_up()
+            await self._client.__aexit__(kind, error, trace)
+
+        if is_orderly(kind):
             self.close()
         else:
             self._close.detach()
-            self._thread.end(lambda: self._client.__aexit__(kind, error, trace))
+            self._thread.end(give_up)
 
     def close(self) -> None:
         """Wait until all records of open producers are acknowledged, then close every connection.

@@ -73,11 +73,13 @@ class SyncConsumer:
         try:
             is_there = not self._consumer.is_closed and self._thread.run(self._consumer.wait())
         except DistlogError:
-            # If another thread closed the client, or the program is exiting, the iteration just ends.
             if not self._thread.is_ended:
                 raise
+            # Another thread closes the client, or the program is exiting.
+            self._consumer.check_complete(is_client_closed=True)
             is_there = False
         if not is_there:
+            self._consumer.check_complete()
             self.close()
             raise StopIteration
 

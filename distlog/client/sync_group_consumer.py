@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 from weakref import finalize
@@ -17,10 +18,10 @@ from distlog.client.batches import Batch
 from distlog.client.group_values import IS_CALLED_BACK, OnChange, TopicPartition
 from distlog.client.loop_thread import LoopThread
 from distlog.client.values import Record
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, InvalidRequest
 
 if TYPE_CHECKING:
-    from distlog.client.group_consumer import GroupConsumer
+    from distlog.client.group_session import GroupSession
     from distlog.client.sync_client import SyncClient
 
 Result = TypeVar("Result")
@@ -32,76 +33,90 @@ class SyncGroupConsumer:
     An iterator of Record, for one thread at a time, and a context manager that leaves the group.
     """
 
-    def __init__(self, client: SyncClient, thread: LoopThread, consumer: GroupConsumer) -> None:
+    def __init__(self, client: SyncClient, thread: LoopThread, session: GroupSession) -> None:
+        self.group = session.group
+        self.topics = session.topics
         # Keeps the client open while the consumer is in use.
         self._client = client
         self._thread = thread
-        self._consumer = consumer
+        self._session = session
+        self._is_in_block = False
         self._callbacks = callbacks = Callbacks()
-        consumer.call = callbacks.hand_over
-
+        session.call = callbacks.hand_over
         # Releases the partitions if the program drops the consumer without closing it.
-        finalize(self, thread.call_soon, consumer.abandon).atexit = False
-
-    @property
-    def group(self) -> str:
-        return self._consumer.group
-
-    @property
-    def topics(self) -> Sequence[str]:
-        return self._consumer.topics
+        finalize(self, thread.call_soon, session.abandon).atexit = False
 
     @property
     def assignment(self) -> frozenset[TopicPartition]:
         """The partitions that this consumer reads now."""
-        return self._consumer.assignment
+        return self._session.assignment
 
     @property
     def is_closed(self) -> bool:
-        return self._consumer.is_closed
+        return self._session.is_closed
 
-    def __iter__(self) -> Self:
-        return self
+    def __iter__(self) -> Iterator[Record]:
+        """Begin a loop.  Its first record is the one that an earlier loop left in work, by `break` or an exception."""
+        self._session.begin_loop()
+        return iter(partial(self._next, self._session.take, True), None)
 
     def __next__(self) -> Record:
         """Wait for the next record and return it, like `GroupConsumer.__anext__`."""
-        while (record := self._consumer.take()) is None:
-            if not self._wait():
-                raise StopIteration
+        record = self._next(self._session.take, False)
+        if record is None:
+            raise StopIteration
         return record
 
     def batches(self) -> Iterator[Batch]:
         """Yield whole batches; see `GroupConsumer.batches`."""
-        while True:
-            batch = self._consumer.take_batch()
-            if batch is not None:
-                yield batch
-            elif not self._wait():
-                return
+        self._session.begin_loop()
+        while (batch := self._next(self._session.take_batch, True)) is not None:
+            yield batch
 
     def commit(self) -> None:
         """Commit the offsets of all returned records, including the last one; see `GroupConsumer.commit`."""
-        self._thread.run(self._consumer.commit())
+        self._session.mark_processed()
+        self._thread.run(self._session.commit())
+        self._close_if_needless()
 
     def close(self) -> None:
         """Commit the processed records, unless `auto_commit` is off, and leave the group.  Further iteration ends at once."""
-        if not (self._consumer.is_closed or self._thread.is_ended):
-            self._run(self._consumer.close())
+        if not (self._session.has_left or self._thread.is_ended):
+            self._run(self._session.close())
+
+    def _next(self, take: Callable[[bool], Result | None], is_in_loop: bool) -> Result | None:
+        """Run the waiting callbacks, then wait for the next record or batch; None at the end."""
+        while self._callbacks.waiting or (found := take(is_in_loop)) is None:
+            if not self._wait():
+                return None
+        return found
 
     def _wait(self) -> bool:
-        """Wait until there is something to take.  At the end, leave the group and return False."""
+        """Wait until there is something to take; return False at the end."""
+        self._session.mark_processed()
         try:
-            if not self._consumer.is_closed and self._run(self._consumer.wait()):
+            if not self.is_closed and self._run(self._session.wait()):
                 return True
         except DistlogError:
-            # If another thread closed the client, or the program is exiting, the iteration just ends.
             if not self._thread.is_ended:
                 raise
-        self.close()
+            # Another thread closes the client, or the program is exiting.
+            self._session.check_complete(is_client_closed=True)
+        self._session.check_complete()
+        self._close_if_needless()
         return False
 
+    def _close_if_needless(self) -> None:
+        if self._session.is_needless and not (self._is_in_block or self.is_closed):
+            self.close()
+
     def __enter__(self) -> Self:
-        self._run(self._consumer.__aenter__())
+        self._is_in_block = True
+        try:
+            self._run(self._session.join())
+        except BaseException:
+            self.close()
+            raise
         return self
 
     def __exit__(
@@ -125,8 +140,7 @@ class SyncGroupConsumer:
             raise
         try:
             while not self._thread.run(self._callbacks.is_done(task)):
-                answer = self._callbacks.call_next()
-                self._thread.call_soon(answer)
+                self._callbacks.call_next(self._thread)
             return task.result()
         finally:
             self._thread.call_soon(task.cancel)
@@ -136,20 +150,20 @@ class Callbacks:
     """Callbacks that the event loop passes to the program's thread."""
 
     def __init__(self) -> None:
-        self._waiting: deque[tuple[OnChange, frozenset[TopicPartition], asyncio.Future[None]]]
-        self._waiting = deque()
+        self.waiting: deque[tuple[OnChange, frozenset[TopicPartition], asyncio.Future[None]]]
+        self.waiting = deque()
         self._called = asyncio.Event()
 
     async def hand_over(self, callback: OnChange, partitions: frozenset[TopicPartition]) -> None:
         """Wait until the program's thread has run a callback.  Raises the callback's error."""
         returned: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append((callback, partitions, returned))
+        self.waiting.append((callback, partitions, returned))
         self._called.set()
         await returned
 
     async def is_done(self, task: asyncio.Task[Any]) -> bool:
         """Wait until a task is done, and return True; or return False as soon as a callback is waiting."""
-        while not self._waiting:
+        while not self.waiting:
             self._called.clear()
             called = asyncio.create_task(self._called.wait())
             try:
@@ -160,19 +174,16 @@ class Callbacks:
                 return True
         return False
 
-    def call_next(self) -> Callable[[], None]:
-        """Run the first waiting callback in this thread; return a function that reports the result in the event loop."""
-        callback, partitions, returned = self._waiting.popleft()
-        problem: Exception | None = None
-        before = IS_CALLED_BACK.set(True)
+    def call_next(self, thread: LoopThread) -> None:
+        """Run the first waiting callback in this thread, and report its result to the event loop of `thread`."""
         try:
-            callback(partitions)
-        except Exception as error:
-            problem = error
-        finally:
-            IS_CALLED_BACK.reset(before)
+            callback, partitions, returned = self.waiting.popleft()
+        except IndexError:
+            # Another thread, which closes the consumer, was faster.
+            return
+        problem: Exception | None = InvalidRequest("callback", "it was interrupted")
 
-        def answer() -> None:
+        def report() -> None:
             if returned.done():
                 return
             if problem is None:
@@ -180,4 +191,14 @@ class Callbacks:
             else:
                 returned.set_exception(problem)
 
-        return answer
+        before = IS_CALLED_BACK.set(True)
+        try:
+            # Closing cancels the callbacks that have not run yet.
+            if not returned.cancelled():
+                callback(partitions)
+            problem = None
+        except Exception as error:
+            problem = error
+        finally:
+            IS_CALLED_BACK.reset(before)
+            thread.call_soon(report)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar
 
 from distlog.client.arguments import bytes_of, header_pairs, key_of, optional_number, several
 from distlog.client.loop_thread import LoopThread
-from distlog.client.producer import Producer
+from distlog.client.producer import Producer, is_orderly
 from distlog.client.values import GivenHeaders, Headers, NewRecord
 from distlog.client.window import RECORD_COST
 from distlog.errors import DistlogError, Overloaded
@@ -51,7 +51,7 @@ class _Given(NamedTuple):
 class SyncProducer:
     """Returned by `SyncClient.producer`.  Any number of threads may use it.
 
-    As a context manager, it waits for all acknowledgements on a normal exit.
+    As a context manager, it waits for all acknowledgements unless the block ends with an error or an interrupt.
     """
 
     def __init__(self, client: SyncClient, thread: LoopThread, producer: Producer) -> None:
@@ -184,10 +184,13 @@ class SyncProducer:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if kind is None:
+        if self._thread.is_ended:
+            # The client has closed the producer, and has reported the result.
+            return
+        if is_orderly(kind):
             self.close()
         else:
-            self.abort()
+            self._thread.run(self.give_up())
 
     def _give(
         self, value: bytes, key: bytes | None, headers: GivenHeaders, partition: int | None
@@ -250,6 +253,12 @@ class SyncProducer:
             self._given.append(reached)
         self._take_soon()
         await reached
+
+    async def give_up(self) -> None:
+        """Stop at once; see `Producer.give_up`."""
+        with self._lock:
+            untaken_count = sum(isinstance(each, _Given) for each in self._given)
+        await self._producer.give_up(untaken_count)
 
     async def _take_many(self, values: Sequence[bytes]) -> None:
         await self.taken()

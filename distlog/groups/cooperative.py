@@ -10,6 +10,9 @@ majority stores each step before the next one begins:
 So a partition never has two owners, and a slow member delays only the partitions that it should release.  If it does not release them in
 time, or does not attend within its session, the partitions move anyway, and their new owner reads the unfinished record again.
 
+A member that has read its partitions to their ends asks whether it may end.  The group answers the waiting requests of the others, so the
+living attend again at once.  The member is *finished* when all other owners have done so, or have lost their sessions and partitions.
+
 Every answer goes through the callback that came with its request.  After each call, the caller reads `deadline_s`, and calls `tick` then.
 """
 
@@ -42,6 +45,8 @@ from distlog.groups.stored import StoredGroup, StoredMember
 OUTDATED = InvalidRequest("number", "this member has sent a later request")
 # The protocol name of such a group, where Kafka clients name their way to assign partitions.
 PROTOCOL = "distlog"
+# How long a member at its end waits for a partition that a living owner has yet to release.  After that the owner keeps it.
+END_WAIT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +67,8 @@ class AttendRequest:
     topics: tuple[str, ...]
     # The partitions that it reads, or has an unfinished record of.
     held: frozenset[Partition]
+    # Whether it has read its partitions as far as it wants, and asks whether it may end.
+    is_at_end: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +78,8 @@ class AttendAnswer:
     # 0 if the cluster has not stored the member yet; then it must ask again.
     generation: int
     partitions: frozenset[Partition]
+    # Whether the member may end.
+    is_finished: bool = False
 
 
 Reply = Callable[[AttendAnswer | DistlogError], None]
@@ -99,6 +108,18 @@ class CooperativeMember:
     parked_until_s: float = float("inf")
     # When the session ends.
     expires_s: float = 0.0
+    # Whether it may end.  It then gets no further partitions.
+    is_finished: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class EndRequest:
+    """The open question of a member whether it may end."""
+
+    # The members that have not attended since.
+    silent: set[str]
+    # Until then, the member also waits for partitions that move to it.
+    waits_until_s: float
 
 
 @dataclass(slots=True, eq=False)
@@ -124,6 +145,8 @@ class CooperativeGroup:
     _topics: dict[str, tuple[int, int]] = field(default_factory=dict)
     # Whether members or topics have changed since the last computation of `_wanted`.
     _is_changed: bool = False
+    # By member id.
+    _ending: dict[str, EndRequest] = field(default_factory=dict)
     # The stored members, and those that are being stored, with their topics and partitions.
     _last: Members = field(default_factory=dict)
     _storing: Members | None = None
@@ -185,12 +208,42 @@ class CooperativeGroup:
         member.expires_s = now_s + member.session_s
         member.reply = reply
         member.parked_until_s = now_s + member.session_s * self.sessions.parked_part
+        is_awaited = self._note_end(member, request.is_at_end, now_s)
         self.deadline_s = min(self.deadline_s, member.parked_until_s)
         has_let_go = not self._release_ends_s.keys().isdisjoint(member.owned - member.held)
-        if self._is_changed or has_let_go:
+        if self._is_changed or has_let_go or is_awaited:
             self._review(now_s)
         elif self._storing is None and member.told != self._news_of(member):
             self._answer(member)
+
+    def _note_end(self, member: CooperativeMember, is_at_end: bool, now_s: float) -> bool:
+        """Note that a member is alive, and whether it is at its end.  Return whether any member may be finished now."""
+        member_id = member.member_id
+        is_awaited = any(member_id in each.silent for each in self._ending.values())
+        for each in self._ending.values():
+            each.silent.discard(member_id)
+        if not is_at_end:
+            self._is_changed |= member.is_finished
+            member.is_finished = False
+            self._ending.pop(member_id, None)
+        if not is_at_end or member.is_finished:
+            return is_awaited
+        if member_id not in self._ending:
+            topics = set(member.topics)
+            others = [
+                each
+                for each in self.members.values()
+                if each is not member and not topics.isdisjoint(each.topics)
+            ]
+            self._ending[member_id] = EndRequest(
+                {each.member_id for each in others}, now_s + END_WAIT_S
+            )
+            for other in others:
+                if other.reply is not None and other.member_id in self._last:
+                    self._answer(other)
+        if now_s < (until_s := self._ending[member_id].waits_until_s):
+            member.parked_until_s = min(member.parked_until_s, until_s)
+        return True
 
     def leave(self, member_id: str, now_s: float) -> DistlogError | None:
         """Remove a member, which no longer reads."""
@@ -291,6 +344,7 @@ class CooperativeGroup:
 
     def _remove(self, member: CooperativeMember) -> None:
         del self.members[member.member_id]
+        self._ending.pop(member.member_id, None)
         if member.reply is not None:
             member.reply(GroupMemberUnknown(self.name, member.member_id))
 
@@ -401,6 +455,7 @@ class CooperativeGroup:
                 {member.member_id: member.topics for member in self.members.values()},
                 {**owners, **moving},
             )
+            self._pass_over_finished(owners)
         owned = self._next_owned(owners, now_s)
         following = {
             member.member_id: (member.topics, frozenset(owned[member.member_id]))
@@ -409,9 +464,42 @@ class CooperativeGroup:
         if following != self._last:
             self._store(following)
             return
+        if self._finish(now_s):
+            self._is_changed = True
+            self._review(now_s)
+            return
         for member in self.members.values():
             if member.reply is not None and member.told != self._news_of(member):
                 self._answer(member)
+
+    def _finish(self, now_s: float) -> bool:
+        """Finish the members that may end now.  Return whether partitions were moving to any of them."""
+        receivers = {self._wanted[partition] for partition in self._release_ends_s}
+        was_receiver = False
+        for member_id, request in tuple(self._ending.items()):
+            if member_id in receivers and now_s < request.waits_until_s:
+                continue
+            if not any(
+                each in self.members and self.members[each].owned for each in request.silent
+            ):
+                del self._ending[member_id]
+                self.members[member_id].is_finished = True
+                was_receiver |= member_id in receivers
+        return was_receiver
+
+    def _pass_over_finished(self, owners: Mapping[Partition, str]) -> None:
+        """Give no further partitions to finished members: nobody would read them, and the others would end too."""
+        for partition, wanted in tuple(self._wanted.items()):
+            if self.members[wanted].is_finished:
+                readers = (
+                    each.member_id
+                    for each in self.members.values()
+                    if not each.is_finished and partition.topic in each.topics
+                )
+                if reader := owners.get(partition) or next(readers, None):
+                    self._wanted[partition] = reader
+                else:
+                    del self._wanted[partition]
 
     def _next_owned(
         self, owners: Mapping[Partition, str], now_s: float
@@ -458,7 +546,7 @@ class CooperativeGroup:
         if member.member_id not in self._last:
             return AttendAnswer(0, frozenset())
         partitions = (each for each in member.owned if self._wanted.get(each) == member.member_id)
-        return AttendAnswer(self.generation, frozenset(partitions))
+        return AttendAnswer(self.generation, frozenset(partitions), member.is_finished)
 
     def _answer(self, member: CooperativeMember) -> None:
         """Send the present assignment to a waiting member."""

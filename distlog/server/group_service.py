@@ -70,6 +70,7 @@ class GroupService:
             request.release_timeout_ms / 1000,
             tuple(_topic(topic) for topic in request.topics),
             frozenset(_partitions(request.held)),
+            request.is_at_end,
         )
         if self._attending_count >= self._limits.attending_count_max:
             limit = self._limits.attending_count_max
@@ -83,7 +84,9 @@ class GroupService:
         finally:
             self._attending_count -= 1
         return log_pb2.AttendGroupResponse(
-            generation=answer.generation, partitions=_messages(answer.partitions)
+            generation=answer.generation,
+            partitions=_messages(answer.partitions),
+            is_finished=answer.is_finished,
         )
 
     async def leave_group(

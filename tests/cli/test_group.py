@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
+import os
 import signal
+from dataclasses import replace
 
 import pytest
 
-from distlog import Client, SyncClient
+from distlog import SyncClient
 from distlog.cli import consume, group
 from distlog.cli.main import main
 from distlog.errors import GroupNotEmpty
 from distlog.testing import Cluster
-from tests.cli.commands import finish, parsed, start
+from tests.cli.commands import Finished, finish, parsed, start
+from tests.client.exits import table
 from tests.client.running import run
 
 
@@ -51,24 +55,80 @@ def test_a_group_prints_each_record_once(distlog: Cluster, topic: str) -> None:
     assert consumed(distlog, topic, "--group", "late", "--from", "end") == []
 
 
-def test_an_interrupt_commits_what_was_printed_and_leaves(distlog: Cluster, topic: str) -> None:
-    async def scenario() -> None:
-        server = ("--server", distlog.address)
-        process = await start("consume", topic, "--group", "followers", "--follow", *server)
-        assert process.stdout is not None
-        printed = [await process.stdout.readline() for _ in range(6)]
-        assert sorted(printed) == [b"%d\n" % number for number in range(6)]
-        async with Client(distlog.address) as client:
-            # It asks for more.
-            while (await client.describe_group("followers")).partitions[0].lag:
-                pass
-            process.send_signal(signal.SIGINT)
-            finished = await finish(process)
-            assert (finished.code, finished.error) == (130, "")
-            left = await client.describe_group("followers")
-            assert (left.members, [each.lag for each in left.partitions]) == ((), [0, 0])
+@pytest.mark.parametrize("row", table("exit of the command"), ids=lambda row: row[0])
+def test_exit_of_the_command(distlog: Cluster, row: list[str]) -> None:
+    way, code, continues = row
+    group_name = f"{distlog.topic}-exit"
+    arguments = ("consume", distlog.topic, "--group", group_name, "--server", distlog.address)
 
-    run(scenario())
+    async def ended() -> Finished:
+        if "blocks" in way:
+            reading, output = os.pipe()
+            process = await start(*arguments, stdout=output)
+            os.close(output)
+            await asyncio.to_thread(os.read, reading, 1)
+            process.terminate()
+            try:
+                return await finish(process)
+            finally:
+                os.close(reading)
+        if way.startswith("SIG"):
+            process = await start(*arguments, "--follow")
+            assert process.stdout is not None
+            printed = await process.stdout.readexactly(4)
+            process.send_signal(signal.Signals[way])
+            return replace(await finish(process), output=printed)
+        if way == "the reader closes the output":
+            reading, output = os.pipe()
+            os.close(reading)
+        elif way == "the output fails":
+            output = os.open("/dev/full", os.O_WRONLY)
+        else:
+            flags = [] if way == "the end of the records" else way.strip("`").split()
+            return await finish(await start(*arguments, *flags))
+        process = await start(*arguments, stdout=output)
+        os.close(output)
+        return await finish(process)
+
+    with SyncClient(distlog.address) as log:
+        with log.producer(distlog.topic) as producer:
+            producer.produce_batch([b"a", bytes(1 << 19) if "blocks" in way else b"b"])
+        log.reset_group(group_name, "earliest", topic=distlog.topic)
+        finished = asyncio.run(ended())
+        left = log.describe_group(group_name)
+    assert (finished.code, bool(finished.error)) == (int(code), code == "1")
+    assert bool(finished.output) == (continues == "behind the printed records")
+    assert (left.members, left.partitions[0].offset) == ((), len(finished.output.split()))
+
+
+def test_skipped_records_are_reported(distlog: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    # The first run finds an empty topic.
+    assert consumed(distlog, distlog.topic, "--group", "monthly") == []
+    with SyncClient(distlog.address) as log:
+        for value in (b"a", b"b", b"c"):
+            log.produce(distlog.topic, value)
+        log.trim_topic(distlog.topic, start_offset=2)
+    assert consumed(distlog, distlog.topic, "--group", "monthly") == [b"c"]
+    assert "skipped 2 records" in capsys.readouterr().err
+
+
+def test_blocked_output_leaves_group_after_handler_timeout(
+    distlog: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    class Blocked(io.BytesIO):
+        def flush(self) -> None:
+            while log.describe_group("blocked-output").members:
+                pass
+
+    with SyncClient(distlog.address) as log:
+        log.produce(distlog.topic, b"a")
+        output = Blocked()
+        flags = ("--group", "blocked-output", "--handler-timeout", "0.1")
+        namespace = parsed(consume, None, distlog.topic, *flags, "--server", distlog.address)
+        run(consume.consume(namespace, output))
+        assert output.getvalue() == b"a\n"
+        assert log.describe_group("blocked-output").partitions[0].offset == 1
+    assert "has not asked for a record in time" in capsys.readouterr().err
 
 
 def test_a_group_is_shown_reset_and_deleted(
@@ -109,6 +169,7 @@ def test_a_group_is_shown_reset_and_deleted(
         ("consume jobs --group workers --from 7", "--from: must be start or end with --group"),
         ("consume jobs --group workers --partition 7", "--partition: leave it out"),
         ("consume jobs --group workers --last 7", "--last: does not go with --group"),
+        ("consume jobs --handler-timeout 5", "--handler-timeout: needs --group"),
         ("consume jobs --topic jobs", "--topic: the topic was already named"),
     ],
 )

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import distlog as package
 from distlog import Client, GroupConsumer, Record, SyncClient, TopicPartition
-from distlog.client import group_consumer
+from distlog.client import group_session
 from distlog.client.attempts import Deadline
 from distlog.client.groups import Groups
 from distlog.errors import (
@@ -174,15 +175,33 @@ def test_callbacks_are_told_and_may_commit(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
-def test_whoever_cancels_all_tasks_is_told_by_the_consumer(distlog: Cluster) -> None:
+def cancel_other_tasks() -> None:
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
+        task.cancel()
+
+
+def test_consumer_survives_cancelling_all_tasks(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
+        await fill(client, topic, b"a")
         async with client.consume(topic, group="cancelled") as records:
-            for task in asyncio.all_tasks() - {asyncio.current_task()}:
-                task.cancel()
-            with pytest.raises(Unreachable, match="somebody cancelled the tasks of this consumer"):
-                await anext(records)
+            cancel_other_tasks()
+            assert len(await take(records, PARTITION_COUNT)) == PARTITION_COUNT
 
     tried(distlog, body)
+
+
+def test_embedded_consumer_reports_cancelled_tasks(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with (
+            package.open(tmp_path, durability="os") as client,
+            client.consume(group="cancelled") as records,
+        ):
+            for task in records._session._tasks:
+                task.cancel()
+            with pytest.raises(Unreachable, match="somebody cancelled the tasks"):
+                await anext(records)
+
+    run(scenario())
 
 
 def test_a_callback_that_fails_ends_the_loop(distlog: Cluster) -> None:
@@ -228,25 +247,6 @@ def test_a_group_reads_several_topics_and_stops_at_their_ends(distlog: Cluster) 
     tried(distlog, body)
 
 
-def test_a_blocked_event_loop_is_named_and_the_program_goes_on(
-    distlog: Cluster, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def body(client: Client, topic: str) -> None:
-        await fill(client, topic, b"a")
-        async with client.consume(topic, group="blocked", session_timeout_s=1) as records:
-            await take(records, 1)
-            with SyncClient(distlog.address) as blocking:
-                while blocking.describe_group("blocked").members:
-                    pass
-            # It joins again.  What it has not committed comes again.
-            found = await take(records, PARTITION_COUNT)
-            assert len({record.partition for record in found}) >= PARTITION_COUNT - 1
-
-    tried(distlog, body)
-    assert "the event loop of this program was blocked" in caplog.text
-    assert [each for each in caplog.records if each.levelno > logging.WARNING] == []
-
-
 def test_a_member_that_is_taken_out_still_reads_to_the_end(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")
@@ -266,7 +266,7 @@ def test_partitions_may_be_let_go_of_one_right_after_the_other(distlog: Cluster)
         async with client.consume(topic, group="quick") as records:
             await take(records, 1)
             for _ in range(3):
-                records._member.held_changed()
+                records._thread.call_soon(records._session._member.report)
                 await asyncio.sleep(0)
             assert len(await take(records, PARTITION_COUNT - 1)) == PARTITION_COUNT - 1
 
@@ -361,7 +361,7 @@ def test_programs_without_async_have_the_same(distlog: Cluster) -> None:
 def test_a_client_closes_although_its_groups_cannot_be_left(
     distlog: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(group_consumer, "LEAVE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(group_session, "LEAVE_TIMEOUT_S", 0.2)
 
     async def body(client: Client, topic: str) -> None:
         async with Client(distlog.address) as other:

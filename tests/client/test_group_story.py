@@ -1,102 +1,128 @@
-"""Members of a group that come, work slowly, raise, leave and die in any order: no record is skipped, and few are repeated.
+"""Batch workers with random handlers join, leave and crash.  Every record is handled, and repeats only where docs/use/groups.md says so.
 
-python -m pytest tests/client/test_group_story.py      each seed is another story
+Each of several threads starts one worker after the other, until one of them reports that nothing is left to read.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import defaultdict
-from pathlib import Path
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
+from typing import Any
 
 import pytest
 
-import distlog
-from distlog import Client, GroupConsumer
-from tests.client.running import run
+from distlog import Client, Record, SyncClient
+from distlog.client.group_session import GroupSession
+from distlog.testing import Cluster
 
-PARTITION_COUNT, RECORD_COUNT, WORKER_COUNT = 4, 400, 3
+PARTITION_COUNT, BATCH_COUNT, BATCH_RECORD_COUNT, THREAD_COUNT = 4, 3, 20, 3
+EXITS = ("break", "raise", "retry", "exit", "crash")
 
 
-class Story:
-    """What the members have done, in the order in which they did it."""
+class Worker:
+    """The plan of one member, and the records that it has handled."""
 
-    def __init__(self, client: Client, random: Random) -> None:
-        self.client = client
-        self.random = random
-        self.processed: dict[int, list[int]] = defaultdict(list)
-        self.left = {
-            (partition, offset)
-            for partition in range(PARTITION_COUNT)
-            for offset in range(RECORD_COUNT // PARTITION_COUNT)
+    def __init__(self, address: str, topic: str, random: Random) -> None:
+        self.address, self.random = address, random
+        self.exit = random.choice(EXITS)
+        self.exit_count = random.randrange(1, 40)
+        self.options: dict[str, Any] = {
+            "topic": topic,
+            "group": topic,
+            "end": "latest",
+            "commit_interval_s": 0.05,
+            "session_timeout_s": 1 if self.exit == "crash" else 60,
+            "on_revoked": random.choice((None, lambda _: None)),
         }
-        self.over = asyncio.Event()
+        self.handled: list[tuple[int, int]] = []
+        self.has_ended = False
 
-    async def work_for_ever(self) -> None:
-        """Start one member after the other."""
-        while self.left:
-            records = self.client.consume(
-                "jobs", group="workers", session_timeout_s=1, commit_interval_s=0.05
-            )
-            end = self.random.choice((self.leave, self.fail, self.die))
-            await end(records, self.random.randrange(1, 120))
+    @property
+    def excused(self) -> list[tuple[int, int]]:
+        """The records that may come again because of this worker."""
+        if self.exit == "crash":
+            # A busy machine may also end its short session early.
+            return self.handled
+        return self.handled[self.exit_count - 1 : self.exit_count]
 
-    async def process(self, records: GroupConsumer, count: int) -> None:
-        """Process some records, or as many as there are."""
-        while count and self.left:
-            record = await anext(records)
-            for _ in range(self.random.choice((0, 0, 0, 50))):
-                # Others go on meanwhile.
-                await asyncio.sleep(0)
-            self.processed[record.partition].append(int(record.offset))
-            self.left.discard((record.partition, int(record.offset)))
-            if not self.left:
-                self.over.set()
-            count -= 1
+    def handle(self, record: Record) -> bool:
+        """Handle a record, perhaps blocking the thread.  Return whether to leave the loop, or raise."""
+        self.handled.append((record.partition, int(record.offset)))
+        threading.Event().wait(self.random.choice((0, 0, 0, 0.002, 0.06)))
+        if len(self.handled) != self.exit_count:
+            return False
+        if self.exit == "break" or self.exit == "crash":
+            return True
+        raise SystemExit if self.exit == "exit" else LookupError
 
-    async def leave(self, records: GroupConsumer, count: int) -> None:
-        async with records:
-            await self.process(records, count)
+    def attempts(self) -> Iterator[contextlib.AbstractContextManager[None]]:
+        if self.exit == "retry":
+            yield contextlib.suppress(LookupError)
+        if not self.has_ended:
+            yield contextlib.nullcontext()
 
-    async def fail(self, records: GroupConsumer, count: int) -> None:
-        with contextlib.suppress(LookupError):
-            async with records:
-                await self.process(records, count)
-                await anext(records)
-                raise LookupError
+    def run(self) -> None:
+        with SyncClient(self.address) as log, log.consume(**self.options) as records:
+            for attempt in self.attempts():
+                with attempt:
+                    self.has_ended = not any(self.handle(record) for record in records)
+            if self.exit == "crash" and not self.has_ended:
+                records._thread.run(crash(records._session))
 
-    async def die(self, records: GroupConsumer, count: int) -> None:
-        """End without a word, as a process does that is killed."""
-        await self.process(records, count)
-        await anext(records)
-        records.is_closed = True
-        for task in records._tasks:
-            task.cancel()
-        for share in records._shares.values():
-            records._stop(share)
+    async def run_async(self) -> None:
+        async with Client(self.address) as client, client.consume(**self.options) as records:
+            for attempt in self.attempts():
+                with attempt:
+                    async for record in records:
+                        if self.random.random() < 0.1:
+                            await client.describe_topic(record.topic)
+                        if self.handle(record):
+                            break
+                    else:
+                        self.has_ended = True
+            if self.exit == "crash" and not self.has_ended:
+                await records._run(crash(records._session))
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_no_record_is_skipped_whatever_the_members_do(seed: int, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with distlog.open(str(tmp_path / "data"), durability="os") as client:
-            await client.create_topic("jobs", partition_count=PARTITION_COUNT)
-            story = Story(client, Random(seed))
-            async with asyncio.TaskGroup() as tasks:
-                workers = [tasks.create_task(story.work_for_ever()) for _ in range(WORKER_COUNT)]
-                for number in range(RECORD_COUNT):
-                    partition = number % PARTITION_COUNT
-                    await client.produce("jobs", b"%d" % number, partition=partition)
-                await story.over.wait()
-                for worker in workers:
-                    # It may wait for a record that nobody writes.
-                    worker.cancel()
-            for offsets in story.processed.values():
-                seen = -1
-                for offset in offsets:
-                    assert offset <= seen + 1, "a record was skipped"
-                    seen = max(seen, offset)
+async def crash(session: GroupSession) -> None:
+    """Stop all calls of a member, as if its process were killed."""
+    for task in session._tasks:
+        task.cancel()
+    await session._end_heartbeats()
 
-    run(scenario())
+
+def work_until_end(address: str, topic: str, random: Random) -> list[Worker]:
+    workers: list[Worker] = []
+    while not (workers and workers[-1].has_ended):
+        workers.append(worker := Worker(address, topic, random))
+        with contextlib.suppress(LookupError, SystemExit):
+            if random.random() < 0.5:
+                worker.run()
+            else:
+                asyncio.run(worker.run_async())
+    return workers
+
+
+@pytest.mark.seeds(2)
+def test_records_repeat_only_as_documented(seed: int, distlog: Cluster) -> None:
+    topic = distlog.topic
+    with SyncClient(distlog.address) as log:
+        log.add_partitions(topic, partition_count=PARTITION_COUNT)
+        with log.producer(topic) as producer:
+            for partition in [*range(PARTITION_COUNT)] * BATCH_COUNT:
+                producer.produce_batch([b"job"] * BATCH_RECORD_COUNT, partition=partition)
+        with ThreadPoolExecutor(THREAD_COUNT) as threads:
+            runs = [
+                threads.submit(work_until_end, distlog.address, topic, Random(f"{seed} {number}"))
+                for number in range(THREAD_COUNT)
+            ]
+        workers = [worker for each in runs for worker in each.result()]
+    handled = Counter(record for worker in workers for record in worker.handled)
+    excused = Counter(record for worker in workers for record in worker.excused)
+    assert len(handled) == PARTITION_COUNT * BATCH_COUNT * BATCH_RECORD_COUNT
+    assert {record for record, count in handled.items() if count > 1 + excused[record]} == set()

@@ -165,6 +165,16 @@ def test_a_program_that_closes_nothing_loses_nothing(cluster: FakeCluster) -> No
 )
 def test_whatever_the_async_client_offers_is_there(asynchronous: type, synchronous: type) -> None:
     # What only its parts call: `check_working`, `forked`; and `wait` and `take`, of which the iterator is made.
-    internal = {"check_working", "forked", "wait", "take", "take_batch", "in_thread", "abandon"}
+    internal = {
+        "check_complete",
+        "cut_off",
+        "check_working",
+        "forked",
+        "wait",
+        "take",
+        "take_batch",
+        "in_thread",
+        "abandon",
+    }
     missing = {name for name in dir(asynchronous) if name[0] != "_"} - set(dir(synchronous))
     assert missing - internal == set()

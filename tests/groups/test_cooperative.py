@@ -16,7 +16,7 @@ from distlog.errors import (
     TopicNotFound,
 )
 from distlog.groups.consumer_protocol import Partition, decode_assignment
-from distlog.groups.cooperative import AttendAnswer, AttendRequest, CooperativeGroup
+from distlog.groups.cooperative import END_WAIT_S, AttendAnswer, AttendRequest, CooperativeGroup
 from distlog.groups.stored import StoredGroup
 
 SESSION_S, RELEASE_S = 9.0, 20.0
@@ -32,7 +32,7 @@ class Worker:
         # What it reads, and what it still works on.
         self.reads: frozenset[Partition] = frozenset()
         self.finishing: frozenset[Partition] = frozenset()
-        self.is_waiting = False
+        self.is_waiting = self.is_at_end = self.is_finished = False
         self.error: DistlogError | None = None
 
     @property
@@ -53,7 +53,7 @@ class Worker:
                 self.generation, self.reads, self.finishing = 0, frozenset(), frozenset()
                 return
             leader.is_sound_answer(self, answer)
-            self.generation = answer.generation
+            self.generation, self.is_finished = answer.generation, answer.is_finished
             self.finishing = (self.finishing | self.reads) - answer.partitions
             self.reads = answer.partitions
 
@@ -67,6 +67,7 @@ class Worker:
             RELEASE_S,
             self.topics,
             self.held,
+            self.is_at_end,
         )
         leader.call(leader.group.attend, request, leader.now, reply)
 
@@ -318,3 +319,65 @@ def test_no_partition_has_two_readers_and_none_stays_without_one(seed: int) -> N
             since = waits_since.setdefault(partition, leader.now)
             # Its owner may die, and the next one may be told to let go of it at once.
             assert leader.now - since <= 3 * (SESSION_S + RELEASE_S)
+
+
+def at_end(leader: Leader, worker: Worker) -> None:
+    worker.is_at_end = True
+    worker.attend(leader)
+    leader.settle()
+
+
+def test_spare_member_finishes_once_owner_attends() -> None:
+    leader, owner, spare = Leader(), Worker("a"), Worker("b")
+    leader.topics["jobs"] = 1
+    run(leader, owner)
+    run(leader, owner, spare)
+    at_end(leader, spare)
+    assert not spare.is_finished
+    assert not owner.is_waiting
+    owner.attend(leader)
+    assert spare.is_finished
+
+
+@pytest.mark.parametrize("partition_count", [1, 8])
+def test_member_at_end_waits_for_dead_members(partition_count: int) -> None:
+    leader, dead, also_dead, heir = Leader(), Worker("a"), Worker("b"), Worker("c")
+    leader.topics["jobs"] = partition_count
+    run(leader, dead)
+    leader.advance(1)
+    run(leader, also_dead)
+    run(leader, heir)
+    at_end(leader, heir)
+    while len(heir.reads) < partition_count:
+        assert not heir.is_finished
+        assert leader.now <= 1 + SESSION_S
+        leader.advance(0.5)
+        run(leader, heir)
+
+
+def test_busy_owner_keeps_partitions_of_finished_member() -> None:
+    leader, owner, late = Leader(), Worker("a"), Worker("b")
+    run(leader, owner)
+    late.attend(leader)
+    leader.settle()
+    at_end(leader, late)
+    owner.attend(leader)
+    assert len(owner.finishing) == 4
+    assert not late.is_finished
+    leader.advance(END_WAIT_S)
+    late.attend(leader)
+    assert late.is_finished
+    assert len(owner.reads) == 8
+
+
+def test_finished_member_inherits_nothing() -> None:
+    leader, done, leaving, later = Leader(), Worker("a"), Worker("b"), Worker("c")
+    run(leader, done, leaving)
+    at_end(leader, done)
+    run(leader, done, leaving)
+    assert done.is_finished
+    leader.call(leader.group.leave, "b", leader.now)
+    run(leader, done)
+    assert len(done.reads) == 4
+    run(leader, done, later)
+    assert len(done.reads | later.reads) == 8

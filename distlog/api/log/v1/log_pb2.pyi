@@ -797,7 +797,7 @@ class TopicPartition(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ...) -> None: ...
 
 class AttendGroupRequest(_message.Message):
-    __slots__ = ("group", "member_id", "number", "generation", "session_timeout_ms", "release_timeout_ms", "topics", "held", "client_id")
+    __slots__ = ("group", "member_id", "number", "generation", "session_timeout_ms", "release_timeout_ms", "topics", "held", "client_id", "is_at_end")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
@@ -807,6 +807,7 @@ class AttendGroupRequest(_message.Message):
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     HELD_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_AT_END_FIELD_NUMBER: _ClassVar[int]
     group: str
     member_id: str
     number: int
@@ -816,15 +817,18 @@ class AttendGroupRequest(_message.Message):
     topics: _containers.RepeatedScalarFieldContainer[str]
     held: _containers.RepeatedCompositeFieldContainer[TopicPartition]
     client_id: str
-    def __init__(self, group: _Optional[str] = ..., member_id: _Optional[str] = ..., number: _Optional[int] = ..., generation: _Optional[int] = ..., session_timeout_ms: _Optional[int] = ..., release_timeout_ms: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[TopicPartition, _Mapping]]] = ..., client_id: _Optional[str] = ...) -> None: ...
+    is_at_end: bool
+    def __init__(self, group: _Optional[str] = ..., member_id: _Optional[str] = ..., number: _Optional[int] = ..., generation: _Optional[int] = ..., session_timeout_ms: _Optional[int] = ..., release_timeout_ms: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[TopicPartition, _Mapping]]] = ..., client_id: _Optional[str] = ..., is_at_end: _Optional[bool] = ...) -> None: ...
 
 class AttendGroupResponse(_message.Message):
-    __slots__ = ("generation", "partitions")
+    __slots__ = ("generation", "partitions", "is_finished")
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    IS_FINISHED_FIELD_NUMBER: _ClassVar[int]
     generation: int
     partitions: _containers.RepeatedCompositeFieldContainer[TopicPartition]
-    def __init__(self, generation: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[TopicPartition, _Mapping]]] = ...) -> None: ...
+    is_finished: bool
+    def __init__(self, generation: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[TopicPartition, _Mapping]]] = ..., is_finished: _Optional[bool] = ...) -> None: ...
 
 class LeaveGroupRequest(_message.Message):
     __slots__ = ("group", "member_id")
