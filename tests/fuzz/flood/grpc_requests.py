@@ -1,0 +1,254 @@
+"""A generator for each gRPC call, by the full name of its method.
+
+A generator returns the fields of the request, or a list of them for a stream of requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from google.protobuf.message_factory import GetMessageClass
+
+from distlog.block import Block
+from distlog.groups.limits import SESSIONS
+from distlog.server.limits import ServerLimits
+from distlog.server.services import CLUSTER, GROUPS, HEALTH, LOG, REFLECTION
+from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, Draw
+
+Fields = dict[str, Any]
+METHODS = {
+    method.full_name: method
+    for service in (LOG, CLUSTER, GROUPS, HEALTH, REFLECTION)
+    for method in service.methods
+}
+LIMITS = ServerLimits()
+RULE_COUNT_MAX = 1000
+# gRPC's texts have no limit but that of the message.
+LONG = 400_000
+
+
+def grpc_messages(name: str, draw: Draw) -> list[bytes]:
+    """Return the requests of one call."""
+    fields, make = GRPC[name](draw), GetMessageClass(METHODS[name].input_type)
+    requests = fields if isinstance(fields, list) else [fields]
+    return [make(**each).SerializeToString() for each in requests]
+
+
+def nothing(draw: Draw) -> Fields:
+    return {}
+
+
+# --- Records ---------------------------------------------------------------------------------------
+
+
+def _partition(draw: Draw, number: int = 0) -> Fields:
+    return {"topic": draw.topic(number), "partition": draw.unsigned(draw.partition(number))}
+
+
+def _partitions(draw: Draw) -> list[Fields]:
+    return draw.each(lambda number: _partition(draw, number), SESSIONS.named_count_max)
+
+
+def _producer(draw: Draw) -> Fields:
+    stamp = {
+        "producer_id": draw.unsigned(1, 64),
+        "producer_epoch": draw.unsigned(0),
+        "sequence": draw.unsigned(0, 64),
+        "partition_count": draw.unsigned(0),
+    }
+    return draw.choice({}, stamp)
+
+
+def _record(draw: Draw, number: int = 0) -> Fields:
+    size = draw.choice(6, 0, LIMITS.record_size_max - 1) if number < 4 else 6
+    offset = draw.choice(None, draw.unsigned(0, 64))
+    return (
+        _partition(draw, number)
+        | _producer(draw)
+        | {"record": bytes(size), "expected_offset": offset}
+    )
+
+
+def produce(draw: Draw) -> Fields:
+    headers = draw.each(lambda number: {"name": draw.text(f"h{number}"), "value": b"v"})
+    return _record(draw) | {"key": draw.data(b"key", LONG), "headers": headers}
+
+
+def produce_batch(draw: Draw) -> list[Fields]:
+    records = draw.each(lambda _: draw.data(b"record", LONG))
+    # Each record takes eight bytes more in a block.
+    full = [bytes(LIMITS.batch_size_max // 4 - 8)] * 4
+    block = Block.from_records(draw.choice(records, records, records, full)).encode()
+    fields = {"block": bytes(block), "traceparent": draw.text("")}
+    return [_partition(draw) | _producer(draw) | fields]
+
+
+def consume(draw: Draw) -> Fields:
+    return _partition(draw) | {
+        "offset": draw.unsigned(0, 64),
+        "consistency": draw.signed(0),
+        "min_offset": draw.choice(None, draw.unsigned(0, 64)),
+    }
+
+
+# --- Topics, users and rules -----------------------------------------------------------------------
+
+
+def _settings(draw: Draw) -> Fields:
+    return {
+        "segment_size_max": draw.unsigned(draw.choice(0, 4096, 1 << 30), 64),
+        "segment_record_count_max": draw.unsigned(draw.choice(0, 16), 64),
+        "retention_size": draw.unsigned(0, 64),
+        "retention_age_ms": draw.unsigned(0, 64),
+        "record_size_max": draw.unsigned(draw.choice(0, LIMITS.topic_record_size_max), 64),
+    }
+
+
+def change_policy(draw: Draw) -> Fields:
+    def rule(number: int) -> Fields:
+        subject = draw.new_name(number, 255)
+        permission = {"topic": draw.new_name(number), "action": draw.text("consume")}
+        return {"subject": subject} | draw.choice(permission, {"role": draw.new_name(number + 1)})
+
+    rules = draw.each(rule, RULE_COUNT_MAX)
+    return {"add": rules, "remove": rules[1::2], "force": draw.flag()}
+
+
+def set_user(draw: Draw) -> Fields:
+    credential = {
+        "mechanism": draw.text("SCRAM-SHA-256"),
+        "iterations": draw.unsigned(4096),
+        "salt": draw.data(bytes(8), 256),
+        "stored_key": draw.data(bytes(32), LONG),
+        "server_key": bytes(32),
+    }
+    return {"user": draw.new_name(0, 255), "credentials": [credential]}
+
+
+# --- Consumer groups -------------------------------------------------------------------------------
+
+
+def _sender(draw: Draw) -> Fields:
+    return {
+        "group": draw.member.group if draw.member.member_id else draw.group(),
+        "member_id": draw.text(draw.member.member_id, LONG),
+        "generation": draw.unsigned(max(draw.member.generation, 0)),
+    }
+
+
+def attend_group(draw: Draw) -> Fields:
+    return {
+        "group": draw.new_name(0, GROUP_NAME_SIZE_MAX),
+        "member_id": draw.text("member", GROUP_NAME_SIZE_MAX),
+        "client_id": draw.text("flood", GROUP_NAME_SIZE_MAX),
+        "number": draw.unsigned(1, 64),
+        "generation": draw.unsigned(0),
+        "session_timeout_ms": draw.unsigned(draw.choice(10_000, 1000, 1_800_000)),
+        "release_timeout_ms": draw.unsigned(1000),
+        "topics": draw.each(draw.topic, SESSIONS.named_count_max),
+        "held": draw.choice([], _partitions(draw)),
+    }
+
+
+def commit_offsets(draw: Draw) -> Fields:
+    offsets = [
+        each | {"offset": draw.unsigned(0, 64), "metadata": draw.text("", 4096)}
+        for each in _partitions(draw)
+    ]
+    return _sender(draw) | {"offsets": offsets}
+
+
+def reset_offsets(draw: Draw) -> Fields:
+    target = draw.choice(
+        {"earliest": True},
+        {"latest": True},
+        {"timestamp_ms": draw.signed(0, 64)},
+        {"offset": draw.unsigned(0, 64)},
+    )
+    partitions = [each["partition"] for each in _partitions(draw)]
+    return target | {"group": draw.group(), "topic": draw.topic(), "partitions": partitions}
+
+
+GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
+    "log.v1.Log.Produce": produce,
+    "log.v1.Log.ProduceStream": lambda draw: draw.each(lambda n: _record(draw, n), 10_000),
+    "log.v1.Log.ProduceBatch": produce_batch,
+    "log.v1.Log.Consume": consume,
+    "log.v1.Log.ConsumeStream": consume,
+    "log.v1.Log.ConsumeBatch": lambda draw: (
+        consume(draw) | {"attributes_known": draw.unsigned(0), "counts_partitions": draw.flag()}
+    ),
+    "log.v1.Log.OffsetForTime": lambda draw: (
+        _partition(draw) | {"timestamp_ms": draw.signed(0, 64)}
+    ),
+    "log.v1.Log.OpenProducer": lambda draw: {
+        "producer_id": draw.unsigned(0, 64),
+        "topic": draw.topic(),
+    },
+    "log.v1.Log.GetServers": nothing,
+    "log.v1.Cluster.Status": nothing,
+    "log.v1.Cluster.Members": nothing,
+    "log.v1.Cluster.ListTopics": nothing,
+    "log.v1.Cluster.DescribeTopic": lambda draw: {"topic": draw.topic()},
+    "log.v1.Cluster.CreateTopic": lambda draw: (
+        _settings(draw) | {"topic": draw.new_name(0), "partition_count": draw.unsigned(1)}
+    ),
+    "log.v1.Cluster.ConfigureTopic": lambda draw: _settings(draw) | {"topic": draw.topic()},
+    "log.v1.Cluster.TrimTopic": lambda draw: (
+        _partition(draw) | {"start_offset": draw.unsigned(0, 64)}
+    ),
+    "log.v1.Cluster.AddPartitions": lambda draw: {
+        "topic": draw.topic(),
+        "partition_count": draw.unsigned(draw.partition_count + 1),
+    },
+    "log.v1.Cluster.DeleteTopic": lambda draw: {
+        "topic": draw.choice("spare", draw.new_name(0)),
+        "topic_id": draw.unsigned(0, 64),
+    },
+    "log.v1.Cluster.TransferLeadership": lambda draw: {"node_id": draw.text("", LONG)},
+    # These three name no member: an administrator who removes nodes may stop them.
+    "log.v1.Cluster.AddMember": lambda draw: {
+        "node_id": draw.new_name(0, 64),
+        "peer_address": draw.text("absent") + f":{draw.unsigned(8401, 16)}",
+    },
+    "log.v1.Cluster.RemoveMember": lambda draw: {
+        "node_id": draw.new_name(0, 64),
+        "force": draw.flag(),
+        "cluster_id": draw.text("", LONG),
+        "directory_id": draw.text("", LONG),
+    },
+    "log.v1.Cluster.Leave": lambda draw: {"node_id": draw.new_name(0, LONG)},
+    "log.v1.Cluster.SetTarget": lambda draw: {
+        "voter_count": draw.choice(0, 3, 32, 33, (1 << 32) - 1)
+    },
+    "log.v1.Cluster.GetPolicy": nothing,
+    "log.v1.Cluster.ChangePolicy": change_policy,
+    "log.v1.Cluster.SetUser": set_user,
+    "log.v1.Cluster.RemoveUser": lambda draw: {"user": draw.text("spare", LONG)},
+    "log.v1.Cluster.ListUsers": nothing,
+    "log.v1.Groups.AttendGroup": attend_group,
+    "log.v1.Groups.LeaveGroup": lambda draw: {
+        name: value for name, value in _sender(draw).items() if name != "generation"
+    },
+    "log.v1.Groups.CommitOffsets": commit_offsets,
+    "log.v1.Groups.FetchOffsets": lambda draw: (
+        _sender(draw) | {"partitions": _partitions(draw), "begin_at_end": draw.flag()}
+    ),
+    "log.v1.Groups.DeleteOffsets": lambda draw: {
+        "group": draw.group(),
+        "partitions": _partitions(draw),
+    },
+    "log.v1.Groups.ResetOffsets": reset_offsets,
+    "log.v1.Groups.ListGroups": nothing,
+    "log.v1.Groups.DescribeGroup": lambda draw: {"group": draw.group()},
+    "log.v1.Groups.DeleteGroup": lambda draw: {"group": draw.group()},
+    "log.v1.Groups.GetOffsetLifetime": nothing,
+    "log.v1.Groups.SetOffsetLifetime": lambda draw: {"lifetime_ms": draw.unsigned(1 << 30, 64)},
+    "grpc.health.v1.Health.Check": lambda draw: {"service": draw.text("", LONG)},
+    "grpc.health.v1.Health.Watch": lambda draw: {"service": draw.text("", LONG)},
+    "grpc.health.v1.Health.List": nothing,
+    "grpc.reflection.v1alpha.ServerReflection.ServerReflectionInfo": lambda draw: draw.each(
+        lambda _: {"file_containing_symbol": draw.text("log.v1.Log", LONG)}, 100
+    ),
+}
