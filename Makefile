@@ -24,6 +24,7 @@ FIRST_SEED ?= 0
 ROUNDS ?= 60
 MISSED_MIB ?= 1536
 FRAME_SEEDS ?= 200
+FLOOD_SEEDS ?= 3
 INPUTS ?= 100000
 # History that `make bench` really writes; it is removed again.
 BENCH_SIZE ?= 10GiB
@@ -116,9 +117,10 @@ simulate: $(VENV)/installed-dev ## many simulated schedules: SEEDS=500 FIRST_SEE
 	@exec python -m tests.simulation.campaign --seeds $(SEEDS) --first-seed $(FIRST_SEED) \
 	    $(if $(SEED),--seed $(SEED)) $(if $(ABLATE),--ablate $(ABLATE))
 
-fuzz: $(VENV)/installed-dev ## INPUTS=100000 at each parser, mutated frames at running nodes: FRAME_SEEDS=200, of 500 frames each
+fuzz: $(VENV)/installed-dev ## INPUTS=100000 at each parser, mutated frames at running nodes: FRAME_SEEDS=200, floods of valid requests: FLOOD_SEEDS=3
 	python -m pytest tests/fuzz/parsers -s --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
-	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --ignore tests/fuzz/flood --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/fuzz/flood --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 
 torture: $(VENV)/installed-dev ## kill -9 real processes for many rounds, and fall far behind: ROUNDS=60 MISSED_MIB=1536
 	python -m pytest tests/processes --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
@@ -144,6 +146,7 @@ bench: $(VENV)/installed-dev ## measure distlog, and write the tables of docs/op
 	python -m benchmarks.authorization
 	python -m benchmarks.tracing
 	python -m benchmarks.scrape
+	python -m benchmarks.request_growth
 	python -m benchmarks.storage --size $(BENCH_SIZE)
 
 bench-failover: $(VENV)/installed-dev ## kill -9 of the leader, TRIALS=50 times: how long until the next write
