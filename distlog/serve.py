@@ -20,6 +20,7 @@ import uvloop
 from distlog import __version__
 from distlog.allocator import keep_buffers, return_memory
 from distlog.config import ServeConfig, unknown_variables
+from distlog.config.key_files import read_password
 from distlog.config.kinds import Address
 from distlog.config.table import REQUIRED
 from distlog.consensus.replicated_log import ReplicatedLog
@@ -37,9 +38,11 @@ from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
 from distlog.security.logins import Logins
 from distlog.security.network import HTTP, KAFKA, TlsNetwork
+from distlog.security.passwords import new_credentials
 from distlog.security.peer_name import peer_name_problem
 from distlog.security.rotated_file import RotatedFile
 from distlog.security.tls import Credentials
+from distlog.security.users import StoredUser
 from distlog.server.authorization import Authorization, AuthorizationSettings
 from distlog.server.listen import Listener
 from distlog.tracing.process import ProcessTracing
@@ -419,6 +422,10 @@ def make_authorization(
                 config.listen.is_loopback
                 and (config.kafka_listen is None or config.kafka_listen.is_loopback)
             ),
+            is_encrypted=config.tls_cert is not None,
+            allows_anonymous=config.allow_anonymous,
+            takes_certificates=config.tls_cert is not None
+            and config.client_certificates == REQUIRED,
         ),
         DiskFileReader(),
         AuditLog(lines, audit_worker, SystemClock(), time_text),
@@ -428,8 +435,19 @@ def make_authorization(
             ThreadWorker(f"{config.node_id}-passwords"),
             secrets.token_bytes,
             takes_open_passwords=config.insecure_passwords,
+            local_users=local_administrators(config),
         ),
     )
+
+
+def local_administrators(config: ServeConfig) -> list[StoredUser]:
+    """Return the subjects of --acl-administrators as users, if they have a password.  Raises ConfigurationInvalid."""
+    path = config.acl_administrators_password_file
+    if path is None:
+        return []
+    password = read_password("--acl-administrators-password-file", path)
+    credentials = new_credentials(password, secrets.token_bytes)
+    return [StoredUser(name, credentials) for name in config.acl_administrators]
 
 
 def time_text(milliseconds: int) -> str:

@@ -56,6 +56,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "tls_peer_ca": ("nodes.pem", "nodes.pem"),
     "tls_peer_name": ("DNS:{node}.example", "DNS:{node}.example"),
     "client_certificates": ("none", "none"),
+    "allow_anonymous": ("true", True),
     "insecure_passwords": ("true", True),
     "record_size_max": ("2MiB", 2 * MIB),
     "election_timeout_min_s": ("0.5", 0.5),
@@ -77,6 +78,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
         "root, admin@example.com, Jane Doe",
         ("root", "admin@example.com", "Jane Doe"),
     ),
+    "acl_administrators_password_file": ("/etc/password", "/etc/password"),
     "audit_log": ("/var/log/audit.log", "/var/log/audit.log"),
     "audit_size_max": ("1MiB", 1 << 20),
     "audit_count_max": ("3", 3),
@@ -99,6 +101,8 @@ TLS = {f"DISTLOG_TLS_{name}": "a.pem" for name in ("CERT", "KEY", "CA")}
 for name in ("tls_cert", "tls_key", "tls_ca", "tls_peer_ca", "tls_peer_name"):
     BESIDE[name] = {key: value for key, value in TLS.items() if key != f"DISTLOG_{name.upper()}"}
 BESIDE["http_open"] = BESIDE["client_certificates"] = BESIDE["kafka_client_certificates"] = TLS
+BESIDE["allow_anonymous"] = TLS
+BESIDE["acl_administrators_password_file"] = {**TLS, "DISTLOG_ACL_ADMINISTRATORS": "root"}
 rows = pytest.mark.parametrize("row", SETTINGS, ids=lambda row: row.name)
 
 
@@ -302,6 +306,21 @@ def test_a_fixed_set_is_its_own_discovery_and_other_nodes_tell_each_other(
             "",
             "--kafka-client-certificates",
             "has no effect without --tls-cert",
+        ),
+        ({"allow_anonymous": "true"}, {}, "", "--allow-anonymous", "no effect without --tls-cert"),
+        (
+            {"acl_administrators_password_file": "p"},
+            TLS,
+            "",
+            "--acl-administrators-password-file",
+            "needs --acl-administrators",
+        ),
+        (
+            {"acl_administrators_password_file": "p", "acl_administrators": "root"},
+            {},
+            "",
+            "--acl-administrators-password-file",
+            "needs --tls-cert or --insecure-passwords",
         ),
         ({"election_timeout_max_s": "0.6"}, {}, "", "--election-timeout-max-s", "more than"),
         ({"heartbeat_interval_s": "0.2"}, {}, "", "--heartbeat-interval-s", "a third of"),

@@ -6,12 +6,8 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.environment import random_bytes
 from distlog.errors import InvalidRequest
 from distlog.security.passwords import (
-    ITERATIONS_MAX,
     PASSWORD_LENGTH_MAX,
-    SALT_SIZE,
-    Mechanism,
-    credential_of,
-    salted,
+    new_credentials,
 )
 
 
@@ -21,13 +17,9 @@ def user_request(name: str, password: str) -> log_pb2.SetUserRequest:
         problem = f"has 1 to {PASSWORD_LENGTH_MAX} characters, and no zero byte"
         raise InvalidRequest("password", problem)
     request = log_pb2.SetUserRequest(user=name)
-    for mechanism in Mechanism:
-        salt = random_bytes(SALT_SIZE)
-        kept = credential_of(
-            mechanism, ITERATIONS_MAX, salt, salted(password, mechanism, salt, ITERATIONS_MAX)
-        )
+    for kept in new_credentials(password, random_bytes):
         request.credentials.add(
-            mechanism=mechanism.sasl_name,
+            mechanism=kept.mechanism.sasl_name,
             iterations=kept.iterations,
             salt=kept.salt,
             stored_key=kept.stored_key,

@@ -280,10 +280,16 @@ def _check_passwords(config: ServeConfig, given: Iterable[str]) -> None:
             "is only for nodes without certificates: with --tls-cert, all connections are encrypted"
         )
         raise ConfigurationInvalid("--insecure-passwords", problem)
+    if config.acl_administrators_password_file is not None:
+        flag = "--acl-administrators-password-file"
+        if not config.acl_administrators:
+            raise ConfigurationInvalid(flag, "needs --acl-administrators")
+        if config.tls_cert is None and not config.insecure_passwords:
+            raise ConfigurationInvalid(flag, "needs --tls-cert or --insecure-passwords")
     if config.client_certificates != REQUIRED and config.leave_on_stop:
         problem = "does not go with --client-certificates none: a node that leaves needs a certificate to identify itself to the leader"
         raise ConfigurationInvalid("--leave-on-stop", problem)
-    for name in ("client_certificates", "kafka_client_certificates"):
+    for name in ("client_certificates", "kafka_client_certificates", "allow_anonymous"):
         if name in given and config.tls_cert is None:
             problem = "has no effect without --tls-cert"
             raise ConfigurationInvalid(f"--{name.replace('_', '-')}", problem)

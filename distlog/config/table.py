@@ -148,8 +148,7 @@ class ServeConfig:
     kafka_client_certificates: str = setting(
         one_of(REQUIRED, OPTIONAL),
         REQUIRED,
-        "with --tls-cert: whether Kafka clients must show a certificate. optional: a client without one logs in with a password "
-        "or is anonymous",
+        "with --tls-cert: whether Kafka clients must show a certificate. optional: a client without one logs in with a password",
     )
     peers: Mapping[str, Address] | None = setting(
         PEERS,
@@ -268,8 +267,13 @@ class ServeConfig:
     client_certificates: str = setting(
         one_of(REQUIRED, NONE),
         REQUIRED,
-        "with --tls-cert: whether clients must show a certificate. none: clients log in with a password or are anonymous. Kafka "
+        "with --tls-cert: whether clients must show a certificate. none: clients log in with a password. Kafka "
         "clients have their own setting",
+    )
+    allow_anonymous: bool = setting(
+        SWITCH,
+        False,
+        "with --tls-cert, users and no rules: let clients with neither a certificate nor a password do everything",
     )
     insecure_passwords: bool = setting(
         SWITCH,
@@ -382,6 +386,12 @@ class ServeConfig:
         NAMES,
         (),
         "subjects that may do everything on this node, whatever the rules say. Use it if you have locked yourself out",
+        derived="none",
+    )
+    acl_administrators_password_file: str | None = setting(
+        FILE,
+        None,
+        "file with a password with which the subjects of --acl-administrators log in at this node, instead of their own",
         derived="none",
     )
     audit_log: str | None = setting(

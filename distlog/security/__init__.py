@@ -11,6 +11,7 @@
     operations     the table of what clients can ask for, and the rights that each operation needs
     deciding       asks Casbin; authorizer: the present policy, with a cache of its decisions
     users          users with passwords: passwords has their stored credentials, scram and logins check them
+    lockout        warns when no administrator can log in
     audit          logs denied and administrative calls; rotated_file: the files of this log
 
 Invariants: all connections use TLS 1.3 or none.  Both ends show a certificate, unless clients may log in with a password.  No text, log or

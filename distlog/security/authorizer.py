@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from distlog.errors import NoLeader
 from distlog.security.deciding import Decider, PolicyDecider
 from distlog.security.policy import NO_POLICY, Action, is_group
+from distlog.security.subject import ANONYMOUS
 
 # How many decisions to cache, at about 300 bytes each.  The oldest is dropped first.
 ANSWER_COUNT_MAX = 10_000
@@ -47,6 +48,8 @@ class Authorizer:
         self.is_behind = False
         # It is behind only because it has not joined its cluster yet, and nothing suggests that the cluster has rules or users.
         self.is_joining = False
+        # Without rules, anonymous clients may do nothing.
+        self._needs_login = False
         self._answers: dict[Question, bool] = {}
         # Called after the policy has changed.
         self.changed: list[Callable[[], None]] = []
@@ -62,8 +65,9 @@ class Authorizer:
 
     @property
     def is_open(self) -> bool:
-        """Tell whether there is no policy, so that everybody may do everything."""
-        return self._decider is not None and self._decider.is_empty and not self.is_behind
+        """Tell whether there is no policy, and everybody may do everything, also anonymous clients."""
+        is_empty = self._decider is not None and self._decider.is_empty
+        return is_empty and not self.is_behind and not self._needs_login
 
     @property
     def answer_count(self) -> int:
@@ -71,11 +75,17 @@ class Authorizer:
         return len(self._answers)
 
     def replace(self, decider: Decider | None) -> None:
-        """Replace the policy, clear the cache, and make open streams check their rights again.  None: only `is_behind` has changed."""
+        """Replace the policy, clear the cache, and make open streams check their rights again.  None: the policy stays the same."""
         self._decider = decider or self._decider
         self._answers.clear()
         for callback in self.changed:
             callback()
+
+    def require_login(self, is_required: bool) -> None:
+        """Set whether a cluster without rules denies anonymous clients everything.  With rules, they get those for `*` in any case."""
+        if is_required != self._needs_login:
+            self._needs_login = is_required
+            self.replace(None)
 
     def is_allowed(self, subject: str, action: Action, topic: str) -> bool:
         """Tell whether `subject` may do `action` to `topic`, which is ANY for the cluster, or `group_resource(name)` for a consumer group.
@@ -105,4 +115,6 @@ class Authorizer:
         if self._decider is None or self.is_behind:
             problem = "this node does not know the access rules yet"
             raise NoLeader(problem=problem, retry_delay_s=UNKNOWN_RETRY_DELAY_S)
-        return self._decider.is_empty or self._decider.decide(subject, action, topic)
+        if self._decider.is_empty:
+            return subject != ANONYMOUS or not self._needs_login
+        return self._decider.decide(subject, action, topic)

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 from collections import Counter, OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 from distlog.errors import DistlogError, NoLeader, NotAuthenticated, Overloaded
@@ -60,6 +60,8 @@ class KnownUsers(Protocol):
     def find(self, name: str) -> StoredUser | None:
         """Return a user in the applied state of this node."""
 
+    def all(self) -> Sequence[StoredUser]: ...
+
 
 class Logins:
     """Checks logins on one node.  Make all calls on the event loop."""
@@ -72,9 +74,14 @@ class Logins:
         *,
         takes_open_passwords: bool = False,
         refusal_delay_s: float = REFUSAL_DELAY_S,
+        local_users: Sequence[StoredUser] = (),
     ) -> None:
-        """takes_open_passwords: accept passwords over unencrypted connections, too."""
+        """takes_open_passwords: accept passwords over unencrypted connections, too.
+
+        local_users: users from the settings of this node.  They hide users of the cluster with the same names.
+        """
         self.users = users
+        self._local_users = {user.name: user for user in local_users}
         self._worker = worker
         self._random_bytes = random_bytes
         self.takes_open_passwords = takes_open_passwords
@@ -91,11 +98,15 @@ class Logins:
     @property
     def is_used(self) -> bool:
         """Tell whether this node knows any user."""
-        return len(self.users) > 0
+        return len(self.users) > 0 or bool(self._local_users)
+
+    def names(self) -> list[str]:
+        """Return the names of all users that this node knows."""
+        return [*self._local_users, *(user.name for user in self.users.all())]
 
     def is_current(self, user: StoredUser) -> bool:
         """Tell whether a user who has logged in still exists, with the same password."""
-        return self.users.find(user.name) == user
+        return self._known(user.name) == user
 
     async def begin_scram(
         self, mechanism: Mechanism, message: bytes
@@ -116,7 +127,7 @@ class Logins:
 
     def remembered(self, name: str, password: str) -> StoredUser | None:
         """Return the user if the cache has this name and password; None: call `check`."""
-        user = self.users.find(name)
+        user = self._known(name)
         if user is None or self._remembered.get(name) != (user, self._digest(password)):
             return None
         self._remembered.move_to_end(name)
@@ -175,10 +186,13 @@ class Logins:
             async with asyncio.timeout(LEARN_TIMEOUT_S):
                 await self.users.learn()
         except (DistlogError, TimeoutError):
-            if self.users.find(name) is None:
+            if self._known(name) is None:
                 problem = "this node cannot learn the present users"
                 raise NoLeader(problem=problem, retry_delay_s=LEARN_TIMEOUT_S) from None
-        return self.users.find(name)
+        return self._known(name)
+
+    def _known(self, name: str) -> StoredUser | None:
+        return self._local_users.get(name) or self.users.find(name)
 
     def _nobody(self, mechanism: Mechanism, name: str) -> Credential:
         """Return a credential that no password fits, always with the same salt for a name."""

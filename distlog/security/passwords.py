@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 
@@ -70,6 +71,15 @@ def credential_of(
     client_key = mechanism.sign(salted_password, b"Client Key")
     server_key = mechanism.sign(salted_password, b"Server Key")
     return Credential(mechanism, iterations, salt, mechanism.hash(client_key), server_key)
+
+
+def new_credentials(password: str, random_bytes: Callable[[int], bytes]) -> tuple[Credential, ...]:
+    """Return a credential for each mechanism, with new salts.  Takes about 20 ms."""
+    salts = {mechanism: random_bytes(SALT_SIZE) for mechanism in Mechanism}
+    return tuple(
+        credential_of(each, ITERATIONS_MAX, salt, salted(password, each, salt, ITERATIONS_MAX))
+        for each, salt in salts.items()
+    )
 
 
 def is_password_of(password: str, credential: Credential) -> bool:

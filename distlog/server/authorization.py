@@ -18,6 +18,7 @@ from distlog.security.authorizer import Authorizer
 from distlog.security.certificates import names_in_pem
 from distlog.security.deciding import PolicyDecider
 from distlog.security.files import FileReader
+from distlog.security.lockout import watch_for_lockout
 from distlog.security.logins import KnownUsers, Logins
 from distlog.security.peer_name import NODE, peer_name_problem
 from distlog.security.policy_file import PolicyFile
@@ -54,6 +55,11 @@ class AuthorizationSettings:
     node_name: str = ""
     # Other machines can connect.
     is_reachable: bool = False
+    # The ports use TLS.  Then the first user shuts out anonymous clients, unless `allows_anonymous`.
+    is_encrypted: bool = False
+    allows_anonymous: bool = False
+    # gRPC clients show a certificate.
+    takes_certificates: bool = False
 
 
 class Authorization:
@@ -83,6 +89,8 @@ class Authorization:
         self.authorizer = Authorizer(
             decider, administrators=settings.administrators, file=settings.policy_path
         )
+        if logins is not None and settings.is_encrypted and not settings.allows_anonymous:
+            follow_users(logins, self.authorizer)
         self.gate = Gate(self.authorizer, audit, random_bytes, self._is_node, logins)
         self._tasks: list[asyncio.Task[None]] = []
         self._has_warned = False
@@ -97,7 +105,11 @@ class Authorization:
                 raise ConfigurationInvalid(key="--acl-policy", problem=BOTH)
             self._policy.changed.append(self._complain_of_both)
             self._tasks.append(loop.create_task(self._watch(self._file)))
-        users = None if self.gate.logins is None else self.gate.logins.users
+        logins, is_encrypted = self.gate.logins, self._settings.is_encrypted
+        if logins is not None and not self._settings.takes_certificates:
+            watching = watch_for_lockout(self.authorizer, logins, is_encrypted=is_encrypted)
+            self._tasks.append(loop.create_task(watching))
+        users = None if logins is None else logins.users
         following = follow_policy(
             self._policy, self.authorizer, is_strict=self._settings.is_strict, users=users
         )
@@ -148,6 +160,12 @@ class Authorization:
     def _complain_of_both(self) -> None:
         if self._policy.current.rules:
             logger.error("%s; until then the file counts here", BOTH)
+
+
+def follow_users(logins: Logins, authorizer: Authorizer) -> None:
+    """Require a login from now on whenever there is a user."""
+    logins.users.changed.append(lambda: authorizer.require_login(logins.is_used))
+    authorizer.require_login(logins.is_used)
 
 
 async def follow_policy(

@@ -167,9 +167,24 @@ LAYERS = (
     Layer("distlog.security.rotated_file", ("distlog.errors",), never=NO_LOOP),
     Layer(
         "distlog.security.authorizer",
-        ("distlog.errors", "distlog.security.policy", "distlog.security.deciding"),
+        (
+            "distlog.errors",
+            "distlog.security.policy",
+            "distlog.security.deciding",
+            "distlog.security.subject",
+        ),
         (),
         NO_LOOP,
+    ),
+    Layer(
+        "distlog.security.lockout",
+        (
+            "distlog.errors",
+            "distlog.security.authorizer",
+            "distlog.security.logins",
+            "distlog.security.policy",
+            "distlog.security.subject",
+        ),
     ),
     # Connections between nodes.  Knows nothing of Raft or of files.
     Layer(
@@ -246,6 +261,7 @@ LAYERS = (
             "distlog.security.certificates",
             "distlog.security.deciding",
             "distlog.security.files",
+            "distlog.security.lockout",
             "distlog.security.logins",
             "distlog.security.operations",
             "distlog.security.passwords",

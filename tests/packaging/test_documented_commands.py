@@ -145,7 +145,7 @@ def test_a_command_that_is_none_is_found(tmp_path: Path) -> None:
 def test_the_certificates_that_the_page_makes_are_those_that_its_next_command_starts_nodes_with(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (command,) = (
+    command = next(
         each
         for each in in_blocks(ROOT / "docs" / "operate" / "security.md")
         if each[:6] == "certs "

@@ -80,9 +80,10 @@ def test_a_cluster_may_know_passwords_alone(make_cluster: MakeCluster, tmp_path:
         async def say(*arguments: str, given: bytes | None = None) -> Finished:
             return await run(*arguments, *server, *ca, given=given)
 
-        # Without a policy everybody may do everything, also those whom nobody knows.
+        # Without rules and users, anonymous clients may do everything.
         added = await say("user", "add", "root", "--new-password-file", str(password))
         assert added.status == 0, added.errors
+        assert "'anonymous' may not administer" in (await say("user", "list")).errors
         first = await say("acl", "add", "root", "*", "*", *login)
         assert first.status == 0, first.errors
         produced = await say("produce", *login, given=b"one\n")

@@ -120,6 +120,20 @@ class Worker:
         return future
 
 
+def test_local_user_hides_the_cluster_s_and_needs_no_leader() -> None:
+    async def body() -> None:
+        users, local = FakeUsers(), user_with("root", "local")
+        logins = Logins(users, Worker(), bytes, local_users=[local])  # type: ignore[arg-type]
+        assert logins.is_used
+        users.add("root", "stored")
+        users.unknown = NoLeader(problem="none", retry_delay_s=1.0)
+        assert logins.is_current(await logins.check("root", "local"))
+        with pytest.raises(NotAuthenticated):
+            await logins.check("root", "stored")
+
+    asyncio.run(body())
+
+
 def made() -> tuple[Logins, FakeUsers, Any]:
     users, worker = FakeUsers(), Worker()
     users.add("alice", "a pässword")
