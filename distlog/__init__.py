@@ -17,6 +17,7 @@ __version__ = "0.3.0"
 if TYPE_CHECKING:
     from distlog import testing as testing
     from distlog.client import (
+        NULL,
         Batch,
         Client,
         Consumer,
@@ -65,6 +66,7 @@ else:
 
 
 __all__ = [
+    "NULL",
     "Batch",
     "Client",
     "Consumer",

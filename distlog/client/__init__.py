@@ -56,6 +56,7 @@ from distlog.client.sync_consumer import SyncConsumer
 from distlog.client.sync_group_consumer import SyncGroupConsumer
 from distlog.client.sync_producer import SyncProducer
 from distlog.client.values import (
+    NULL,
     Headers,
     Member,
     Membership,
@@ -75,6 +76,7 @@ from distlog.client.values import (
 )
 
 __all__ = [
+    "NULL",
     "Batch",
     "Client",
     "Consumer",

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from distlog.addresses import address_text, host_and_port
 from distlog.api.log.v1 import log_pb2
 from distlog.client.values import (
+    NULL,
     CopyProgress,
     LogLine,
     Member,
@@ -27,10 +28,13 @@ from distlog.client.values import (
 def record_of(answer: log_pb2.ConsumeResponse) -> Record:
     key = answer.key if answer.HasField("key") else None
     headers = (
-        tuple((header.name, header.value) for header in answer.headers) if answer.headers else ()
+        tuple((each.name, NULL if each.is_null else each.value) for each in answer.headers)
+        if answer.headers
+        else ()
     )
     offset = offset_in(answer.partition)(answer.offset)
-    return Record(offset, answer.record, key, headers, answer.timestamp_ms)
+    value = NULL if answer.is_null else answer.record
+    return Record(offset, value, key, headers, answer.timestamp_ms)
 
 
 def topic_range_of(topic: log_pb2.TopicStatus) -> TopicRange:

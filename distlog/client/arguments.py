@@ -6,8 +6,9 @@ import operator
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from distlog.client.values import GivenHeaders
+from distlog.client.values import NULL, GivenHeaders
 from distlog.errors import InvalidRequest
+from distlog.kafka_batches.packing import NO_TIME, TIME_MAX_MS
 
 Value = TypeVar("Value")
 
@@ -34,9 +35,14 @@ def address_texts(addresses: object) -> Sequence[str]:
     return found
 
 
-def topic_and_value(given: tuple[object, ...], topic: object, value: object) -> tuple[str, bytes]:
-    """Return topic and value of a call `produce(value)` or `produce(topic, value)`, with or without keywords.  Raises TypeError."""
-    parts = given if value is None else (*given, value)
+def topic_and_value(
+    given: tuple[object, ...], topic: object, value: object, key: object
+) -> tuple[str, bytes]:
+    """Return topic and value of a call `produce(value)` or `produce(topic, value)`, with or without keywords.  Raises TypeError.
+
+    value: `...` if that keyword is not given.
+    """
+    parts = given if value is ... else (*given, value)
     if len(parts) == 2 and not topic:
         topic, value = parts
     elif len(parts) == 1:
@@ -46,7 +52,7 @@ def topic_and_value(given: tuple[object, ...], topic: object, value: object) -> 
     # Skips the checks for the usual types, because there may be ten thousand calls in a second.
     return (
         topic if topic == "" else topic_name(topic),
-        value if type(value) is bytes else bytes_of(value),
+        value if type(value) is bytes else value_of(value, key),
     )
 
 
@@ -87,18 +93,37 @@ def bytes_of(value: object, name: str = "a value") -> bytes:
         raise TypeError(f"{name} must be bytes, not {type(value).__name__}{hint}") from None
 
 
+def value_of(value: object, key: object) -> bytes:
+    """Return a record's value as bytes, and NULL for None.  Raises TypeError for None without a key, which is usually a bug."""
+    if value is not None:
+        return bytes_of(value)
+    if key is None:
+        raise TypeError("a value must be bytes, not NoneType: a tombstone needs a key")
+    return NULL
+
+
+def record_time(timestamp_ms: object) -> int:
+    """Return a record's time; NO_TIME if the leader sets it.  Raises TypeError and InvalidRequest."""
+    if timestamp_ms is None:
+        return NO_TIME
+    number = _index("timestamp_ms", timestamp_ms)
+    if not NO_TIME <= number <= TIME_MAX_MS:
+        raise InvalidRequest("timestamp_ms", f"{number} is not a time from 1970 to 9999")
+    return number
+
+
 def key_of(key: object) -> bytes | None:
     return None if key is None else bytes_of(key, "a key")
 
 
 def header_pairs(headers: GivenHeaders | None) -> Iterable[tuple[str, bytes]]:
-    """Yield name and value of each header.  Raises TypeError and InvalidRequest."""
+    """Yield name and value of each header, with NULL for None.  Raises TypeError and InvalidRequest."""
     pairs = headers.items() if isinstance(headers, Mapping) else headers or ()
     for pair in pairs:
         if not isinstance(pair, tuple | list) or len(pair) != 2 or not isinstance(pair[0], str):
             raise TypeError(f"headers must be pairs of a name and bytes, or a dict, not {pair!r}")
         _check_text("headers", pair[0])
-        yield pair[0], bytes_of(pair[1], f"header {pair[0]!r}")
+        yield pair[0], NULL if pair[1] is None else bytes_of(pair[1], f"header {pair[0]!r}")
 
 
 def whole_number(name: str, value: object) -> int:

@@ -68,7 +68,7 @@ class Batch:
     def values(self) -> list[bytes]:
         """Return the values of the requested records.  Raises AnswerInvalid if the frames are malformed."""
         if self.attributes & ATTRIBUTE_KAFKA:
-            return self._read_kafka(lambda record: record.value or b"")
+            return self._read_kafka(lambda record: NULL if record.value is None else record.value)
         if self.attributes & ATTRIBUTE_STRUCTURED:
             return [record.value for record in self.records()]
         return self._data()

@@ -8,7 +8,7 @@ import math
 from collections.abc import Mapping, Sequence
 from functools import partial
 from random import Random
-from types import TracebackType
+from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 import grpc.aio
@@ -31,6 +31,7 @@ from distlog.client.arguments import (
     header_pairs,
     moment_ms,
     optional_number,
+    record_time,
     seconds,
     topic_and_value,
     topic_name,
@@ -243,57 +244,64 @@ class Client:
     @overload
     async def produce(
         self,
-        value: bytes,
+        value: bytes | None,
         *,
         topic: str = "",
         key: bytes | None = None,
         headers: GivenHeaders = (),
         partition: int | None = None,
         expected_offset: int | None = None,
+        timestamp_ms: int | None = None,
     ) -> int: ...
 
     @overload
     async def produce(
         self,
         topic: str,
-        value: bytes,
+        value: bytes | None,
         *,
         key: bytes | None = None,
         headers: GivenHeaders = (),
         partition: int | None = None,
         expected_offset: int | None = None,
+        timestamp_ms: int | None = None,
     ) -> int: ...
 
     async def produce(
         self,
-        *given: str | bytes,
-        value: bytes | None = None,
+        *given: str | bytes | None,
+        value: bytes | EllipsisType | None = ...,
         topic: str = "",
         key: bytes | None = None,
         headers: GivenHeaders = (),
         partition: int | None = None,
         expected_offset: int | None = None,
+        timestamp_ms: int | None = None,
     ) -> int:
         """Append one record exactly once; return its offset after a majority of the nodes has stored it.
 
         `produce("orders", b"an order")` and `produce(b"an order", topic="orders")` are the same; the default topic is `default`.
+        value: None, with a key, writes a tombstone.  timestamp_ms: the record's time; None: the leader's.
         partition: None: the key chooses it; a record without a key goes to any.  `partition_of(offset)` returns the partition.
         expected_offset: append only if the record gets this offset, for example one past the last record that you read.  Raises
         OffsetMismatch, and writes nothing, if another record is already there.
         Raises OutcomeUnknown if the log may hold the record; after any other error it does not.  Concurrent calls have no order.
         """
-        topic, value = topic_and_value(given, topic, value)
+        topic, value = topic_and_value(given, topic, value, key)
         record = NewRecord(
             value,
             None if key is None else bytes_of(key, "a key"),
             tuple(header_pairs(headers)) if headers else (),
         )
+        timestamp_ms = record_time(timestamp_ms)
         deadline = Deadline(self._timeout_s)
         if partition is not None:
             await self._require_partition(topic, whole_number("partition", partition))
         if expected_offset is not None:
             whole_number("expected_offset", expected_offset)
-        return await self._single.produce(topic, record, partition, deadline, expected_offset)
+        return await self._single.produce(
+            topic, record, partition, deadline, expected_offset, timestamp_ms
+        )
 
     async def open_producer(
         self,

@@ -74,6 +74,8 @@ class IdentityPool:
         self._routing = routing
         self._idle: list[ProducerIdentity] = []
         self._turns = asyncio.Semaphore(IDENTITY_COUNT_MAX)
+        # The id of the first identity, which no other client has; 0 until there is one.
+        self.first_producer_id = 0
 
     async def deliver(self, delivery: Delivery[Answer]) -> Answer:
         """Send a request until it has taken effect exactly once; return the answer.
@@ -101,6 +103,7 @@ class IdentityPool:
                     pass
                 delivery.identity = None
             identity = await open_identity(self._routing, 0, delivery.deadline, delivery.span)
+            self.first_producer_id = self.first_producer_id or identity.producer_id
             return await self._deliver(identity, delivery)
 
     async def _deliver(self, identity: ProducerIdentity, delivery: Delivery[Answer]) -> Answer:

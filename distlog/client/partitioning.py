@@ -1,11 +1,12 @@
 """The partition of a record, if the program does not choose one: the same that Kafka's Java client chooses.
 
 Records with the same key go to the same partition, as long as the number of partitions does not change.  Records without a key go to the
-partitions in turn, one batch at a time.
+partitions in turn, one by one, so that a few jobs already reach all workers.  Each producer starts at another partition.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import lru_cache
 
 # Constants of MurmurHash2 in 32 bits; the seed is that of Kafka.
@@ -14,6 +15,8 @@ MULTIPLIER = 0x5BD1E995
 MASK = 0xFFFF_FFFF
 # The size of the cache of partitions by key.  Computing one takes more than a microsecond.
 KEPT_COUNT_MAX = 1 << 14
+# The cluster lets one producer write to this many partitions.
+SPREAD_COUNT_MAX = 1000
 
 
 @lru_cache(maxsize=KEPT_COUNT_MAX)
@@ -21,6 +24,13 @@ def partition_of_key(key: bytes, partition_count: int) -> int:
     """Return the partition of records with a key."""
     # Java makes the hash positive by dropping its sign bit.
     return (murmur2(key) & 0x7FFF_FFFF) % partition_count
+
+
+def partition_in_turn(producer_id: int, turn: int, partition_count: int) -> int:
+    """Return the partition of a producer's record without a key.  turn: the number of such records before it."""
+    # The id is hashed: the ids of a script's runs grow in equal steps, which would skip partitions.
+    first = partition_of_key(producer_id.to_bytes(8, "little"), partition_count)
+    return (first + turn % min(partition_count, SPREAD_COUNT_MAX)) % partition_count
 
 
 def murmur2(data: bytes) -> int:
@@ -47,8 +57,8 @@ class KnownPartitions:
     def __init__(self) -> None:
         # The known numbers of partitions, by topic.
         self._counts: dict[str, int] = {}
-        # The last partition for records without a key, modulo the number of partitions.
-        self._turn = 0
+        # The number of records without a key so far, by topic.
+        self._turns: Counter[str] = Counter()
 
     def count(self, topic: str) -> int:
         """Return the number of partitions of a topic; 1 while it is unknown."""
@@ -58,12 +68,12 @@ class KnownPartitions:
         """Store the number of partitions of a topic."""
         self._counts[topic] = partition_count
 
-    def choose(self, topic: str, key: bytes | None) -> int:
-        """Return the partition of a key, or the next one in turn without a key."""
+    def choose(self, topic: str, key: bytes | None, producer_id: int) -> int:
+        """Return the partition of a key, or the next one in turn without a key.  producer_id: decides where the turns begin."""
         partition_count = self._counts.get(topic, 1)
         if partition_count == 1:
             return 0
         if key is not None:
             return partition_of_key(key, partition_count)
-        self._turn += 1
-        return self._turn % partition_count
+        self._turns[topic] += 1
+        return partition_in_turn(producer_id, self._turns[topic], partition_count)

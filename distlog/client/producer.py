@@ -22,14 +22,23 @@ from types import TracebackType
 from typing import Self
 
 from distlog.api.log.v1 import log_pb2
-from distlog.api.status import error_from_message
-from distlog.block import ATTRIBUTE_STRUCTURED, PREFIX_SIZE, Block
-from distlog.client.arguments import bytes_of, key_of, several
+from distlog.block import PREFIX_SIZE, Block
+from distlog.client.arguments import key_of, record_time, several
 from distlog.client.attempts import AMBIGUOUS, RETRIED, Deadline
 from distlog.client.forks import FORKS
 from distlog.client.identities import open_identity
-from distlog.client.partitioning import partition_of_key
-from distlog.client.records import stored_form, structured
+from distlog.client.partitioning import partition_in_turn, partition_of_key
+from distlog.client.records import (
+    NULLABLE,
+    PLAIN,
+    STRUCTURED,
+    checked,
+    encoded,
+    form_of,
+    refusal_of,
+    stored_form,
+    structured,
+)
 from distlog.client.routing import Routing
 from distlog.client.streams import Patience, ProduceStream
 from distlog.client.values import DEFAULT_TOPIC, GivenHeaders, NewRecord, offset_in
@@ -47,6 +56,7 @@ from distlog.errors import (
     ProducerUnknown,
     RecordTooLarge,
 )
+from distlog.kafka_batches.packing import NO_TIME
 from distlog.tracing.spans import NO_TRACER, Tracer
 
 logger = logging.getLogger(__name__)
@@ -120,8 +130,10 @@ class Producer:
         self._offsets_min: dict[int, int] = {}
         self._partition = partition
         self._partition_count = partition_count
-        # The partition for records without a key, modulo the number of partitions.  Each producer starts at another one.
-        self._turn = producer_id >> 16
+        # The number of records and batches without a key so far.
+        self._turn = 0
+        # Whether it has taken a record with a null.
+        self._has_nulls = False
         # How many records were acknowledged when the producer last took a new identity; None: never.
         self._begun_anew_at: int | None = None
         # The window's next sequence when the caller last yielded to the event loop.
@@ -154,14 +166,16 @@ class Producer:
 
     async def produce(
         self,
-        value: bytes,
+        value: bytes | None,
         *,
         key: bytes | None = None,
         headers: GivenHeaders = (),
         partition: int | None = None,
+        timestamp_ms: int | None = None,
     ) -> asyncio.Future[int]:
         """Take a record, and return a future of its offset.  Waits only while the memory is full.
 
+        value: None, with a key, writes a tombstone.  timestamp_ms: the record's time; None: the leader's.
         partition: None: the key chooses it; a record without a key goes to any.  `partition_of(offset)` returns the partition.
         Records of a partition keep the order of the calls.  The future raises OutcomeUnknown if the log may hold the record, and another
         error if it does not.  You need not await it: `flush` and `close` raise the first failure too.
@@ -171,15 +185,16 @@ class Producer:
             await self._wait_for_room()
         elif self._window.next_sequence != self._noticed_sequence:
             await self._let_send()
-        return self._take(value, key, headers, partition)
+        return self._take(value, key, headers, partition, timestamp_ms)
 
     def produce_nowait(
         self,
-        value: bytes,
+        value: bytes | None,
         *,
         key: bytes | None = None,
         headers: GivenHeaders = (),
         partition: int | None = None,
+        timestamp_ms: int | None = None,
     ) -> asyncio.Future[int]:
         """Take a record like `produce`, but never wait: raises Overloaded, without taking the record, while the memory is full."""
         if self._window.has_no_memory:
@@ -188,7 +203,7 @@ class Producer:
                 queue="bytes of this producer that are not acknowledged",
                 limit=self._limits.memory_size_max,
             )
-        return self._take(value, key, headers, partition)
+        return self._take(value, key, headers, partition, timestamp_ms)
 
     async def produce_many(self, values: Iterable[bytes]) -> None:
         """Take records without keys and headers, in order.  Waits while the memory is full.
@@ -206,40 +221,50 @@ class Producer:
             elif window.next_sequence != self._noticed_sequence:
                 await self._let_send()
                 self.check_working()
-            # Checked first, so that an invalid value changes no state.
-            record = bytes_of(value)
+            record, form = value, PLAIN
+            if type(value) is not bytes:
+                # Checked first, so that an invalid value changes no state.
+                (record,), form = stored_form((value,))
             if window.record_count == window.acknowledged_count:
                 self._begin()
             # Saves a call for each record of a topic with one partition: there may be a million in a second.
-            partition = 0 if self._partition_count == 1 else self._choose(None, None, len(record))
-            if window.add(record, 0, None, partition):
+            partition = 0 if self._partition_count == 1 else self._choose(None, None)
+            if window.add(record, form, None, partition):
                 self._begin_block()
 
     async def produce_batch(
-        self, records: Sequence[bytes | NewRecord], *, partition: int | None = None
+        self,
+        records: Sequence[bytes | NewRecord],
+        *,
+        partition: int | None = None,
+        timestamps_ms: Sequence[int] | None = None,
     ) -> asyncio.Future[range]:
         """Take records as one batch: the log gets all of them, with consecutive offsets, or none.
 
-        partition: None: the keys choose it; records without keys go to any.
+        partition: None: the keys choose it; records without keys go to any.  timestamps_ms: the time of each record; None: the leader's.
         Returns a future of the offsets, which raises the same errors as that of `produce`.  Waits only while the memory is full.
         Raises InvalidRequest without records, for keys of different partitions, and for several records of more than 4 MiB in total,
         counting 8 bytes extra for each.
         """
         records = tuple(several(records))
-        values, attributes = stored_form(records)
+        times = [] if timestamps_ms is None else [record_time(each) for each in timestamps_ms]
+        if timestamps_ms is not None and (len(times) != len(records) or NO_TIME in times):
+            problem = f"must have a time for each of the {len(records)} records, or be None"
+            raise InvalidRequest("timestamps_ms", problem)
+        values, form = stored_form(records, times)
         size = sum(map(len, values)) + PREFIX_SIZE * len(values)
         if not values or (size > BATCH_SIZE_MAX and len(values) > 1):
             problem = f"{len(values)} records of {size} bytes: a batch is one record or more, and at most {BATCH_SIZE_MAX} bytes"
             raise InvalidRequest("records", problem)
         if self._partition_count > 1 or partition:
-            partition = self._choose_for_all(records, partition, size)
+            partition = self._choose_for_all(records, partition)
         if self._window.is_full:
             await self._wait_for_room()
         self.check_working()
         if not len(self._window):
             self._begin()
         offsets: asyncio.Future[range] = self._loop.create_future()
-        self._window.add_batch(values, attributes, offsets, partition or 0)
+        self._window.add_batch(values, form, offsets, partition or 0)
         self._begin_block()
         return offsets
 
@@ -305,8 +330,8 @@ class Producer:
         if self._window.has_unsent:
             await asyncio.sleep(0)
 
-    def _choose(self, key: bytes | None, partition: int | None, size: int) -> int:
-        """Return the partition of a record.  partition: the caller's choice, or None.  size: of the record, in bytes."""
+    def _choose(self, key: bytes | None, partition: int | None) -> int:
+        """Return the partition of a record.  partition: the caller's choice, or None."""
         partition = self._partition if partition is None else partition
         if partition is not None:
             if not 0 <= partition < self._partition_count:
@@ -317,41 +342,53 @@ class Producer:
             return partition
         if key is not None:
             return partition_of_key(key, self._partition_count)
-        if not self._window.gathers(self._turn % self._partition_count, size):
-            # The next batch goes to another partition.  The last one is cut, so records without a key are sent in the order of the calls.
-            self._turn += 1
-        return self._turn % self._partition_count
+        self._turn += 1
+        return partition_in_turn(self.producer_id, self._turn, self._partition_count)
 
-    def _choose_for_all(
-        self, records: Sequence[bytes | NewRecord], partition: int | None, size: int
-    ) -> int:
+    def _choose_for_all(self, records: Sequence[bytes | NewRecord], partition: int | None) -> int:
         """Return the common partition of the records, or raise InvalidRequest."""
         keys = {key_of(each.key) for each in records if isinstance(each, NewRecord)} - {None}
-        partitions = {self._choose(key, partition, size) for key in keys}
+        partitions = {self._choose(key, partition) for key in keys}
         if len(partitions) > 1:
             problem = (
                 "their keys belong to several partitions: name one, or produce them by themselves"
             )
             raise InvalidRequest("records", problem)
-        return partitions.pop() if partitions else self._choose(None, partition, size)
+        return partitions.pop() if partitions else self._choose(None, partition)
 
     def _take(
-        self, value: bytes, key: bytes | None, headers: GivenHeaders, partition: int | None
+        self,
+        value: bytes | None,
+        key: bytes | None,
+        headers: GivenHeaders,
+        partition: int | None,
+        timestamp_ms: int | None,
     ) -> asyncio.Future[int]:
         if self.failure is not None or self.is_closed:
             self.check_working()
-        attributes = 0
-        if key is None and not headers:
-            record = bytes_of(value)
-        else:
-            record, attributes = structured(value, key, headers), ATTRIBUTE_STRUCTURED
-        if partition is not None or self._partition_count > 1:
-            partition = self._choose(key_of(key), partition, len(record))
         window = self._window
+        if key is not None:
+            key = key_of(key)
+        if partition is not None or self._partition_count > 1:
+            partition = self._choose(key, partition)
+        # Values join an open block with tombstones.  Otherwise each change between the two would cut a block.
+        is_joining = self._has_nulls and window.open_form(partition or 0) == NULLABLE
+        if type(value) is bytes and not headers and timestamp_ms is None and not is_joining:
+            # The usual records skip the general checks: there may be half a million in a second.
+            record, form = (
+                (value, PLAIN) if key is None else (structured(value, key, ()), STRUCTURED)
+            )
+        else:
+            given, timestamp_ms = checked(value, key, headers), record_time(timestamp_ms)
+            form = form_of(given, timestamp_ms)
+            if is_joining and timestamp_ms == NO_TIME:
+                form = NULLABLE
+            self._has_nulls = self._has_nulls or form == NULLABLE
+            record = encoded(given, form, timestamp_ms)
         if window.record_count == window.acknowledged_count:
             self._begin()
         offset: asyncio.Future[int] = self._loop.create_future()
-        if window.add(record, attributes, offset, partition or 0):
+        if window.add(record, form, offset, partition or 0):
             self._begin_block()
         return offset
 
@@ -568,7 +605,7 @@ class Producer:
 
         Raises the first refusal as soon as the blocks of all other partitions are answered, and AnswerInvalid for an impossible answer.
         """
-        refusal = error_from_message(answer.error) if answer.HasField("error") else None
+        refusal = refusal_of(answer.error) if answer.HasField("error") else None
         topic, base_offset = self.topic or DEFAULT_TOPIC, answer.base_offset
         if not self._window.unanswered_count:
             problem = "was acknowledged more often than it was written to"
@@ -622,8 +659,11 @@ class Producer:
         blocks = self._window.take_all()
         numbers = (block.number for block in blocks)
         self._complete_count = min(numbers, default=self._window.acknowledged_count)
+        # An earlier leader with another clock may have accepted a time that this one refuses.
+        is_about_time = isinstance(error, InvalidRequest) and error.field == "timestamp_ms"
+        is_never_written = isinstance(error, NEVER_WRITTEN) and not is_about_time
         for index, block in enumerate(blocks):
-            is_refused = isinstance(error, NEVER_WRITTEN) and block.partition == blocks[0].partition
+            is_refused = is_never_written and block.partition == blocks[0].partition
             if block.may_be_written and not is_refused:
                 self.in_doubt_count += block.record_count
                 outcome: DistlogError = OutcomeUnknown(cause=str(error))

@@ -9,29 +9,99 @@ from itertools import repeat
 from google.protobuf.message import DecodeError
 
 from distlog.api.log.v1 import log_pb2
+from distlog.api.status import error_from_message
 from distlog.block import ATTRIBUTE_STRUCTURED, Block
-from distlog.client.arguments import bytes_of, header_pairs, key_of
-from distlog.client.values import GivenHeaders, NewRecord, Record
-from distlog.errors import InvalidRequest
-from distlog.kafka_batches.packing import PACKERS, packed
+from distlog.client.arguments import header_pairs, key_of, value_of
+from distlog.client.values import NULL, GivenHeaders, NewRecord, Record
+from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
+from distlog.kafka_batches.packing import NO_TIME, PACKERS, kafka_block, loose_record, packed
+
+# The forms of a record before it joins a block.  The records of a block have the same one.  A higher form keeps more.
+PLAIN, STRUCTURED = 0, ATTRIBUTE_STRUCTURED
+# Records of a Kafka batch, which alone keeps nulls and times: with the leader's time, and with their own.
+NULLABLE, TIMED = 2, 3
+
+# How the released versions refuse what they cannot store: a Kafka batch (0.1), one with times (0.2), and a request without a block.
+OLDER_REFUSALS = (
+    "unknown attributes 0x2",
+    "a Kafka batch has neither times",
+    "shorter than its header",
+)
 
 
-def structured(value: bytes, key: bytes | None = None, headers: GivenHeaders = ()) -> bytes:
-    """Return the stored form of a record in a block with ATTRIBUTE_STRUCTURED."""
-    record = log_pb2.Record(value=bytes_of(value), key=key_of(key))
-    for name, content in header_pairs(headers):
-        record.headers.add(name=name, value=content)
+def form_of(record: NewRecord, timestamp_ms: int = NO_TIME) -> int:
+    """Return the simplest form that keeps all of a checked record."""
+    value, key, headers = record
+    if timestamp_ms != NO_TIME:
+        return TIMED
+    if value is NULL or (headers and any(content is NULL for _, content in header_pairs(headers))):
+        return NULLABLE
+    return PLAIN if key is None and not headers else STRUCTURED
+
+
+def checked(value: object, key: object = None, headers: GivenHeaders = ()) -> NewRecord:
+    """Return an immutable record, with NULL for None.  Raises TypeError and InvalidRequest."""
+    pairs = tuple(header_pairs(headers)) if headers else ()
+    return NewRecord(value_of(value, key), key_of(key), pairs)
+
+
+def encoded(record: NewRecord, form: int, timestamp_ms: int = NO_TIME) -> bytes:
+    """Return a checked record in a form that keeps all of it."""
+    value, key, headers = record
+    if form == PLAIN:
+        return value or b""
+    if form == STRUCTURED:
+        return structured(value or b"", key, headers)
+    pairs = [(name, None if each is NULL else each) for name, each in header_pairs(headers)]
+    return loose_record(None if value is NULL else value, key, pairs, timestamp_ms)
+
+
+def structured(value: bytes, key: bytes | None, headers: GivenHeaders) -> bytes:
+    """Return a checked record without nulls in the form STRUCTURED."""
+    record = log_pb2.Record(value=value, key=key)
+    if headers:
+        for name, content in header_pairs(headers):
+            record.headers.add(name=name, value=content)
     data: bytes = record.SerializeToString()
     return data
 
 
-def stored_form(records: Sequence[bytes | NewRecord]) -> tuple[list[bytes], int]:
-    """Return the stored form of records for one block, and the block's attributes."""
-    plain = [bytes_of(record) for record in records if not isinstance(record, NewRecord)]
-    if len(plain) == len(records):
-        return plain, 0
-    given = (each if isinstance(each, NewRecord) else NewRecord(each) for each in records)
-    return [structured(*each) for each in given], ATTRIBUTE_STRUCTURED
+def stored_form(
+    records: Sequence[bytes | NewRecord], timestamps_ms: Sequence[int] = ()
+) -> tuple[list[bytes], int]:
+    """Return the records of one block in their common form, and that form.  timestamps_ms: one time for each record, or none."""
+    plain = [record for record in records if type(record) is bytes]
+    if len(plain) == len(records) and not timestamps_ms:
+        return plain, PLAIN
+    given = [checked(*each) if isinstance(each, NewRecord) else checked(each) for each in records]
+    form = TIMED if timestamps_ms else max(map(form_of, given))
+    return list(map(encoded, given, repeat(form), timestamps_ms or repeat(NO_TIME))), form
+
+
+def block_of(records: Sequence[bytes], form: int) -> Block:
+    """Return records of one form as a block."""
+    return kafka_block(records) if form in (NULLABLE, TIMED) else Block.from_records(records, form)
+
+
+def message_of(record: NewRecord, timestamp_ms: int) -> log_pb2.NewRecord:
+    """Return a checked record for `ProduceBatchRequest.records`."""
+    value, key, headers = record
+    message = log_pb2.NewRecord(
+        key=key, value=value, is_null=value is NULL, timestamp_ms=timestamp_ms
+    )
+    for name, content in header_pairs(headers):
+        message.headers.add(name=name, value=content, is_null=content is NULL)
+    return message
+
+
+def refusal_of(message: log_pb2.Error) -> DistlogError:
+    """Return the error in the response to a block: UpgradeNeeded if the leader is too old for its records."""
+    error = error_from_message(message)
+    is_about_block = isinstance(error, InvalidRequest) and error.field == "block"
+    if is_about_block and any(words in str(error) for words in OLDER_REFUSALS):
+        feature = "Null values and records with their own time"
+        return UpgradeNeeded(feature, "the leader (an older version)")
+    return error
 
 
 def packer(compression: object) -> Callable[[Block], Block]:

@@ -1,7 +1,7 @@
 """`Client.produce`: concurrent callers share blocks, and each gets the outcome of its own record.
 
     produce -> waiting --(the previous round is answered)--> one block for each partition -> the stream to the leader
-            -> a large record, or one with an expected offset -> a Produce call of its own
+            -> a large record, or one with an expected offset -> a call of its own
 
 A round sends all waiting records.  For a node, sixteen calls cost nearly sixteen times as much as one call, but a block of sixteen records
 costs hardly more than a block of one.  Clients usually send again as soon as they are answered, so the next round has all of them.
@@ -16,6 +16,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from operator import attrgetter
 
@@ -24,13 +25,20 @@ import grpc.aio
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
-from distlog.api.status import error_from_message
 from distlog.block import Block
 from distlog.client.arguments import header_pairs
 from distlog.client.attempts import RETRIED, Deadline, read_error
 from distlog.client.identities import Delivery, IdentityPool
 from distlog.client.partitioning import KnownPartitions
-from distlog.client.records import stored_form
+from distlog.client.records import (
+    PLAIN,
+    STRUCTURED,
+    block_of,
+    encoded,
+    form_of,
+    message_of,
+    refusal_of,
+)
 from distlog.client.routing import RemoteNode, Routing
 from distlog.client.streams import ProduceStream
 from distlog.client.traced import attempt, attempted, begin_send, sent
@@ -45,12 +53,13 @@ from distlog.errors import (
     RecordTooLarge,
     UpgradeNeeded,
 )
+from distlog.kafka_batches.packing import NO_TIME
 from distlog.tracing.spans import NO_TRACER, Span, Tracer
 
 logger = logging.getLogger(__name__)
 
 # Refusals that a single record of a block can cause.
-OF_ONE_RECORD = (InvalidRequest, RecordTooLarge)
+OF_ONE_RECORD = (InvalidRequest, RecordTooLarge, UpgradeNeeded)
 # Larger records are sent one at a time: sixteen records of the largest size would take half a gigabyte on the leader.
 LARGE_SIZE_MIN = 4 << 20
 # Nodes that support this cluster level check the expected offset.
@@ -73,6 +82,9 @@ class Call:
     partition: int | None
     deadline: Deadline
     offset: asyncio.Future[int]
+    timestamp_ms: int
+    # The simplest form that keeps all of the record.
+    form: int
     span: Span | None = None
 
 
@@ -111,18 +123,22 @@ class SingleRecords:
         partition: int | None,
         deadline: Deadline,
         expected_offset: int | None = None,
+        timestamp_ms: int = NO_TIME,
     ) -> Awaitable[int]:
-        """Write a record; return an awaitable of its offset, which must be awaited at once.
+        """Write a checked record; return an awaitable of its offset, which must be awaited at once.
 
         expected_offset: the only offset that the record may get; otherwise it raises OffsetMismatch.
         Raises OutcomeUnknown if the log may hold the record at the deadline; after any other error it does not.
         """
-        size = len(record.value)
+        size = len(record.value or b"")
         if record.key is not None or record.headers:
             size += len(record.key or b"")
             size += sum(len(name) + len(value) for name, value in header_pairs(record.headers))
         offset: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        call = Call(topic or DEFAULT_TOPIC, record, size, partition, deadline, offset)
+        form = form_of(record, timestamp_ms)
+        call = Call(
+            topic or DEFAULT_TOPIC, record, size, partition, deadline, offset, timestamp_ms, form
+        )
         if self._tracer.is_on:
             call.span = begin_send(self._tracer, topic, self._tracer.parent_here())
         if size > ALONE_SIZE_MIN or expected_offset is not None:
@@ -191,24 +207,15 @@ class SingleRecords:
         self._begin_rounds()
 
     def _take_round(self) -> list[SharedBlock]:
-        """Take at most one block for each partition; leave the remaining records waiting."""
-        found: dict[tuple[str, int], list[Call]] = {}
-        sizes: dict[tuple[str, int], int] = {}
-        # The partition of this round's records without a key, by topic.
-        partitions: dict[str, int] = {}
+        """Take one block for each partition, and one more for records with times; leave the remaining records waiting."""
+        found: dict[tuple[str, int, bool], list[Call]] = {}
+        sizes: dict[tuple[str, int, bool], int] = {}
         waiting, self._waiting = self._waiting, deque()
         for call in waiting:
             if call.offset.done():
                 # The caller was cancelled.
                 continue
-            topic, partition = call.topic, call.partition
-            if partition is None and call.record.key is not None:
-                partition = self.partitions.choose(topic, call.record.key)
-            elif partition is None:
-                if topic not in partitions:
-                    partitions[topic] = self.partitions.choose(topic, None)
-                partition = partitions[topic]
-            log = (topic, partition)
+            log = (call.topic, self._partition(call), call.timestamp_ms != NO_TIME)
             calls = found.setdefault(log, [])
             size = sizes.get(log, 0) + call.size
             if calls and (size > BATCH_SIZE or len(calls) == BATCH_RECORD_COUNT):
@@ -216,14 +223,16 @@ class SingleRecords:
                 continue
             calls.append(call)
             sizes[log] = size
-        return [self._block(*log, calls) for log, calls in found.items()]
+        return [self._block(*log[:2], calls) for log, calls in found.items()]
+
+    def _partition(self, call: Call) -> int:
+        if call.partition is not None:
+            return call.partition
+        producer_id = self._identities.first_producer_id
+        return self.partitions.choose(call.topic, call.record.key, producer_id)
 
     def _block(self, topic: str, partition: int, calls: list[Call]) -> SharedBlock:
-        records = [
-            call.record if call.record.key is not None or call.record.headers else call.record.value
-            for call in calls
-        ]
-        block = Block.from_records(*stored_form(records))
+        block = _block_of(calls)
         request = log_pb2.ProduceBatchRequest(topic=topic, partition=partition)
         if any(call.partition is None for call in calls):
             request.partition_count = self.partitions.count(topic)
@@ -256,11 +265,7 @@ class SingleRecords:
             if stream is not None:
                 stream.cancel()
             stream = self._stream = ProduceStream(node)
-        data = large_field.join(request.SerializeToString(), BLOCK_FIELD, *block.parts())
-        answer = await stream.call(data, timeout_s)
-        if answer.HasField("error"):
-            raise error_from_message(answer.error)
-        return answer
+        return await _exchange(stream, request, block, timeout_s)
 
     async def _send(self, block: SharedBlock) -> None:
         """Deliver a block and settle its calls.  On return each call has its outcome, waits for another round, or the block stays."""
@@ -326,32 +331,36 @@ class SingleRecords:
                 call.offset.set_result(offset)
 
     async def _produce_alone(self, call: Call, expected_offset: int | None = None) -> int:
-        """Write a record with a Produce call of its own; return its offset."""
+        """Write a record with a call of its own; return its offset."""
+        deliver = self._deliver if call.form in (PLAIN, STRUCTURED) else self._deliver_as_batch
+        while True:
+            async with self._large_turn if call.size >= LARGE_SIZE_MIN else nullcontext():
+                count = 0 if call.partition is not None else self.partitions.count(call.topic)
+                if count > 1 and call.record.key is None and expected_offset is not None:
+                    problem = f"{call.topic} has {count} partitions, each with offsets of its own: name one, or give a key"
+                    raise InvalidRequest("expected_offset", problem)
+                try:
+                    return await deliver(call, count, expected_offset)
+                except PartitionCountChanged as error:
+                    if error.partition_count == count or not call.deadline.allows():
+                        raise
+                    self.partitions.learn(call.topic, error.partition_count)
+
+    async def _deliver(self, call: Call, partition_count: int, expected_offset: int | None) -> int:
+        """Write a record by Produce; return its offset."""
         value, key, headers = call.record
         request = log_pb2.ProduceRequest(
-            record=value, topic=call.topic, key=key, expected_offset=expected_offset
+            record=value,
+            topic=call.topic,
+            key=key,
+            partition=self._partition(call),
+            partition_count=partition_count,
+            expected_offset=expected_offset,
         )
         for name, content in header_pairs(headers):
             request.headers.add(name=name, value=content)
-        if call.partition is not None:
-            request.partition = call.partition
-            return await self._deliver(request, call)
-        while True:
-            partition_count = request.partition_count = self.partitions.count(call.topic)
-            if partition_count > 1 and key is None and expected_offset is not None:
-                problem = f"{call.topic} has {partition_count} partitions, each with offsets of its own: name one, or give a key"
-                raise InvalidRequest("expected_offset", problem)
-            request.partition = self.partitions.choose(call.topic, key)
-            try:
-                return await self._deliver(request, call)
-            except PartitionCountChanged as error:
-                if error.partition_count == partition_count or not call.deadline.allows():
-                    raise
-                self.partitions.learn(call.topic, error.partition_count)
-
-    async def _deliver(self, request: log_pb2.ProduceRequest, call: Call) -> int:
         metadata = size_metadata(request.ByteSize())
-        is_conditional = request.HasField("expected_offset")
+        is_conditional = expected_offset is not None
 
         async def send(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceResponse:
             if is_conditional and not self._has_conditions:
@@ -361,15 +370,55 @@ class SingleRecords:
             )
             return answer
 
-        delivery = Delivery(request, send, call.deadline, call.span)
-        if len(request.record) >= LARGE_SIZE_MIN:
-            async with self._large_turn:
-                answer = await self._identities.deliver(delivery)
-        else:
-            answer = await self._identities.deliver(delivery)
+        answer = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
         # A node checked the offset, so no older version can become a member from now on.
         self._has_conditions = self._has_conditions or is_conditional
         return offset_in(answer.partition)(answer.offset)
+
+    async def _deliver_as_batch(
+        self, call: Call, partition_count: int, expected_offset: int | None
+    ) -> int:
+        """Write a record with a null or a time, which Produce cannot carry, on a stream of its own; return its offset."""
+        request = log_pb2.ProduceBatchRequest(
+            topic=call.topic, partition=self._partition(call), partition_count=partition_count
+        )
+        block = _block_of([call]) if expected_offset is None else None
+        if expected_offset is not None:
+            request.records.append(message_of(call.record, call.timestamp_ms))
+            request.expected_offset = expected_offset
+        if call.span is not None:
+            request.traceparent = call.span.traceparent
+
+        async def send(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceBatchResponse:
+            stream = ProduceStream(node)
+            try:
+                return await _exchange(stream, request, block, timeout_s)
+            finally:
+                stream.cancel()
+
+        answer = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
+        return offset_in(answer.partition)(answer.base_offset)
+
+
+def _block_of(calls: Sequence[Call]) -> Block:
+    """Return the records of calls as a block.  All of them have a time, or none has."""
+    form = max([call.form for call in calls])
+    return block_of([encoded(call.record, form, call.timestamp_ms) for call in calls], form)
+
+
+async def _exchange(
+    stream: ProduceStream,
+    request: log_pb2.ProduceBatchRequest,
+    block: Block | None,
+    timeout_s: float,
+) -> log_pb2.ProduceBatchResponse:
+    """Send a request with its block; return the response, or raise the refusal that it contains."""
+    parts = () if block is None else block.parts()
+    data = large_field.join(request.SerializeToString(), BLOCK_FIELD, *parts)
+    answer = await stream.call(data, timeout_s)
+    if answer.HasField("error"):
+        raise refusal_of(answer.error)
+    return answer
 
 
 async def _require_conditions(node: RemoteNode, timeout_s: float) -> None:

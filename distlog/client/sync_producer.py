@@ -16,10 +16,11 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar
 
-from distlog.client.arguments import bytes_of, header_pairs, key_of, optional_number, several
+from distlog.client.arguments import bytes_of, optional_number, record_time, several
 from distlog.client.loop_thread import LoopThread
 from distlog.client.producer import Producer, is_orderly
-from distlog.client.values import GivenHeaders, Headers, NewRecord
+from distlog.client.records import checked
+from distlog.client.values import GivenHeaders, NewRecord
 from distlog.client.window import RECORD_COST
 from distlog.errors import DistlogError, Overloaded
 
@@ -37,15 +38,14 @@ CHUNK_COUNT, CHUNK_SIZE = 1000, 1 << 20
 class _Given(NamedTuple):
     """A record that the event loop has not taken yet, with the future of its offset."""
 
-    value: bytes
-    key: bytes | None
-    headers: Headers
+    record: NewRecord
     partition: int | None
+    timestamp_ms: int | None
     offset: Future[int]
 
     @property
     def cost(self) -> int:
-        return len(self.value) + RECORD_COST
+        return len(self.record.value or b"") + RECORD_COST
 
 
 class SyncProducer:
@@ -126,31 +126,33 @@ class SyncProducer:
 
     def produce(
         self,
-        value: bytes,
+        value: bytes | None,
         *,
         key: bytes | None = None,
         headers: GivenHeaders = (),
         partition: int | None = None,
+        timestamp_ms: int | None = None,
     ) -> Future[int]:
         """Take a record, and return a future of its offset; see `Producer.produce`.  Waits only while the memory is full."""
-        offset = self._give(value, key, headers, partition)
+        offset = self._give(checked(value, key, headers), partition, timestamp_ms)
         if self._given_size >= GIVEN_SIZE_MAX:
             self._thread.run(self.taken())
         return offset
 
     def produce_nowait(
         self,
-        value: bytes,
+        value: bytes | None,
         *,
         key: bytes | None = None,
         headers: GivenHeaders = (),
         partition: int | None = None,
+        timestamp_ms: int | None = None,
     ) -> Future[int]:
         """Take a record like `produce`, but never wait: raises Overloaded, without taking the record, while the memory is full."""
         if self._given_size >= GIVEN_SIZE_MAX:
             self._producer.check_working()
             raise Overloaded(queue="bytes given to this producer", limit=GIVEN_SIZE_MAX)
-        return self._give(value, key, headers, partition)
+        return self._give(checked(value, key, headers), partition, timestamp_ms)
 
     def produce_many(self, values: Iterable[bytes]) -> None:
         """Take records without keys and headers, in order; see `Producer.produce_many`.  Waits while the memory is full."""
@@ -158,10 +160,14 @@ class SyncProducer:
             self._thread.run(self._take_many(chunk))
 
     def produce_batch(
-        self, records: Sequence[bytes | NewRecord], *, partition: int | None = None
+        self,
+        records: Sequence[bytes | NewRecord],
+        *,
+        partition: int | None = None,
+        timestamps_ms: Sequence[int] | None = None,
     ) -> Future[range]:
         """Take records as one batch, and return a future of their offsets; see `Producer.produce_batch`."""
-        return self._thread.run(self._take_batch(records, partition))
+        return self._thread.run(self._take_batch(records, partition, timestamps_ms))
 
     def flush(self) -> None:
         """Wait until all records are acknowledged.  Raises the error that stopped the producer, if any."""
@@ -193,15 +199,14 @@ class SyncProducer:
             self._thread.run(self.give_up())
 
     def _give(
-        self, value: bytes, key: bytes | None, headers: GivenHeaders, partition: int | None
+        self, record: NewRecord, partition: int | None, timestamp_ms: int | None
     ) -> Future[int]:
+        """record: a copy, because the caller may change its arguments before the event loop takes it."""
         self._producer.check_working()
-        # Copies, because the caller may change its arguments before the event loop takes the record.
         given = _Given(
-            bytes_of(value),
-            key_of(key),
-            tuple(header_pairs(headers)) if headers else (),
+            record,
             optional_number("partition", partition),
+            None if timestamp_ms is None else record_time(timestamp_ms),
             Future(),
         )
         with self._lock:
@@ -234,12 +239,12 @@ class SyncProducer:
                 given.set_result(None)
 
     async def _take(self, given: _Given) -> None:
-        value, key, headers, partition, told = given
+        (value, key, headers), partition, timestamp_ms, told = given
         if not told.set_running_or_notify_cancel():
             return
         try:
             offset = await self._producer.produce(
-                value, key=key, headers=headers, partition=partition
+                value, key=key, headers=headers, partition=partition, timestamp_ms=timestamp_ms
             )
         except Exception as error:
             told.set_exception(error)
@@ -265,10 +270,15 @@ class SyncProducer:
         await self._producer.produce_many(values)
 
     async def _take_batch(
-        self, records: Sequence[bytes | NewRecord], partition: int | None
+        self,
+        records: Sequence[bytes | NewRecord],
+        partition: int | None,
+        timestamps_ms: Sequence[int] | None,
     ) -> Future[range]:
         await self.taken()
-        offsets = await self._producer.produce_batch(records, partition=partition)
+        offsets = await self._producer.produce_batch(
+            records, partition=partition, timestamps_ms=timestamps_ms
+        )
         told: Future[range] = Future()
         told.set_running_or_notify_cancel()
         offsets.add_done_callback(partial(_tell, told))

@@ -11,8 +11,8 @@ from typing import NamedTuple
 DEFAULT_TOPIC = "default"
 # Pairs of name and value.  Names may repeat, and the order is kept.
 Headers = tuple[tuple[str, bytes], ...]
-# Headers as a program may pass them.
-GivenHeaders = Iterable[tuple[str, bytes]] | Mapping[str, bytes]
+# Headers as a program may pass them.  None is a null value.
+GivenHeaders = Iterable[tuple[str, bytes | None]] | Mapping[str, bytes | None]
 
 
 class Offset(int):
@@ -46,7 +46,11 @@ def partition_of(offset: int) -> int:
 
 
 class NullValue(bytes):
-    """The empty value of a tombstone: a Kafka producer wrote null instead of a value, to delete the record's key."""
+    """A null value of a record or a header.  It equals b"", and producers write it as null again."""
+
+    def __reduce__(self) -> str:
+        # `value is NULL` holds after pickling and copying, too.
+        return "NULL"
 
 
 NULL = NullValue()
@@ -55,7 +59,8 @@ NULL = NullValue()
 class NewRecord(NamedTuple):
     """A record to write, with a key or headers."""
 
-    value: bytes
+    # None, with a key: a tombstone.
+    value: bytes | None
     key: bytes | None = None
     headers: GivenHeaders = ()
 
@@ -68,8 +73,7 @@ class Record(NamedTuple):
     # None: the record has no key.  An empty key is something else.
     key: bytes | None
     headers: Headers
-    # When the leader appended it, in milliseconds since the Unix epoch.  Never decreases in a partition.  Kafka producers set their own
-    # times, or -1.
+    # Milliseconds since the Unix epoch: the time that its producer gave it, or else when the leader took it.  Kafka producers may give -1.
     timestamp_ms: int
 
     @property
@@ -83,7 +87,7 @@ class Record(NamedTuple):
 
     @property
     def is_null(self) -> bool:
-        """Whether this is a tombstone: a Kafka producer wrote null instead of a value."""
+        """Whether this is a tombstone: its value is null, not empty."""
         return isinstance(self.value, NullValue)
 
 

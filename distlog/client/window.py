@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.block import PREFIX_SIZE, Block
+from distlog.client.records import block_of
 from distlog.client.traced import begin_send
 from distlog.client.values import offset_in
 from distlog.errors import InvalidRequest
@@ -117,9 +118,9 @@ class ProducerPace:
 
 @dataclass(slots=True, eq=False)
 class OpenBlock:
-    """Records that will become one block.  All have the same attributes."""
+    """Records that will become one block.  All have the same form (see `records`)."""
 
-    attributes: int
+    form: int
     # The number of records produced before its first one.
     number: int
     records: list[bytes] = field(default_factory=list)
@@ -247,24 +248,23 @@ class Window:
     def add(
         self,
         record: bytes,
-        attributes: int = 0,
+        form: int = 0,
         waiter: asyncio.Future[int] | None = None,
         partition: int = 0,
     ) -> bool:
         """Add a record in its stored form.  Return whether this began or cut a block, so that the producer must look for work."""
         size = len(record) + PREFIX_SIZE
+        if size > ALONE_SIZE_MIN:
+            # If the record is refused as too large, all earlier ones were sent before it.
+            self.cut()
         is_new = partition not in self._open
         if not is_new:
             block = self._open[partition]
-            if (
-                block.attributes != attributes
-                or block.size + size > self._pace.batch_size
-                or size > ALONE_SIZE_MIN
-            ):
+            if block.form != form or block.size + size > self._pace.batch_size:
                 self._cut(partition)
                 is_new = True
         if is_new:
-            block = self._open[partition] = OpenBlock(attributes, self.record_count)
+            block = self._open[partition] = OpenBlock(form, self.record_count)
             if self._tracer.is_on:
                 block.span = self._begin_span()
         if waiter is not None:
@@ -285,14 +285,14 @@ class Window:
     def add_batch(
         self,
         records: Sequence[bytes],
-        attributes: int,
+        form: int,
         waiter: asyncio.Future[range],
         partition: int = 0,
     ) -> None:
         """Add records as one block, regardless of the limits for blocks."""
         if partition in self._open:
             self._cut(partition)
-        block = Block.from_records(records, attributes)
+        block = block_of(records, form)
         cost = block.size + RECORD_COST * len(records)
         self._cost += cost
         number = self.record_count
@@ -300,13 +300,10 @@ class Window:
         span = self._begin_span() if self._tracer.is_on else None
         self._append(partition, number, block, cost, (), waiter, span)
 
-    def gathers(self, partition: int, size: int) -> bool:
-        """Return whether a record of `size` bytes can join the open block of a partition.  Cuts a block without room for it."""
+    def open_form(self, partition: int) -> int | None:
+        """Return the form of the records in the open block of a partition; None if there is no such block."""
         block = self._open.get(partition)
-        if block is not None and block.size + size + PREFIX_SIZE > self._pace.batch_size:
-            self._cut(partition)
-            return False
-        return block is not None
+        return None if block is None else block.form
 
     def _begin_span(self) -> Span | None:
         return begin_send(self._tracer, self._topic, self._tracer.parent_here())
@@ -320,7 +317,7 @@ class Window:
 
     def _cut(self, partition: int) -> None:
         opened = self._open.pop(partition)
-        block = Block.from_records(opened.records, opened.attributes)
+        block = block_of(opened.records, opened.form)
         cost = opened.size + RECORD_COST * len(opened.records)
         self._append(partition, opened.number, block, cost, opened.waiters, None, opened.span)
 

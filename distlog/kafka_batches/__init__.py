@@ -8,7 +8,7 @@
     header      the 61 bytes before the records        refusals    why a batch is refused, each with Kafka's error code
     records     the format of a record, one by one     columns     the same for many records at once
     unpacking   gzip, snappy, lz4 and zstd             encoding    records as an uncompressed batch
-    packing     blocks of distlog's own clients as compressed batches
+    packing     records of distlog's own clients as batches: compressed, with nulls or with times
 
 Everything here is a pure function of bytes, so it may run in any thread.
 

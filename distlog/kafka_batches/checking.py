@@ -31,7 +31,7 @@ from distlog.kafka_batches.header import (
     SIZE_START,
     TRANSACTIONAL,
 )
-from distlog.kafka_batches.records import ATTRIBUTES_MAX, NULL, read_records
+from distlog.kafka_batches.records import ATTRIBUTES_MAX, NULL, largest_record_size, read_records
 from distlog.kafka_batches.refusals import (
     BatchChanged,
     BatchFormatUnsupported,
@@ -68,6 +68,8 @@ class CheckedBatch(NamedTuple):
     producer_id: int
     producer_epoch: int
     base_sequence: int
+    # The size of the largest record if it is above `record_size_max`; otherwise 0.
+    oversize: int = 0
 
 
 def is_large(*batches: bytes | memoryview) -> bool:
@@ -81,11 +83,16 @@ def is_large(*batches: bytes | memoryview) -> bool:
 
 
 def check_batch(
-    batch: bytes | memoryview, *, size_max: int, unpacked_size_max: int = UNPACKED_SIZE
+    batch: bytes | memoryview,
+    *,
+    size_max: int,
+    unpacked_size_max: int = UNPACKED_SIZE,
+    record_size_max: int = 0,
 ) -> CheckedBatch:
     """Check one batch as a producer sent it, records included.  Pure: it may run in any thread.
 
     size_max: bytes that the batch may have; unpacked_size_max: bytes that its records may have when they are decompressed.
+    record_size_max: a larger record is reported as `oversize`; 0: no limit.
     Raises a BatchRefused, and nothing else.
     """
     if len(batch) > size_max:
@@ -121,7 +128,13 @@ def check_batch(
     if greatest != greatest_timestamp:
         # Some clients write nothing here.  Searches by time need it, so the node corrects it, as Kafka's brokers do.
         batch = _with_greatest_timestamp(batch, greatest)
-    return CheckedBatch(batch, record_count, greatest, producer_id, producer_epoch, base_sequence)
+    oversize = 0
+    if record_size_max and len(data) - position > record_size_max:
+        largest = largest_record_size(data, position)
+        oversize = largest if largest > record_size_max else 0
+    return CheckedBatch(
+        batch, record_count, greatest, producer_id, producer_epoch, base_sequence, oversize
+    )
 
 
 def _check_attributes(attributes: int) -> None:

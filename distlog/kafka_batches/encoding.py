@@ -1,4 +1,4 @@
-"""Encodes records without their own times as a Kafka batch; see `records` for the format."""
+"""Encodes records as a Kafka batch; see `records` for the format."""
 
 from __future__ import annotations
 
@@ -30,11 +30,16 @@ def encode_batch(
     leader_epoch: int,
     timestamp_ms: int,
     attributes: int = 0,
+    greatest_delta_ms: int = 0,
 ) -> bytes:
-    """Return a batch of encoded records with the same time.  attributes: their compression."""
+    """Return a batch of encoded records.
+
+    timestamp_ms: the time that the records' timestamp deltas count from.  attributes: their compression.
+    """
     size = HEADER_SIZE - SIZE_START + len(records)
     first = (base_offset, size, leader_epoch, MAGIC)
-    last = (attributes, record_count - 1, timestamp_ms, timestamp_ms, -1, -1, -1, record_count)
+    greatest_ms = timestamp_ms + greatest_delta_ms
+    last = (attributes, record_count - 1, timestamp_ms, greatest_ms, -1, -1, -1, record_count)
     covered = HEADER.pack(*first, 0, *last)[ATTRIBUTES_POSITION:]
     crc = google_crc32c.extend(google_crc32c.value(covered), records)
     return HEADER.pack(*first, crc, *last) + records
@@ -75,17 +80,27 @@ def encode_record(
     index: int, value: bytes, key: bytes | None = None, headers: Sequence[tuple[str, bytes]] = ()
 ) -> bytes:
     """Return the record with offset delta `index`."""
-    key_size, key = (NULL, b"") if key is None else (_varint(len(key)), key)
-    parts = [b"\0\0", _varint(index), key_size, key, _varint(len(value)), value]
-    if headers:
-        fields = [field for name, content in headers for field in (name.encode(), content)]
-        parts.append(_varint(len(fields) // 2))
-        for field in fields:
-            parts += _varint(len(field)), field
-    else:
-        parts.append(b"\0")
-    body = b"".join(parts)
-    return _varint(len(body)) + body
+    return encode_placed(index, encode_fields(value, key, headers))
+
+
+def encode_fields(
+    value: bytes | None, key: bytes | None, headers: Sequence[tuple[str, bytes | None]]
+) -> bytes:
+    """Return the part of a record that does not depend on its batch: key, value and headers."""
+    parts = [NULL] if key is None else [_varint(len(key)), key]
+    parts += (NULL,) if value is None else (_varint(len(value)), value)
+    parts.append(_varint(len(headers)))
+    for name, content in headers:
+        encoded = name.encode()
+        parts += _varint(len(encoded)), encoded
+        parts += (NULL,) if content is None else (_varint(len(content)), content)
+    return b"".join(parts)
+
+
+def encode_placed(index: int, fields: bytes, delta_ms: int = 0) -> bytes:
+    """Return the record with offset delta `index`, a result of `encode_fields`, and a timestamp delta of 0 or more."""
+    head = b"\0" + _varint(delta_ms) + _varint(index)
+    return b"".join((_varint(len(head) + len(fields)), head, fields))
 
 
 # The same sizes and indexes come often.

@@ -59,6 +59,16 @@ def read_records(
     return records, position
 
 
+def largest_record_size(data: bytes | memoryview, position: int) -> int:
+    """Return the size of the largest of the well-formed records from `position` to the end."""
+    largest = 0
+    while position < len(data):
+        size, position = _varint(data, position)
+        position += size
+        largest = max(largest, size)
+    return largest
+
+
 def _read_record(
     data: bytes, position: int, number: int, base_offset: int, first_timestamp: int
 ) -> tuple[KafkaRecord, int]:
@@ -100,7 +110,7 @@ def _bytes(data: bytes, position: int, end: int) -> tuple[bytes | None, int]:
     return data[position : position + size], position + size
 
 
-def _varint(data: bytes, position: int, groups: int = SIZE_GROUPS) -> tuple[int, int]:
+def _varint(data: bytes | memoryview, position: int, groups: int = SIZE_GROUPS) -> tuple[int, int]:
     """Return the number at `position`, and its end."""
     octet = data[position]
     position += 1

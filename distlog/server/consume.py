@@ -449,6 +449,7 @@ def kafka_response(record: KafkaRecord, partition: int) -> log_pb2.ConsumeRespon
         headers=_headers(record),
         timestamp_ms=record.timestamp_ms,
         partition=partition,
+        is_null=record.value is None,
     )
 
 
@@ -469,4 +470,7 @@ def kafka_blocks(records: Sequence[KafkaRecord]) -> Iterator[tuple[Block, int]]:
 
 
 def _headers(record: KafkaRecord) -> list[log_pb2.Header]:
-    return [log_pb2.Header(name=name, value=value or b"") for name, value in record.headers]
+    return [
+        log_pb2.Header(name=name, value=value, is_null=value is None)
+        for name, value in record.headers
+    ]

@@ -34,13 +34,17 @@ from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import SMALL, told_size
 from distlog.api.status import CODES, message_of
-from distlog.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, ATTRIBUTES_KNOWN, Block
+from distlog.block import ATTRIBUTE_KAFKA, ATTRIBUTES_KNOWN, Block
 from distlog.consensus.replicated_log import ReplicatedLog
-from distlog.errors import DistlogError, InvalidRequest, RecordTooLarge
-from distlog.kafka_batches import BatchRefused, CheckedBatch, check_batch
-from distlog.kafka_batches.packing import NO_TIME, stamped
-from distlog.kafka_batches.refusals import BatchTooLarge
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.runtime import Worker
+from distlog.server.blocks import (
+    LeaderTime,
+    block_of,
+    block_of_records,
+    check_block,
+    checked_kafka_block,
+)
 from distlog.server.calls import OpenStreams
 from distlog.server.deadlines import confirmed_refusal, not_confirmed
 from distlog.server.gate import Access
@@ -62,8 +66,6 @@ from distlog.tracing.spans import NO_TRACER, Tracer
 NAMES = {code.value[0]: code.name for code in grpc.StatusCode}
 BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
 PRODUCE = f"/{log_pb2.DESCRIPTOR.services_by_name['Log'].full_name}/Produce"
-# Kafka's encoding adds at most this to a record, beside its value, key and headers.
-RECORD_OVERHEAD = 64
 # If no record may be larger, a Produce call that does not tell its size is received before its handler runs.
 UNTOLD_SIZE_MAX = 4 * MIB
 # A slow client gives the room for its large record back after this time.
@@ -97,7 +99,7 @@ class ProduceCalls:
     ) -> log_pb2.ProduceResponse:
         """Append one record; answer when it is acknowledged."""
         log = log_of(request)
-        block = block_of(request, self.record_size_max(log))
+        block = block_of(request, self.record_size_max(log), self.time)
         stamp = stamp_of(request)
         if self.tracer.is_on:
             note_topic(request.topic, 1)
@@ -118,6 +120,9 @@ class ProduceCalls:
         """Return how large a record of this log may be: its topic says so, or the node does."""
         own, limits = self.log.record_size_max(log), self.limits
         return min(own, limits.topic_record_size_max) if own else limits.record_size_max
+
+    def time(self) -> LeaderTime:
+        return LeaderTime(self.log.wall_ms(), self.log.latest_ms())
 
     async def propose(
         self, log: str, request: log_pb2.ProduceRequest, block: Block, stamp: ProducerStamp | None
@@ -269,7 +274,7 @@ class ProduceStreamCall:
         request = parse(log_pb2.ProduceRequest, data)
         log = log_of(request)
         self._access.check(request.topic)
-        block = block_of(request, self._calls.record_size_max(log))
+        block = block_of(request, self._calls.record_size_max(log), self._calls.time)
         stamp = stamp_of(request)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, 1)
@@ -314,46 +319,35 @@ class ProduceBatchCall:
         request, encoded = parse_request(data)
         log = log_of(request)
         self._access.check(request.topic)
-        block = Block.decode(encoded, known=ATTRIBUTES_KNOWN)
+        block = await self._block(request, encoded, calls.record_size_max(log))
         stamp = stamp_of(request)
-        size_max = calls.record_size_max(log)
-        if block.attributes & ATTRIBUTE_KAFKA:
-            block = await self._checked(block, size_max)
-        else:
-            check_block(block, size_max, calls.limits.batch_size_max)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, block.record_count, request.traceparent)
         check_partition_count(calls.log, request)
-        result = calls.log.propose_append(log, block, stamp)
+        expected = request.expected_offset if request.HasField("expected_offset") else None
+        result = calls.log.propose_append(log, block, stamp, expected)
         return ProposedWrite(result, request.topic, request.partition)
 
-    async def _checked(self, block: Block, record_size_max: int) -> Block:
-        """Check a compressed block, which is a Kafka batch without times, and return it with the time of now.
-
-        Raises InvalidRequest, RecordTooLarge.
-        """
-        (batch,) = block.records()
-        batch_size_max = self._calls.limits.batch_size_max
-        is_one = block.record_count == 1
-        size_max = record_size_max if is_one else batch_size_max
-        unpacked_size_max = size_max + RECORD_OVERHEAD * block.record_count
-        check = partial(
-            check_batch, batch, size_max=batch_size_max, unpacked_size_max=unpacked_size_max
-        )
-        now_ms, worker = self._calls.log.wall_ms(), self._calls.worker
-        try:
-            # Unpacking takes longer than an event loop should wait.
-            found: CheckedBatch = check() if worker is None else await worker.submit(check)
-        except BatchTooLarge as error:
-            if is_one:
-                raise RecordTooLarge(error.size, size_max) from None
-            raise InvalidRequest("block", str(error)) from None
-        except BatchRefused as error:
-            raise InvalidRequest("block", str(error)) from None
-        if found.greatest_timestamp != NO_TIME or found.producer_id != -1:
-            problem = "a Kafka batch has neither times (-1) nor a producer here: the request names the producer, and the node adds the time"
-            raise InvalidRequest("block", problem)
-        return Block.from_kafka(stamped(found.data, now_ms))
+    async def _block(
+        self, request: log_pb2.ProduceBatchRequest, encoded: memoryview, record_size_max: int
+    ) -> Block:
+        """Return the checked block of a request.  Raises InvalidRequest and RecordTooLarge."""
+        calls = self._calls
+        limits = record_size_max, calls.limits.batch_size_max
+        if request.records:
+            if encoded:
+                raise InvalidRequest("records", "a request has records or a block, not both")
+            return block_of_records(request.records, *limits, calls.time())
+        if request.HasField("expected_offset"):
+            # An older node would write the block and ignore the condition.
+            raise InvalidRequest("expected_offset", "needs records instead of a block")
+        block = Block.decode(encoded, known=ATTRIBUTES_KNOWN)
+        if not block.attributes & ATTRIBUTE_KAFKA:
+            check_block(block, *limits)
+            return block
+        check = partial(checked_kafka_block, block, *limits, calls.time())
+        # Unpacking takes longer than an event loop should wait.
+        return check() if calls.worker is None else await calls.worker.submit(check)
 
     async def _answer(self, outcome: ProposedWrite | DistlogError) -> str:
         response = await self._response(outcome)
@@ -387,36 +381,6 @@ class ProduceBatchCall:
 
 
 # --- Requests ------------------------------------------------------------------------------------
-
-
-def block_of(request: log_pb2.ProduceRequest, record_size_max: int) -> Block:
-    """Return the record of a request as a block.  Raises RecordTooLarge, with the size that would be stored.
-
-    A record that is only a value is stored as that value.  One with a key or headers is stored as a `Record` message, and attribute bit 0
-    of the block says so.
-    """
-    data, attributes = request.record, 0
-    if request.headers or request.HasField("key"):
-        record = log_pb2.Record(headers=request.headers, value=request.record)
-        if request.HasField("key"):
-            record.key = request.key
-        data, attributes = record.SerializeToString(), ATTRIBUTE_STRUCTURED
-    if len(data) > record_size_max:
-        raise RecordTooLarge(size=len(data), size_max=record_size_max)
-    return Block.from_records((data,), attributes)
-
-
-def check_block(block: Block, record_size_max: int, batch_size_max: int) -> None:
-    """Raise RecordTooLarge or InvalidRequest for a block over the limits."""
-    if block.size > record_size_max:
-        record_size = int(block.lengths.max())
-        if record_size > record_size_max:
-            raise RecordTooLarge(size=record_size, size_max=record_size_max)
-    if block.size > batch_size_max and block.record_count > 1:
-        problem = (
-            f"its frames have {block.size} bytes, at most {batch_size_max} are possible: split it"
-        )
-        raise InvalidRequest(field="block", problem=problem)
 
 
 def stamp_of(

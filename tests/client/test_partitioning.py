@@ -6,7 +6,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner.default import murmur2 as murmur2_of_kafka_python
 
-from distlog.client.partitioning import murmur2, partition_of_key
+from distlog.client.partitioning import (
+    SPREAD_COUNT_MAX,
+    murmur2,
+    partition_in_turn,
+    partition_of_key,
+)
 
 # Of Kafka's own tests, where the numbers are signed.
 KNOWN = {
@@ -31,3 +36,13 @@ def test_a_key_goes_to_the_partition_that_another_client_chooses(
 ) -> None:
     expected = (murmur2_of_kafka_python(key) & 0x7FFF_FFFF) % partition_count
     assert partition_of_key(key, partition_count) == expected
+
+
+def test_producer_ids_in_equal_steps_begin_at_all_partitions() -> None:
+    for step in 1, 2, 4, 8:
+        firsts = {partition_in_turn(run * step << 16, 0, 8) for run in range(1, 65)}
+        assert firsts == set(range(8))
+
+
+def test_turns_stay_within_the_partitions_that_a_producer_may_use() -> None:
+    assert len({partition_in_turn(7, turn, 5000) for turn in range(5000)}) == SPREAD_COUNT_MAX

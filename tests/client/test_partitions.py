@@ -100,6 +100,36 @@ def test_records_without_a_key_are_spread_in_batches() -> None:
     run(scenario())
 
 
+def test_few_records_without_a_key_reach_all_partitions() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            for topic in "many", "concurrent", "first", "second":
+                await client.create_topic(topic, partition_count=8)
+            async with await client.open_producer("many") as producer:
+                await producer.produce_many(numbered(16))
+            await asyncio.gather(*(client.produce("concurrent", each) for each in numbered(16)))
+            for value in numbered(16):
+                await client.produce("first", value)
+                await client.produce("second", value)
+            for topic in "many", "concurrent", "first", "second":
+                assert [len(each.values) for each in cluster.topics[topic].partitions] == [2] * 8
+
+    run(scenario())
+
+
+def test_short_lived_clients_begin_at_different_partitions() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            cluster.fill([], "orders")
+            cluster.add_to(cluster.topics["orders"], PARTITION_COUNT)
+            for value in numbered(15):
+                async with client_of(cluster) as client:
+                    await client.produce("orders", value)
+            assert all(values_of(cluster))
+
+    run(scenario())
+
+
 def test_batches_that_their_size_fills_are_spread_too() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:

@@ -252,7 +252,8 @@ def test_a_value_that_is_no_bytes_is_refused_before_it_is_taken(value: Any) -> N
                 with pytest.raises(TypeError):
                     await producer.produce(value)
                 with pytest.raises(TypeError):
-                    producer.produce_nowait(value, key=b"k")
+                    # With a key, None is a tombstone.
+                    producer.produce_nowait(value, key=None if value is None else b"k")
                 with pytest.raises(TypeError):
                     await producer.produce_many([value])
                 with pytest.raises(TypeError):

@@ -32,7 +32,11 @@ def responses() -> list[log_pb2.ConsumeResponse]:
             record=each.value or b"",
             offset=offset,
             key=each.key,
-            headers=[log_pb2.Header(name=name, value=value or b"") for name, value in each.headers],
+            headers=[
+                log_pb2.Header(name=name, value=value, is_null=value is None)
+                for name, value in each.headers
+            ],
+            is_null=each.value is None,
             timestamp_ms=each.timestamp_ms,
         )
         for offset, each in enumerate([*FIRST, *SECOND], 1)

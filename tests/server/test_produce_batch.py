@@ -81,12 +81,12 @@ def test_a_compressed_block_is_stored_as_it_came_with_the_time_of_the_node() -> 
 
 def test_a_compressed_block_that_no_client_could_read_is_refused() -> None:
     async def body(server: Serving) -> None:
-        with_times = Block.from_kafka(kafka_batch([b"x"], 1_000))
+        from_the_future = Block.from_kafka(kafka_batch([b"x"], server.fake.latest_ms() + 7_200_000))
         with_producer = Block.from_kafka(kafka_batch([b"x"], -1, producer=(7, 0, 0)))
         broken = bytearray(kafka_batch([b"x"] * 99, -1, codec=ZSTD))
         broken[-1] ^= 1
         too_large = packed(Block.from_records([bytes(2 << 20)]), "gzip")
-        blocks = (with_times, with_producer, Block.from_kafka(bytes(broken)), too_large)
+        blocks = (from_the_future, with_producer, Block.from_kafka(bytes(broken)), too_large)
         requests = [log_pb2.ProduceBatchRequest(block=block.encode()) for block in blocks]
         refused = [error_of(each) async for each in server.log.ProduceBatch(iter(requests))]
         assert [type(error) for error in refused] == [errors.InvalidRequest] * 3 + [
@@ -95,6 +95,55 @@ def test_a_compressed_block_that_no_client_could_read_is_refused() -> None:
         assert server.fake.topics["default"].batches == []
 
     serve(body, ServerLimits(record_size_max=1 << 20))
+
+
+# --- Records instead of a block ---
+
+
+def test_records_keep_nulls_and_times() -> None:
+    async def body(server: Serving) -> None:
+        null = log_pb2.Header(name="h", is_null=True)
+        records = [
+            log_pb2.NewRecord(key=b"k", is_null=True),
+            log_pb2.NewRecord(value=b"", headers=[null], timestamp_ms=0),
+        ]
+        plain = [log_pb2.NewRecord(value=b"v")]
+        requests = [log_pb2.ProduceBatchRequest(records=each) for each in (records, plain)]
+        assert await answers(server.log.ProduceBatch(iter(requests))) == [(0, 2), (2, 1)]
+        await server.log.Produce(log_pb2.ProduceRequest(record=b"w", headers=[null]))
+        read = [await server.log.Consume(log_pb2.ConsumeRequest(offset=n)) for n in range(4)]
+        assert [(each.is_null, each.record, list(each.headers)) for each in read] == [
+            (True, b"", []),
+            (False, b"", [null]),
+            (False, b"v", []),
+            (False, b"w", [null]),
+        ]
+        assert [each.timestamp_ms for each in read[:2]] == [server.fake.wall_ms(), 0]
+        batches = server.fake.topics["default"].batches
+        assert [each.attributes for each in batches[:2]] == [ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED]
+
+    serve(body)
+
+
+def test_invalid_records_are_refused() -> None:
+    async def body(server: Serving) -> None:
+        new, block = log_pb2.NewRecord, Block.from_records([b"x"]).encode()
+        wrong: dict[str, dict[str, Any]] = {
+            "not both": {"records": [new()], "block": block},
+            "needs records": {"block": block, "expected_offset": 0},
+            "at most 1000": {"records": [new()] * 1001},
+            "beside a value": {"records": [new(value=b"v", is_null=True)]},
+            "not a time": {"records": [new(timestamp_ms=-2)]},
+            "ahead of": {"records": [new(timestamp_ms=server.fake.latest_ms() + 7_200_000)]},
+            "the limit is": {"records": [new(value=bytes(2000), timestamp_ms=0)]},
+        }
+        requests = [log_pb2.ProduceBatchRequest(**fields) for fields in wrong.values()]
+        refused = [str(error_of(each)) async for each in server.log.ProduceBatch(iter(requests))]
+        for words, error in zip(wrong, refused, strict=True):
+            assert words in error
+        assert server.fake.topics["default"].batches == []
+
+    serve(body, ServerLimits(record_size_max=1000))
 
 
 # --- What is written ---

@@ -18,12 +18,14 @@ CONSISTENCY_LINEARIZABLE: Consistency
 CONSISTENCY_LOCAL: Consistency
 
 class Header(_message.Message):
-    __slots__ = ("name", "value")
+    __slots__ = ("name", "value", "is_null")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    IS_NULL_FIELD_NUMBER: _ClassVar[int]
     name: str
     value: bytes
-    def __init__(self, name: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
+    is_null: bool
+    def __init__(self, name: _Optional[str] = ..., value: _Optional[bytes] = ..., is_null: _Optional[bool] = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("key", "headers", "value")
@@ -34,6 +36,20 @@ class Record(_message.Message):
     headers: _containers.RepeatedCompositeFieldContainer[Header]
     value: bytes
     def __init__(self, key: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class NewRecord(_message.Message):
+    __slots__ = ("key", "headers", "value", "is_null", "timestamp_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    HEADERS_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    IS_NULL_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    headers: _containers.RepeatedCompositeFieldContainer[Header]
+    value: bytes
+    is_null: bool
+    timestamp_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., value: _Optional[bytes] = ..., is_null: _Optional[bool] = ..., timestamp_ms: _Optional[int] = ...) -> None: ...
 
 class ProduceRequest(_message.Message):
     __slots__ = ("record", "topic", "key", "headers", "producer_id", "producer_epoch", "sequence", "partition", "partition_count", "expected_offset")
@@ -84,20 +100,22 @@ class ConsumeRequest(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., topic: _Optional[str] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ...) -> None: ...
 
 class ConsumeResponse(_message.Message):
-    __slots__ = ("record", "offset", "key", "headers", "timestamp_ms", "partition")
+    __slots__ = ("record", "offset", "key", "headers", "timestamp_ms", "partition", "is_null")
     RECORD_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     HEADERS_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
+    IS_NULL_FIELD_NUMBER: _ClassVar[int]
     record: bytes
     offset: int
     key: bytes
     headers: _containers.RepeatedCompositeFieldContainer[Header]
     timestamp_ms: int
     partition: int
-    def __init__(self, record: _Optional[bytes] = ..., offset: _Optional[int] = ..., key: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., timestamp_ms: _Optional[int] = ..., partition: _Optional[int] = ...) -> None: ...
+    is_null: bool
+    def __init__(self, record: _Optional[bytes] = ..., offset: _Optional[int] = ..., key: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., timestamp_ms: _Optional[int] = ..., partition: _Optional[int] = ..., is_null: _Optional[bool] = ...) -> None: ...
 
 class OpenProducerRequest(_message.Message):
     __slots__ = ("producer_id", "topic")
@@ -150,7 +168,7 @@ class Server(_message.Message):
     def __init__(self, id: _Optional[str] = ..., rpc_addr: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ...) -> None: ...
 
 class ProduceBatchRequest(_message.Message):
-    __slots__ = ("topic", "block", "producer_id", "producer_epoch", "sequence", "traceparent", "partition", "partition_count")
+    __slots__ = ("topic", "block", "producer_id", "producer_epoch", "sequence", "traceparent", "partition", "partition_count", "records", "expected_offset")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     BLOCK_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -159,6 +177,8 @@ class ProduceBatchRequest(_message.Message):
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_OFFSET_FIELD_NUMBER: _ClassVar[int]
     topic: str
     block: bytes
     producer_id: int
@@ -167,7 +187,9 @@ class ProduceBatchRequest(_message.Message):
     traceparent: str
     partition: int
     partition_count: int
-    def __init__(self, topic: _Optional[str] = ..., block: _Optional[bytes] = ..., producer_id: _Optional[int] = ..., producer_epoch: _Optional[int] = ..., sequence: _Optional[int] = ..., traceparent: _Optional[str] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ...) -> None: ...
+    records: _containers.RepeatedCompositeFieldContainer[NewRecord]
+    expected_offset: int
+    def __init__(self, topic: _Optional[str] = ..., block: _Optional[bytes] = ..., producer_id: _Optional[int] = ..., producer_epoch: _Optional[int] = ..., sequence: _Optional[int] = ..., traceparent: _Optional[str] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., records: _Optional[_Iterable[_Union[NewRecord, _Mapping]]] = ..., expected_offset: _Optional[int] = ...) -> None: ...
 
 class ProduceBatchResponse(_message.Message):
     __slots__ = ("base_offset", "record_count", "duplicate", "error", "partition", "partition_count")
