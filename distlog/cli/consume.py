@@ -16,6 +16,7 @@ import math
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import aclosing, contextmanager
+from functools import cache
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
 from distlog.cli.arguments import (
@@ -235,7 +236,20 @@ async def first_of(client: Client, topic: str, partition: PartitionRange, timest
 
 
 def raw_lines(batch: Batch) -> list[bytes]:
-    return batch.values()
+    return raw_values(batch.values())
+
+
+def raw_values(values: list[bytes]) -> list[bytes]:
+    """Return values to print, after a remark if one is null.  The client has a subclass of bytes for that."""
+    if b"" in values and any(type(value) is not bytes for value in values):
+        remark_on_tombstones()
+    return values
+
+
+@cache
+def remark_on_tombstones() -> None:
+    """Print the remark, once."""
+    print_remark("printing tombstones as empty lines; --json tells them from empty values")
 
 
 # --- Consumer groups ------------------------------------------------------------------------------
@@ -274,7 +288,7 @@ async def consume_in_group(
             lines_of = None if is_raw else json_lines(namespace.topic)
             async with aclosing(records.batches()) as batches:
                 async for batch in batches:
-                    lines = batch.values() if lines_of is None else lines_of(batch)
+                    lines = raw_lines(batch) if lines_of is None else lines_of(batch)
                     output.write(b"\n".join(lines) + b"\n")
                     # A record counts as processed when the next one is requested.
                     output.flush()
@@ -309,4 +323,4 @@ def group_warnings_printed() -> Iterator[None]:
 
 
 def line_of(record: Record, *, is_raw: bool) -> bytes:
-    return (record.value if is_raw else json_line(record.topic, record)) + b"\n"
+    return (raw_values([record.value])[0] if is_raw else json_line(record.topic, record)) + b"\n"

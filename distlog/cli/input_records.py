@@ -1,4 +1,4 @@
-"""Converts lines to records: plain values, keys with values, the JSON of `distlog consume`, or rows of a CSV file.
+"""Converts lines to records: plain values, keys with values, or the JSON of `distlog consume`.  `csv_records` reads CSV files.
 
 A reader takes whole lines in order, and returns the records that are complete.  For an invalid line it raises InvalidRequest, which names
 the line.
@@ -8,84 +8,101 @@ from __future__ import annotations
 
 import base64
 import binascii
-import csv
 import json
-import re
-from collections import Counter
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, NamedTuple, Protocol
 
-from distlog.errors import InvalidRequest, RecordTooLarge
+from distlog.errors import InvalidRequest
 
-if TYPE_CHECKING:
-    from distlog.client import NewRecord
-
-# Separators of values in a row, the most usual one first.
-SEPARATORS = ",;\t|"
-# The headings are among the first so many lines: a title and other lines may stand before them.
-TITLE_COUNT_MAX = 10
-# A quoted value may contain newlines.  Without a limit, one that never ends would fill the memory.
-ROW_SIZE_MAX = 32 << 20
-REMEDY = "save it as UTF-8"
-# Spreadsheets of Excel and LibreOffice are ZIP files.
-WORKBOOK = b"PK\x03\x04"
 LONE_RETURN = (
     "has a \\r without \\n, the line end of old Macs: save it with line ends of Windows or Unix"
 )
-# The rest of a quoted value; a doubled quote stands for one.
-QUOTED_REST = re.compile(r'(?:[^"]|"")*+"')
+# The words of --keep, with the field that each one keeps.
+KEPT_FIELDS = {"times": "timestamp_ms", "partitions": "partition"}
+# The fields of `distlog consume --json`.  Topic and offset say where a record was; a copy has its own.
+RECORD_FIELDS = frozenset(
+    (
+        "topic",
+        "offset",
+        "key",
+        "key_base64",
+        "headers",
+        "value",
+        "value_base64",
+        *KEPT_FIELDS.values(),
+    )
+)
+HEADER_FIELDS = frozenset(("name", "value", "value_base64"))
+# So many unknown fields are named; an input may have new ones in every line.
+UNKNOWN_COUNT_MAX = 20
 
-Headers = Sequence[tuple[str, bytes]]
+Headers = Sequence[tuple[str, bytes | None]]
+
+
+class InputRecord(NamedTuple):
+    """A record of the input."""
+
+    # None: a tombstone.
+    value: bytes | None
+    key: bytes | None = None
+    headers: Headers = ()
+    # None: the leader sets the time, and the producer chooses the partition.
+    timestamp_ms: int | None = None
+    partition: int | None = None
 
 
 class RecordReader(Protocol):
     """Converts lines to records."""
 
-    def records(self, lines: list[bytes]) -> list[NewRecord]:
-        """Return the records that end in these lines."""
+    def records(self, lines: list[bytes]) -> list[InputRecord]:
+        """Return the records that end in these lines.  An empty list says that the input pauses."""
 
-    def end(self) -> list[NewRecord]:
+    def end(self) -> list[InputRecord]:
         """Return the records that are complete only because no line follows."""
 
 
 class LineReader:
     """Each line is a value, or a key, a separator and a value."""
 
-    def __init__(self, key: bytes | None, separator: bytes, headers: Headers) -> None:
-        from distlog.client import NewRecord
-
-        self._new: Callable[..., NewRecord] = NewRecord
-        self._key, self._separator, self._headers = key, separator, headers
+    def __init__(
+        self, key: bytes | None, separator: bytes, headers: Headers, null: bytes | None = None
+    ) -> None:
+        """null: the value that stands for a tombstone; None: there is none."""
+        self._key, self._separator, self._headers, self._null = key, separator, headers, null
         self._count = 0
 
-    def records(self, lines: list[bytes]) -> list[NewRecord]:
+    def records(self, lines: list[bytes]) -> list[InputRecord]:
         return [self._record(line) for line in lines]
 
-    def end(self) -> list[NewRecord]:
+    def end(self) -> list[InputRecord]:
         return []
 
-    def _record(self, line: bytes) -> NewRecord:
+    def _record(self, line: bytes) -> InputRecord:
         self._count += 1
-        if not self._separator:
-            return self._new(line, self._key, self._headers)
-        key, found, value = line.partition(self._separator)
-        if not found:
-            text = self._separator.decode(errors="replace")
-            raise InvalidRequest(f"line {self._count}", f"has no {text!r} after its key")
-        return self._new(value, key, self._headers)
+        key, value = self._key, line
+        if self._separator:
+            key, found, value = line.partition(self._separator)
+            if not found:
+                text = self._separator.decode(errors="replace")
+                raise InvalidRequest(f"line {self._count}", f"has no {text!r} after its key")
+        return InputRecord(None if value == self._null else value, key, self._headers)
 
 
 class JsonReader:
-    """Each line is an object as `distlog consume --json` prints it.  Key, headers and value are used, the other fields are ignored."""
+    """Each line is an object as `distlog consume --json` prints it."""
 
-    def __init__(self, headers: Headers) -> None:
-        from distlog.client import NewRecord
-
-        self._new: Callable[..., NewRecord] = NewRecord
-        self._headers = tuple(headers)
+    def __init__(
+        self, headers: Headers, keep: Collection[str], tell: Callable[[str], None]
+    ) -> None:
+        """keep: words of KEPT_FIELDS.  tell(words): called once for each kind of thing that the records lose."""
+        self._headers, self._keep, self._tell = tuple(headers), keep, tell
         self._count = 0
+        # The losses that were not reported yet, and the unknown fields that were.
+        self._dropped = [word for word in KEPT_FIELDS if word not in keep]
+        self._unknown: set[str] = set()
+        self._has_told_no_time = False
 
-    def records(self, lines: list[bytes]) -> list[NewRecord]:
+    def records(self, lines: list[bytes]) -> list[InputRecord]:
         found = []
         for line in lines:
             self._count += 1
@@ -93,10 +110,10 @@ class JsonReader:
                 found.append(self._record(line))
         return found
 
-    def end(self) -> list[NewRecord]:
+    def end(self) -> list[InputRecord]:
         return []
 
-    def _record(self, line: bytes) -> NewRecord:
+    def _record(self, line: bytes) -> InputRecord:
         place = f"line {self._count}"
         try:
             fields = json.loads(line)
@@ -106,20 +123,63 @@ class JsonReader:
             problem = "is not a JSON object: --format json reads one per line"
             raise InvalidRequest(place, LONE_RETURN if b"\r" in line.strip() else problem)
         value = _bytes_in(fields, "value", place)
-        if value is None:
-            problem = (
-                "has the value null, which only Kafka clients can write: remove the line"
-                if "value" in fields
-                else "has no value: --format json reads the output of `distlog consume --json`; without it, each line is a value"
-            )
+        if value is None and "value" not in fields:
+            problem = "has no value: --format json reads the output of `distlog consume --json`; without it, each line is a value"
             raise InvalidRequest(place, problem)
         headers = fields.get("headers") or []
         if not isinstance(headers, list) or not all(isinstance(each, dict) for each in headers):
             raise InvalidRequest(place, "has headers that are not a list of objects")
-        pairs = tuple(
-            (str(each.get("name", "")), _bytes_in(each, "value", place) or b"") for each in headers
+        record = InputRecord(
+            value,
+            _bytes_in(fields, "key", place),
+            (*(self._header(each, place) for each in headers), *self._headers),
+            self._time(fields, place),
+            self._kept(fields, "partitions", place),
         )
-        return self._new(value, _bytes_in(fields, "key", place), pairs + self._headers)
+        self._tell_unknown(fields.keys() - RECORD_FIELDS, "", place)
+        if words := [word for word in self._dropped if KEPT_FIELDS[word] in fields]:
+            self._dropped = [word for word in self._dropped if word not in words]
+            self._tell(
+                f"dropping the {' and '.join(words)} of the input; --keep {','.join(words)} keeps them"
+            )
+        return record
+
+    def _header(self, fields: dict[str, Any], place: str) -> tuple[str, bytes | None]:
+        name = fields.get("name")
+        if not isinstance(name, str | int):
+            raise InvalidRequest(
+                place, 'has a header without a name: write {"name": ..., "value": ...}'
+            )
+        self._tell_unknown(fields.keys() - HEADER_FIELDS, "headers.", place)
+        value = _bytes_in(fields, "value", place)
+        return str(name), b"" if value is None and "value" not in fields else value
+
+    def _time(self, fields: dict[str, Any], place: str) -> int | None:
+        timestamp_ms = self._kept(fields, "times", place)
+        if timestamp_ms is None or timestamp_ms >= 0:
+            return timestamp_ms
+        if not self._has_told_no_time:
+            self._has_told_no_time = True
+            self._tell(f"{place} has a negative timestamp_ms: such records get the leader's time")
+        return None
+
+    def _kept(self, fields: dict[str, Any], word: str, place: str) -> int | None:
+        """Return the number that a word of --keep stands for; None without that word."""
+        if word not in self._keep:
+            return None
+        number = fields.get(KEPT_FIELDS[word])
+        if type(number) is not int:
+            problem = f"has no whole number in {KEPT_FIELDS[word]}, which --keep {word} needs"
+            raise InvalidRequest(place, problem)
+        return number
+
+    def _tell_unknown(self, names: set[str], prefix: str, place: str) -> None:
+        for name in sorted(names):
+            if prefix + name not in self._unknown and len(self._unknown) < UNKNOWN_COUNT_MAX:
+                self._unknown.add(prefix + name)
+                self._tell(
+                    f"dropping the field {prefix + name!r}, first in {place}; without --format json, each whole line is a value"
+                )
 
 
 def _bytes_in(fields: dict[str, Any], name: str, place: str) -> bytes | None:
@@ -130,144 +190,11 @@ def _bytes_in(fields: dict[str, Any], name: str, place: str) -> bytes | None:
             return base64.b64decode(encoded, validate=True)
         except binascii.Error as error:
             raise InvalidRequest(place, f"{name}_base64 is not base64 ({error})") from None
+    if encoded is not None:
+        raise InvalidRequest(place, f"{name}_base64 is not a text: quote it")
     if text is not None and not isinstance(text, str):
         raise InvalidRequest(place, f"{name} is not a text: quote it")
     try:
         return None if text is None else text.encode()
     except UnicodeEncodeError:
         raise InvalidRequest(place, f"{name} has half of a character (a lone surrogate)") from None
-
-
-class CsvReader:
-    """Each row of a CSV file becomes a JSON object with the headings as names.  A quoted value may contain newlines."""
-
-    def __init__(self, key: bytes | None, headers: Headers, tell: Callable[[str], None]) -> None:
-        """tell(words): called once if the file is not a plain CSV file."""
-        from distlog.client import NewRecord
-
-        self._new: Callable[..., NewRecord] = NewRecord
-        self._key, self._headers, self._tell = key, headers, tell
-        # The lines of an incomplete row, their size, and the number of the last one.
-        self._open: list[str] = []
-        self._open_size = 0
-        self._is_quoted = False
-        self._line = 0
-        # Rows before the headings are known, each with the number of its last line.
-        self._first: list[tuple[int, str]] = []
-        self._separator = ""
-        self._names: list[str] = []
-        # Whether a blank follows each separator, and the pattern for the start of a quoted value.
-        self._is_spaced = False
-        self._quote = re.compile(f'(?:^|[{SEPARATORS}])"')
-
-    def records(self, lines: list[bytes]) -> list[NewRecord]:
-        found = []
-        for line in lines:
-            row = self._row(line)
-            if row is not None:
-                found += self._records_of(row)
-        return found
-
-    def end(self) -> list[NewRecord]:
-        if self._open:
-            problem = "has a value that begins with a quote and does not end"
-            raise InvalidRequest(f"line {self._line - len(self._open) + 1}", problem)
-        return [] if self._names else self._begin(is_last=True)
-
-    def _row(self, line: bytes) -> str | None:
-        """Return a row when all its lines are there."""
-        self._line += 1
-        if self._line == 1 and line.startswith(WORKBOOK):
-            raise InvalidRequest("the input", "is a spreadsheet, not a CSV file: save it as CSV")
-        try:
-            text = line.decode()
-        except UnicodeDecodeError:
-            raise InvalidRequest(f"line {self._line}", f"is not UTF-8: {REMEDY}") from None
-        self._open.append(text)
-        self._open_size += len(line)
-        if self._open_size > ROW_SIZE_MAX:
-            raise RecordTooLarge(self._open_size, ROW_SIZE_MAX)
-        if '"' in text:
-            self._is_quoted = self._ends_in_quotes(text)
-        if self._is_quoted:
-            return None
-        row, self._open, self._open_size = "\n".join(self._open), [], 0
-        return row
-
-    def _ends_in_quotes(self, line: str) -> bool:
-        """Tell whether the last value of a line continues on the next one.  Other quotes, as in 5" for inches, are ordinary characters."""
-        is_quoted, position = self._is_quoted, 0
-        while found := (QUOTED_REST.match if is_quoted else self._quote.search)(line, position):
-            is_quoted, position = not is_quoted, found.end()
-        return is_quoted
-
-    def _records_of(self, row: str) -> list[NewRecord]:
-        if self._names:
-            return self._record(self._line, row)
-        if row.strip():
-            self._first.append((self._line, row))
-        if row.lower().startswith("sep=") and len(self._first) == 1:
-            # Excel names the separator in this way.
-            self._separator, self._first = row[4:5], []
-        return self._begin()
-
-    def _begin(self, *, is_last: bool = False) -> list[NewRecord]:
-        """Find the headings: the first row with several values; if no row has several, the first row."""
-        rows = self._first
-        counts = [_count_values(row) for _, row in rows]
-        start = next((number for number, count in enumerate(counts) if count > 1), 0)
-        if not rows or not (is_last or counts[start] > 1 or len(rows) >= TITLE_COUNT_MAX):
-            return []
-        self._first = []
-        line, headings = rows[start]
-        self._separator = self._separator or max(SEPARATORS, key=headings.count)
-        others = [name for name in self._values(line, headings)[1:] if name]
-        self._is_spaced = bool(others) and all(name.startswith(" ") for name in others)
-        spaces = " *" if self._is_spaced else ""
-        self._quote = re.compile(f'(?:^|{re.escape(self._separator)}{spaces})"')
-        names = [name.strip() for name in self._values(line, headings)]
-        while len(names) > 1 and not names[-1]:
-            names.pop()
-        for name, count in Counter(names).items():
-            if count > 1 or not name:
-                what = (
-                    f"the heading {name!r} {count} times" if name else "a column without a heading"
-                )
-                raise InvalidRequest(f"line {line}", f"has {what}: give each column its own name")
-        self._names = names
-        if start:
-            self._tell(f"leaving out {start} line{'s' * (start > 1)} above the headings")
-        return [record for place, row in rows[start + 1 :] for record in self._record(place, row)]
-
-    def _record(self, line: int, row: str) -> list[NewRecord]:
-        values = self._values(line, row)
-        if not any(map(str.strip, values)):
-            return []
-        if any(values[len(self._names) :]):
-            problem = f"has {len(values)} values, but there are {len(self._names)} headings"
-            raise InvalidRequest(f"line {line}", problem)
-        # Spreadsheets leave out empty values at the end.
-        values += [""] * (len(self._names) - len(values))
-        fields = dict(zip(self._names, values, strict=False))
-        value = json.dumps(fields, ensure_ascii=False).encode()
-        return [self._new(value, self._key, self._headers)]
-
-    def _values(self, line: int, row: str) -> list[str]:
-        try:
-            # In a list of one, the newlines belong to the values.
-            rows = csv.reader(
-                [row], delimiter=self._separator, skipinitialspace=self._is_spaced, strict=True
-            )
-            return next(rows, [])
-        except csv.Error as error:
-            if "\r" in row:
-                raise InvalidRequest(f"line {line}", LONE_RETURN) from None
-            raise InvalidRequest(f"line {line}", f"is not a row of a table: {error}") from None
-
-
-def _count_values(row: str) -> int:
-    """Return the number of values in a row, with the separator that gives the most.  A title has 1."""
-    # Ignore separators in quotes.
-    bare = "quoted".join(row.replace('""', "").split('"')[::2])
-    _, *others = max((bare.split(separator) for separator in SEPARATORS), key=len)
-    return 1 if len(others) > 1 and not any(map(str.strip, others)) else 1 + len(others)

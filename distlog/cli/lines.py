@@ -17,12 +17,14 @@ from distlog.texts import ENCODINGS_BY_MARK
 CHUNK_SIZE = 256 << 10
 # No cluster accepts a larger record, and memory must hold a whole line.
 LINE_SIZE_MAX = 32 << 20
+# An input that sends nothing for this long pauses.
+PAUSE_S = 1.0
 
 
 async def read_lines(
     file: int, conversion: TextConversion | None = None
 ) -> AsyncGenerator[list[bytes], None]:
-    """Yield the lines of an open file in lists, as they arrive.
+    """Yield the lines of an open file in lists, as they arrive, and an empty list when a pause begins.
 
     Raises RecordTooLarge for a line over 32 MiB, after yielding the lines before it, and the errors of `conversion`.
     """
@@ -30,6 +32,9 @@ async def read_lines(
     parts: list[bytes] = []
     size = 0
     async for chunk in read_text(file, conversion):
+        if chunk is None:
+            yield []
+            continue
         first, *others = chunk.split(b"\n")
         parts.append(first)
         size += len(first)
@@ -45,17 +50,24 @@ async def read_lines(
         yield [b"".join(parts)]
 
 
-async def read_text(file: int, conversion: TextConversion | None) -> AsyncGenerator[bytes, None]:
+async def read_text(
+    file: int, conversion: TextConversion | None
+) -> AsyncGenerator[bytes | None, None]:
     async for chunk in read_chunks(file):
-        yield chunk if conversion is None else conversion.text(chunk)
+        yield chunk if conversion is None or chunk is None else conversion.text(chunk)
     if conversion is not None:
         yield conversion.text(b"", is_last=True)
 
 
-async def read_chunks(file: int) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes of an open file.  The event loop continues while a pipe or a terminal has no data."""
+async def read_chunks(file: int) -> AsyncGenerator[bytes | None, None]:
+    """Yield the bytes of an open file, and None when a pause begins.  The event loop continues while a pipe or a terminal has no data."""
     while True:
-        await wait_until_readable(file)
+        try:
+            async with asyncio.timeout(PAUSE_S):
+                await wait_until_readable(file)
+        except TimeoutError:
+            yield None
+            await wait_until_readable(file)
         chunk = os.read(file, CHUNK_SIZE)
         if not chunk:
             return
@@ -94,9 +106,9 @@ class TextConversion:
     \\r of every line is removed.
     """
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
-        """tell(line): called once, when the first conversion happens."""
-        self._tell = tell
+    def __init__(self, tell: Callable[[str], None], *, keeps_returns: bool = False) -> None:
+        """tell(line): called once, when the first conversion happens.  keeps_returns: leave each \\r to the reader of the lines."""
+        self._tell, self._keeps_returns = tell, keeps_returns
         # The first bytes, until they show whether they are a byte-order mark; None afterwards.
         self._beginning: bytes | None = b""
         # The decoder for UTF-16.
@@ -127,7 +139,7 @@ class TextConversion:
         """Return whole lines, given without their newlines, as records."""
         if not self._has_ended_line and lines:
             self._has_ended_line = True
-            self._has_windows_ends = lines[0].endswith(b"\r")
+            self._has_windows_ends = lines[0].endswith(b"\r") and not self._keeps_returns
             if self._has_windows_ends:
                 self._done.append("removing the \\r of Windows line ends")
             self.end()

@@ -7,8 +7,11 @@ the first line that is not acknowledged; all lines before it are in the log.
 If a topic has several partitions, the lines are spread over them, and each partition keeps their order. Lines with the same key go to the
 same partition.
 
-The format json reads the output of distlog consume --json. The format csv converts each row to a JSON object, with the headings as names.
-Quoted values may contain newlines. The separator is a comma, a semicolon, a tab or a bar.
+The format json reads the output of distlog consume --json; a null value is a tombstone. The records get new times and partitions, unless
+you give --keep times,partitions.
+
+The format csv converts each row to a JSON object, with the headings as names. Quoted values may contain newlines. The command finds the
+separator and the headings in the first 100 lines. If they are ambiguous, it writes nothing, and asks for --separator or --header-line.
 """
 
 from __future__ import annotations
@@ -19,7 +22,6 @@ import contextlib
 import errno
 import json
 import os
-import stat
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
@@ -33,7 +35,9 @@ from distlog.cli.arguments import (
     count,
 )
 from distlog.cli.connecting import connected
-from distlog.cli.input_records import CsvReader, JsonReader, LineReader, RecordReader
+from distlog.cli.csv_layout import SEPARATOR_WORDS
+from distlog.cli.csv_records import CsvReader
+from distlog.cli.input_records import KEPT_FIELDS, InputRecord, JsonReader, LineReader, RecordReader
 from distlog.cli.lines import LINE_SIZE_MAX, TextConversion, read_lines
 from distlog.cli.signals import EXIT_INTERRUPTED
 from distlog.cli.terminal import print_error, print_note, print_remark, progress
@@ -47,19 +51,30 @@ from distlog.errors import (
 )
 
 if TYPE_CHECKING:
-    from distlog.client import Client, NewRecord, Producer
+    from distlog.client import Client, Producer
 
 EXAMPLES = (
     "distlog produce access.log --topic logs",
     "tail -F access.log | distlog produce -t logs",
     "echo 'alice:hello' | distlog produce -t chat --key-separator :",
+    "echo 'alice:' | distlog produce -t users --key-separator : --null-marker ''",
     "distlog produce people.csv -t people --format csv",
-    "distlog consume -t a --json | distlog produce -t b --format json",
+    "distlog consume -t a --json | distlog produce -t b --format json --keep times,partitions",
 )
 TIMEOUT_S = 60.0
 # After Ctrl-C, the command waits so long for the acknowledgement of the lines that it has read.
 INTERRUPTED_FLUSH_S = 2.0
+# How long the command asks the cluster whether the name of a missing file is a topic.
+LOOKUP_TIMEOUT_S = 2.0
 STANDARD_INPUT = 0
+# Flags that only one format has.
+FORMAT_FLAGS = {
+    "--key-separator": "lines",
+    "--null-marker": "lines",
+    "--keep": "json",
+    "--separator": "csv",
+    "--header-line": "csv",
+}
 
 
 @dataclass(slots=True)
@@ -109,6 +124,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "else writes"
         ),
     )
+    add_format_arguments(parser)
+    add_timeout_or_inf_argument(parser, TIMEOUT_S, "how long to wait for an acknowledgement")
+    parser.add_argument("--json", action="store_true", help="print a summary as JSON at the end")
+
+
+def add_format_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--format",
         choices=("lines", "json", "csv"),
@@ -134,8 +155,45 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="change no bytes: do not convert text files of Windows",
     )
-    add_timeout_or_inf_argument(parser, TIMEOUT_S, "how long to wait for an acknowledgement")
-    parser.add_argument("--json", action="store_true", help="print a summary as JSON at the end")
+    parser.add_argument(
+        "--null-marker",
+        metavar="TEXT",
+        help="write a tombstone for each line whose value is this text, which may be empty; needs a key",
+    )
+    parser.add_argument(
+        "--keep",
+        type=kept_words,
+        metavar="times,partitions",
+        help="with --format json: give the records the times of the input, its partitions, or both",
+    )
+    parser.add_argument(
+        "--separator",
+        type=csv_separator,
+        metavar="CHARACTER",
+        help="with --format csv: the character between values, or tab, space, or none for one column (default: find it)",
+    )
+    parser.add_argument(
+        "--header-line",
+        type=count,
+        metavar="N",
+        help="with --format csv: the line of the headings, from 1; 0 if there are none (default: find it)",
+    )
+
+
+def kept_words(text: str) -> list[str]:
+    """Parse the value of --keep."""
+    words = text.split(",")
+    if set(words) <= KEPT_FIELDS.keys():
+        return words
+    raise argparse.ArgumentTypeError(f"must be times, partitions or times,partitions, not {text!r}")
+
+
+def csv_separator(text: str) -> str:
+    """Parse the value of --separator."""
+    separator = "\t" if text == "\\t" else SEPARATOR_WORDS.get(text, text)
+    if len(separator) == 1 and separator not in '"\r\n':
+        return separator
+    raise argparse.ArgumentTypeError(f"must be one character, tab, space or none, not {text!r}")
 
 
 def header(text: str) -> tuple[str, bytes]:
@@ -155,20 +213,36 @@ def reader_of(namespace: argparse.Namespace) -> RecordReader | None:
     key, separator, headers = namespace.key, namespace.key_separator, namespace.header
     if key is not None and separator is not None:
         raise ConfigurationInvalid("--key", "does not go with --key-separator")
-    if separator is not None and namespace.format != "lines":
-        raise ConfigurationInvalid("--key-separator", "needs --format lines")
+    for flag, needed in FORMAT_FLAGS.items():
+        is_given = getattr(namespace, flag[2:].replace("-", "_")) is not None
+        if is_given and namespace.format != needed:
+            raise ConfigurationInvalid(flag, f"needs --format {needed}")
+    if namespace.null_marker is not None and key is None and separator is None:
+        raise ConfigurationInvalid("--null-marker", "needs --key or --key-separator")
+    keep = namespace.keep or ()
+    if "partitions" in keep and (namespace.partition, namespace.expected_offset) != (None, None):
+        problem = "partitions does not go with --partition or --expected-offset"
+        raise ConfigurationInvalid("--keep", problem)
     if separator == "":
         raise ConfigurationInvalid("--key-separator", "must have at least one character")
     if namespace.format == "json":
         if key is not None:
             raise ConfigurationInvalid("--key", "does not go with --format json, which has keys")
-        return JsonReader(headers)
+        return JsonReader(headers, keep, print_remark)
     given = None if key is None else os.fsencode(key)
     if namespace.format == "csv":
-        return CsvReader(given, headers, print_remark)
+        return CsvReader(given, headers, print_remark, namespace.separator, namespace.header_line)
     if given is None and separator is None and not headers:
         return None
-    return LineReader(given, os.fsencode(separator or ""), headers)
+    null = None if namespace.null_marker is None else os.fsencode(namespace.null_marker)
+    return LineReader(given, os.fsencode(separator or ""), headers, null)
+
+
+def lines_of(file: int, namespace: argparse.Namespace) -> AsyncGenerator[list[bytes], None]:
+    """Return the lines of the input."""
+    # In a CSV file, a line end within quotes belongs to the value.
+    conversion = TextConversion(print_remark, keeps_returns=namespace.format == "csv")
+    return read_lines(file, None if namespace.exact else conversion)
 
 
 def run(namespace: argparse.Namespace) -> int:
@@ -204,7 +278,7 @@ async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> Non
     """Produce the whole input.  Record the progress in `summary`, also if cancelled.  Raises errors that happen before the first record."""
     loop = asyncio.get_running_loop()
     async with (
-        opened(namespace.file) as file,
+        opened(namespace) as file,
         connected(namespace, timeout_s=namespace.timeout) as client,
     ):
         if namespace.expected_offset is not None:
@@ -222,8 +296,7 @@ async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> Non
         problem: DistlogError | None = Interrupted()
         try:
             async with progress(so_far):
-                conversion = None if namespace.exact else TextConversion(print_remark)
-                lines = read_lines(file, conversion)
+                lines = lines_of(file, namespace)
                 problem = await feed(producer, lines, reader_of(namespace), summary)
             if isinstance(problem, RecordTooLarge) and problem.size_max == LINE_SIZE_MAX:
                 # The line is larger than any cluster accepts, so it was not sent.  This cluster may accept less.
@@ -249,18 +322,19 @@ async def produce_in_place(
     problem: DistlogError | None = Interrupted()
     try:
         async with aclosing(each_record(file, namespace)) as records:
-            async for value, key, headers in records:
+            async for value, key, headers, timestamp_ms, _ in records:
                 offset = await client.produce(
-                    value,
+                    given_value(value),
                     topic=namespace.topic,
                     key=key,
                     headers=headers,
                     partition=namespace.partition,
                     expected_offset=expected_offset,
+                    timestamp_ms=timestamp_ms,
                 )
                 expected_offset = offset + 1
                 summary.records += 1
-                summary.bytes += len(value)
+                summary.bytes += len(value or b"")
                 summary.last_offset = offset
         problem = None
     except DistlogError as error:
@@ -276,14 +350,15 @@ async def produce_in_place(
         summary.error = None if problem is None else advice(problem, count, int(is_in_doubt))
 
 
-async def each_record(file: int, namespace: argparse.Namespace) -> AsyncGenerator[NewRecord, None]:
+async def each_record(
+    file: int, namespace: argparse.Namespace
+) -> AsyncGenerator[InputRecord, None]:
     """Yield the records of the input one at a time."""
     reader = reader_of(namespace) or LineReader(None, b"", ())
-    conversion = None if namespace.exact else TextConversion(print_remark)
-    async with aclosing(read_lines(file, conversion)) as read:
+    async with aclosing(lines_of(file, namespace)) as read:
         async for lines in read:
-            for line in lines:
-                for record in reader.records([line]):
+            for single in one_by_one(lines):
+                for record in reader.records(single):
                     yield record
     for record in reader.end():
         yield record
@@ -321,9 +396,8 @@ async def feed(
                 if reader is None:
                     await producer.produce_many(lines)
                 else:
-                    # One at a time, so that an invalid line does not delay the records before it.
-                    for line in lines:
-                        await produce_all(producer, reader.records([line]))
+                    for single in one_by_one(lines):
+                        await produce_all(producer, reader.records(single))
             if reader is not None:
                 await produce_all(producer, reader.end())
     except ProducerStopped:
@@ -340,10 +414,31 @@ async def feed(
     return problem
 
 
-async def produce_all(producer: Producer, records: Sequence[NewRecord]) -> None:
-    for value, key, headers in records:
+def one_by_one(lines: list[bytes]) -> list[list[bytes]]:
+    """Return a list for each line, so that an invalid one does not hold back the records before it.  A pause stays an empty list."""
+    return [[line] for line in lines] or [[]]
+
+
+async def produce_all(producer: Producer, records: Sequence[InputRecord]) -> None:
+    for value, key, headers, timestamp_ms, partition in records:
         # `flush` says what happened to them.
-        await producer.produce(value, key=key, headers=headers)
+        await producer.produce(
+            given_value(value),
+            key=key,
+            headers=headers,
+            partition=partition,
+            timestamp_ms=timestamp_ms,
+        )
+
+
+def given_value(value: bytes | None) -> bytes:
+    """Return a value for the client, which takes None only with a key."""
+    if value is not None:
+        return value
+    # Imported here, so that a mistake in the flags is reported without loading gRPC.
+    from distlog.client import NULL
+
+    return NULL
 
 
 def advice(problem: DistlogError, count: int, doubtful: int, is_spread: bool = False) -> str:
@@ -373,17 +468,39 @@ def advice(problem: DistlogError, count: int, doubtful: int, is_spread: bool = F
 
 
 @asynccontextmanager
-async def opened(path: str) -> AsyncIterator[int]:
+async def opened(namespace: argparse.Namespace) -> AsyncIterator[int]:
     """Open the input.  Raises OSError, which names it."""
+    path = namespace.file
     if path == "-":
         if sys.stdin is None:
             raise InvalidRequest("-", "standard input is closed: name a file")
         yield STANDARD_INPUT
         return
-    file = os.open(path, os.O_RDONLY)
     try:
-        if stat.S_ISDIR(os.fstat(file).st_mode):
-            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+        file = open_file(path)
+    except (FileNotFoundError, IsADirectoryError) as error:
+        if not namespace.topic and os.sep not in path and await is_topic(namespace, path):
+            error.strerror = f"{error.strerror}. To write to the topic {path}, run: distlog produce --topic {path} [FILE]"
+        raise
+    try:
         yield file
     finally:
         os.close(file)
+
+
+def open_file(path: str) -> int:
+    if os.path.isdir(path):
+        raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+    return os.open(path, os.O_RDONLY)
+
+
+async def is_topic(namespace: argparse.Namespace, name: str) -> bool:
+    """Tell whether the cluster has such a topic; False if it does not answer at once."""
+    try:
+        async with connected(
+            namespace, timeout_s=LOOKUP_TIMEOUT_S, first_contact_timeout_s=0.0
+        ) as client:
+            await client.describe_topic(name)
+    except DistlogError:
+        return False
+    return bool(name)

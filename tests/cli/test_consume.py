@@ -205,6 +205,14 @@ def test_all_partitions_are_printed_or_one() -> None:
     run(scenario())
 
 
+def test_raw_format_says_once_that_it_hides_tombstones(capsys: pytest.CaptureFixture[str]) -> None:
+    consume.remark_on_tombstones.cache_clear()
+    assert consume.raw_values([b"", b"a"]) == [b"", b"a"]
+    assert capsys.readouterr().err == ""
+    assert consume.raw_values([NULL]) == consume.raw_values([NULL]) == [b""]
+    assert capsys.readouterr().err.count("tombstones as empty lines") == 1
+
+
 def test_what_a_kafka_client_wrote_as_null_is_null_in_json() -> None:
     record = Record(0, NULL, b"k", (("h", NULL), ("i", b"")), 5)
     assert json.loads(json_line("orders", record)) == {

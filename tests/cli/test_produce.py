@@ -206,6 +206,35 @@ def test_an_input_that_cannot_be_read_is_named(tmp_path: Path) -> None:
     run(scenario())
 
 
+def test_topic_in_place_of_a_file_shows_the_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            cluster.fill([], "jobs")
+            with pytest.raises(FileNotFoundError, match="run: distlog produce --topic jobs"):
+                await produced(cluster, Path("jobs"))
+            with pytest.raises(FileNotFoundError, match="directory: 'other'"):
+                await produced(cluster, Path("other"))
+            for node in cluster.nodes:
+                await node.stop()
+            with pytest.raises(FileNotFoundError, match="directory: 'jobs'"):
+                await produced(cluster, Path("jobs"))
+
+    monkeypatch.chdir(tmp_path)
+    run(scenario())
+
+
+def test_csv_file_of_windows_keeps_line_ends_in_quotes(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            path = file_of(tmp_path, 'Title\r\na:b\r\n"1\r\n2":3\r\n'.encode("utf-16"))
+            await produced(cluster, path, "--format=csv", "--separator=:", "--header-line=2")
+            assert list(map(json.loads, cluster.log)) == [{"a": "1\r\n2", "b": "3"}]
+
+    run(scenario())
+
+
 def test_an_unknown_topic_is_an_error(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
