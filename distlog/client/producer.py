@@ -128,12 +128,9 @@ class Producer:
         self._refusal: DistlogError | None = None
         # The next offset of each partition is at least this.
         self._offsets_min: dict[int, int] = {}
-        self._partition = partition
-        self._partition_count = partition_count
-        # The number of records and batches without a key so far.
-        self._turn = 0
-        # Whether it has taken a record with a null.
-        self._has_nulls = False
+        self._partition, self._partition_count = partition, partition_count
+        # The number of records and batches without a key so far, and whether a record had a null.
+        self._turn, self._has_nulls = 0, False
         # How many records were acknowledged when the producer last took a new identity; None: never.
         self._begun_anew_at: int | None = None
         # The window's next sequence when the caller last yielded to the event loop.
