@@ -19,6 +19,7 @@ import asyncio
 import struct
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
@@ -44,6 +45,7 @@ from distlog.kafka.encoding import (
     MalformedRequest,
     skip_tagged_fields,
 )
+from distlog.kafka.pacing import READ_AT_ONCE_SIZE_MAX
 from distlog.kafka.reading import read_body
 from distlog.measures import DURATIONS_S, Histogram
 from distlog.security.network import take_received
@@ -368,21 +370,34 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._produce_count += 1
         elif self._transport is None and api.key in WAITING:
             return True
-        else:
+        elif size <= READ_AT_ONCE_SIZE_MAX:
             request.body = read_body(request, frame, self._limits.element_count_max)
         requests.append(request)
         self._in_flight_size += size
         if api.key == PRODUCE:
             rest = self._listener.produce(request, frame, is_kept)
-        elif api.key == OFFSET_COMMIT:
-            rest = self._listener.commit(request)
         else:
-            self._awaits_answers = True
-            self._is_watched = api.key in LONG
-            rest = self._reply(request)
+            if api.key != OFFSET_COMMIT:
+                self._awaits_answers = True
+                self._is_watched = api.key in LONG
+            is_read = size <= READ_AT_ONCE_SIZE_MAX
+            rest = self._begin(request) if is_read else self._read_in_turn(request, bytes(frame))
         if rest is not None:
             self._begin_task(rest)
         return True
+
+    async def _read_in_turn(self, request: Request, frame: bytes) -> None:
+        read = partial(read_body, request, memoryview(frame), self._limits.element_count_max)
+        request.body = await self._listener.turns.run(read)
+        # A JoinGroup may wait for minutes.
+        del frame, read
+        if (rest := self._begin(request)) is not None:
+            await rest
+
+    def _begin(self, request: Request) -> Coroutine[Any, Any, None] | None:
+        """Begin a request whose body is read.  The returned coroutine must end before the next request begins."""
+        is_commit = request.api.key == OFFSET_COMMIT
+        return self._listener.commit(request) if is_commit else self._reply(request)
 
     async def _reply(self, request: Request) -> None:
         request.answer(await self._listener.reply(request))

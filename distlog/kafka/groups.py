@@ -310,6 +310,11 @@ class GroupOffsetsService:
         The returned coroutine must end before the next request of the connection begins.
         """
         body: OffsetCommit = request.body
+        if sum(len(partitions) for _, partitions in body.topics) > SESSIONS.named_count_max:
+            # No cluster has so many partitions, and checking them would take half a second.
+            refused = {name: int(Code.INVALID_COMMIT_OFFSET_SIZE) for name, _ in body.topics}
+            PendingCommit(request, refused).answer(0)
+            return None
         access = request.caller.enter(request.api)
         if len(body.topics) > ELEMENTS_PER_STEP:
             return self._commit_in_steps(request, access)

@@ -37,6 +37,7 @@ from distlog.kafka.log_dirs import LogDirsService
 from distlog.kafka.login import LoginService
 from distlog.kafka.metadata import MetadataService
 from distlog.kafka.offsets import OffsetsService
+from distlog.kafka.pacing import Turns
 from distlog.kafka.produce import ProduceService
 from distlog.kafka.users import UsersService
 from distlog.runtime import Clock, Network, Worker
@@ -89,6 +90,8 @@ class KafkaListener:
         """
         self.limits = limits or KafkaLimits()
         self.room = room
+        # For reading the bodies of large requests.
+        self.turns = Turns()
         self.scratch = np.empty(SCRATCH_SIZE, np.uint8).data
         self.received_size = self.sent_size = self.unread_size = 0
         # By the name of the API.
