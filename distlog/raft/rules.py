@@ -24,6 +24,7 @@ from distlog.raft.messages import (
     AppendEntries,
     AppendReply,
     CheckpointNeeded,
+    ClockReport,
     Delegate,
     Delegated,
     LeadershipQuery,
@@ -419,7 +420,13 @@ def required_sequence(message: Message, sequence: int, vote_sequence: int) -> in
         case AppendReply() | VoteRequest() | VoteReply():
             # Rejections wait too: they reveal the term, and a rewind hint can depend on a truncation.
             return sequence
-        case LeadershipQuery() | LeadershipReply() | ReadIndexRequest() | ReadIndexReply():
+        case (
+            LeadershipQuery()
+            | LeadershipReply()
+            | ReadIndexRequest()
+            | ReadIndexReply()
+            | ClockReport()
+        ):
             # They state what is true now and promise nothing that a crash could take back.
             return 0
         case Delegate() | Delegated():
