@@ -1,12 +1,12 @@
 """The partition of a record, if the program does not choose one: the same that Kafka's Java client chooses.
 
 Records with the same key go to the same partition, as long as the number of partitions does not change.  Records without a key go to the
-partitions in turn, one by one, so that a few jobs already reach all workers.  Each producer starts at another partition.
+partitions in short turns, so that a few jobs already reach all workers.  Each producer starts at another partition.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from functools import lru_cache
 
 # Constants of MurmurHash2 in 32 bits; the seed is that of Kafka.
@@ -17,6 +17,8 @@ MASK = 0xFFFF_FFFF
 KEPT_COUNT_MAX = 1 << 14
 # The cluster lets one producer write to this many partitions.
 SPREAD_COUNT_MAX = 1000
+# Each partition needs a block of its own.  So once this many blocks are open, a turn takes more records, up to RUN_COUNT_MAX.
+OPEN_COUNT, RUN_COUNT_MAX = 8, 16
 
 
 @lru_cache(maxsize=KEPT_COUNT_MAX)
@@ -24,13 +26,6 @@ def partition_of_key(key: bytes, partition_count: int) -> int:
     """Return the partition of records with a key."""
     # Java makes the hash positive by dropping its sign bit.
     return (murmur2(key) & 0x7FFF_FFFF) % partition_count
-
-
-def partition_in_turn(producer_id: int, turn: int, partition_count: int) -> int:
-    """Return the partition of a producer's record without a key.  turn: the number of such records before it."""
-    # The id is hashed: the ids of a script's runs grow in equal steps, which would skip partitions.
-    first = partition_of_key(producer_id.to_bytes(8, "little"), partition_count)
-    return (first + turn % min(partition_count, SPREAD_COUNT_MAX)) % partition_count
 
 
 def murmur2(data: bytes) -> int:
@@ -48,6 +43,25 @@ def murmur2(data: bytes) -> int:
     return number ^ number >> 15
 
 
+class Turns:
+    """Chooses the partitions of one topic for a producer's records without a key."""
+
+    def __init__(self) -> None:
+        # The number of the current turn, and how many more records it takes.
+        self._turn = self._left_count = 0
+
+    def choose(self, producer_id: int, partition_count: int, open_count: int) -> int:
+        """Return the partition of the next record.  open_count: the blocks that the producer is filling."""
+        if self._left_count and open_count > OPEN_COUNT:
+            self._left_count -= 1
+        else:
+            self._turn += 1
+            self._left_count = max(0, min(open_count - OPEN_COUNT, RUN_COUNT_MAX - 1))
+        # The id is hashed: the ids of a script's runs grow in equal steps, which would skip partitions.
+        first = partition_of_key(producer_id.to_bytes(8, "little"), partition_count)
+        return (first + self._turn % min(partition_count, SPREAD_COUNT_MAX)) % partition_count
+
+
 class KnownPartitions:
     """The number of partitions of each topic, as far as the client knows, and the choice of one for a record.
 
@@ -57,8 +71,7 @@ class KnownPartitions:
     def __init__(self) -> None:
         # The known numbers of partitions, by topic.
         self._counts: dict[str, int] = {}
-        # The number of records without a key so far, by topic.
-        self._turns: Counter[str] = Counter()
+        self._turns: dict[str, Turns] = defaultdict(Turns)
 
     def count(self, topic: str) -> int:
         """Return the number of partitions of a topic; 1 while it is unknown."""
@@ -68,12 +81,11 @@ class KnownPartitions:
         """Store the number of partitions of a topic."""
         self._counts[topic] = partition_count
 
-    def choose(self, topic: str, key: bytes | None, producer_id: int) -> int:
-        """Return the partition of a key, or the next one in turn without a key.  producer_id: decides where the turns begin."""
+    def choose(self, topic: str, key: bytes | None, producer_id: int, open_count: int) -> int:
+        """Return the partition of a key; without a key, the one that `Turns.choose` returns."""
         partition_count = self._counts.get(topic, 1)
         if partition_count == 1:
             return 0
         if key is not None:
             return partition_of_key(key, partition_count)
-        self._turns[topic] += 1
-        return partition_in_turn(producer_id, self._turns[topic], partition_count)
+        return self._turns[topic].choose(producer_id, partition_count, open_count)

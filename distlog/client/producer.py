@@ -27,7 +27,7 @@ from distlog.client.arguments import key_of, record_time, several
 from distlog.client.attempts import AMBIGUOUS, RETRIED, Deadline
 from distlog.client.forks import FORKS
 from distlog.client.identities import open_identity
-from distlog.client.partitioning import partition_in_turn, partition_of_key
+from distlog.client.partitioning import Turns, partition_of_key
 from distlog.client.records import (
     NULLABLE,
     PLAIN,
@@ -129,8 +129,8 @@ class Producer:
         # The next offset of each partition is at least this.
         self._offsets_min: dict[int, int] = {}
         self._partition, self._partition_count = partition, partition_count
-        # The number of records and batches without a key so far, and whether a record had a null.
-        self._turn, self._has_nulls = 0, False
+        self._turns = Turns()
+        self._has_nulls = False
         # How many records were acknowledged when the producer last took a new identity; None: never.
         self._begun_anew_at: int | None = None
         # The window's next sequence when the caller last yielded to the event loop.
@@ -339,8 +339,7 @@ class Producer:
             return partition
         if key is not None:
             return partition_of_key(key, self._partition_count)
-        self._turn += 1
-        return partition_in_turn(self.producer_id, self._turn, self._partition_count)
+        return self._turns.choose(self.producer_id, self._partition_count, self._window.open_count)
 
     def _choose_for_all(self, records: Sequence[bytes | NewRecord], partition: int | None) -> int:
         """Return the common partition of the records, or raise InvalidRequest."""

@@ -215,7 +215,7 @@ class SingleRecords:
             if call.offset.done():
                 # The caller was cancelled.
                 continue
-            log = (call.topic, self._partition(call), call.timestamp_ms != NO_TIME)
+            log = (call.topic, self._partition(call, len(found)), call.timestamp_ms != NO_TIME)
             calls = found.setdefault(log, [])
             size = sizes.get(log, 0) + call.size
             if calls and (size > BATCH_SIZE or len(calls) == BATCH_RECORD_COUNT):
@@ -225,11 +225,11 @@ class SingleRecords:
             sizes[log] = size
         return [self._block(*log[:2], calls) for log, calls in found.items()]
 
-    def _partition(self, call: Call) -> int:
+    def _partition(self, call: Call, open_count: int = 0) -> int:
         if call.partition is not None:
             return call.partition
         producer_id = self._identities.first_producer_id
-        return self.partitions.choose(call.topic, call.record.key, producer_id)
+        return self.partitions.choose(call.topic, call.record.key, producer_id, open_count)
 
     def _block(self, topic: str, partition: int, calls: list[Call]) -> SharedBlock:
         block = _block_of(calls)

@@ -300,6 +300,11 @@ class Window:
         span = self._begin_span() if self._tracer.is_on else None
         self._append(partition, number, block, cost, (), waiter, span)
 
+    @property
+    def open_count(self) -> int:
+        """The number of open blocks."""
+        return len(self._open)
+
     def open_form(self, partition: int) -> int | None:
         """Return the form of the records in the open block of a partition; None if there is no such block."""
         block = self._open.get(partition)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner.default import murmur2 as murmur2_of_kafka_python
 
 from distlog.client.partitioning import (
     SPREAD_COUNT_MAX,
+    Turns,
     murmur2,
-    partition_in_turn,
     partition_of_key,
 )
 
@@ -40,9 +42,20 @@ def test_a_key_goes_to_the_partition_that_another_client_chooses(
 
 def test_producer_ids_in_equal_steps_begin_at_all_partitions() -> None:
     for step in 1, 2, 4, 8:
-        firsts = {partition_in_turn(run * step << 16, 0, 8) for run in range(1, 65)}
+        firsts = {Turns().choose(run * step << 16, 8, 0) for run in range(1, 65)}
         assert firsts == set(range(8))
 
 
 def test_turns_stay_within_the_partitions_that_a_producer_may_use() -> None:
-    assert len({partition_in_turn(7, turn, 5000) for turn in range(5000)}) == SPREAD_COUNT_MAX
+    turns = Turns()
+    assert len({turns.choose(7, 5000, 0) for _ in range(5000)}) == SPREAD_COUNT_MAX
+
+
+def test_wide_topic_gets_few_blocks_from_a_burst_and_even_shares_from_a_file() -> None:
+    turns, counts = Turns(), Counter[int]()
+    for number in range(5000):
+        counts[turns.choose(7, 100, len(counts))] += 1
+        if number == 100:
+            assert 16 <= len(counts) <= 25
+    assert len(counts) == 100
+    assert max(counts.values()) <= 64
