@@ -22,7 +22,8 @@ from tests.security.test_operations import CALLS, LISTED, NAME, Node, is_denied,
 from tests.server import serving as grpc_serving
 from tests.server.fake_replicated_log import FakeReplicatedLog
 
-TLS = AuthorizationSettings(is_encrypted=True)
+# With certificates no task watches for a lockout, which the end of the gRPC port would wait for.
+TLS = AuthorizationSettings(is_encrypted=True, takes_certificates=True)
 
 
 class ClosableAudit(NoAudit):
