@@ -301,10 +301,12 @@ def test_nodes_keep_no_names_of_denied_requests(run: Run, seed: int) -> None:
 
 def texts_held_by(root: object) -> Iterator[str]:
     """Yield the texts that an object refers to, directly or not.  Leave out what only code refers to."""
+    # The log fixture leads to pytest, which keeps the output of earlier tests.
+    left_out = type | ModuleType | FunctionType | pytest.LogCaptureFixture
     seen, waiting = {id(root)}, [root]
     while waiting:
         for each in gc.get_referents(waiting.pop()):
-            if id(each) not in seen and not isinstance(each, type | ModuleType | FunctionType):
+            if id(each) not in seen and not isinstance(each, left_out):
                 seen.add(id(each))
                 waiting.append(each)
                 if isinstance(each, str):
