@@ -16,6 +16,8 @@ TOPIC_NAME_SIZE_MAX, GROUP_NAME_SIZE_MAX, TEXT_SIZE_MAX = 249, 255, 32_767
 LONG_TEXTS_SIZE_MAX = 900_000
 # One character each of one, two and four bytes, and one that no name may have.
 CHARACTERS = "xxé😀\n"
+# Fills new names up to `Draw.name_size`.  No other text has runs of it.
+PADDING = "z"
 
 
 class Names(StrEnum):
@@ -99,7 +101,7 @@ class Draw:
     def new_name(self, number: int, size_max: int = TOPIC_NAME_SIZE_MAX) -> str:
         """Return a name that the cluster does not have at its start."""
         name = f"{self._prefix}-{0 if self.names is Names.REPEATED else number}".ljust(
-            self.name_size, "x"
+            self.name_size, PADDING
         )
         return self.text(name, self.choice(size_max, size_max + 1, TEXT_SIZE_MAX))
 

@@ -22,7 +22,7 @@ from distlog.kafka.apis import APIS
 from distlog.kafka.error_codes import Code
 from distlog.raft.pysyncobj_adapter import RaftSettings
 from tests.fuzz.flood.cluster import ADMIN, GUEST, Client, ServedCluster
-from tests.fuzz.flood.draw import TEXT_SIZE_MAX, Draw, Names
+from tests.fuzz.flood.draw import PADDING, TEXT_SIZE_MAX, Draw, Names
 from tests.fuzz.flood.grpc_requests import GRPC, METHODS
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, LIMITS, versions_of
 from tests.kafka.protocol import read_answer
@@ -293,7 +293,7 @@ def test_nodes_keep_no_names_of_denied_requests(run: Run, seed: int) -> None:
             draw.name_size = TEXT_SIZE_MAX
             requests.append(flood.send(name, draw, GUEST))
         await flood.wave("denied requests", *requests)
-        kept = [text for text in texts_held_by(flood.served.nodes) if len(text) >= TEXT_SIZE_MAX]
+        kept = [text for text in texts_held_by(flood.served.nodes) if PADDING * 1000 in text]
         assert not len(kept), f"the nodes keep {len(kept)} long names"
 
     run(body, seed)
