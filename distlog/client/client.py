@@ -446,6 +446,18 @@ class Client:
             self._keep(consumer)
             return consumer
         topics = topics_of(topic, partition, start, end)
+        return self._in_group(group, topics, group_settings, settings, str(start), end is not None)
+
+    def _in_group(
+        self,
+        group: str,
+        topics: Sequence[str],
+        group_settings: GroupSettings,
+        settings: ReadSettings,
+        start: str,
+        has_end: bool,
+    ) -> GroupConsumer:
+        """Return a member of a group."""
         thread = None
         if self.needs_group_thread:
             thread = self._group_thread or GroupThread(self._routing, self._on_retry)
@@ -458,8 +470,8 @@ class Client:
             process_name(),
             group_settings,
             settings,
-            start=str(start),
-            end=None if end is None else LATEST,
+            start=start,
+            end=LATEST if has_end else None,
             describe=partial(self._describe, routing),
         )
         (self._keep if thread is None else thread.add)(session)
