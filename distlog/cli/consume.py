@@ -16,6 +16,7 @@ import math
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import aclosing, contextmanager
+from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
@@ -257,6 +258,8 @@ def remark_on_tombstones() -> None:
 
 # The client's names for where a group starts that has read nothing.
 STARTS = {"start": "earliest", "end": "latest"}
+# The command prints so many records at a time, so that it commits and releases partitions while a slow program reads its output.
+PART_RECORD_COUNT = 200
 
 
 def check_group_arguments(namespace: argparse.Namespace) -> None:
@@ -285,11 +288,10 @@ async def consume_in_group(
     )
     async with records:
         if namespace.count is None:
-            lines_of = None if is_raw else json_lines(namespace.topic)
-            async with aclosing(records.batches()) as batches:
-                async for batch in batches:
-                    lines = raw_lines(batch) if lines_of is None else lines_of(batch)
-                    output.write(b"\n".join(lines) + b"\n")
+            parts = PartLines(raw_lines if is_raw else json_lines(namespace.topic))
+            async with aclosing(records.batches(PART_RECORD_COUNT)) as batches:
+                async for part in batches:
+                    output.write(b"\n".join(parts.lines_of(part)) + b"\n")
                     # A record counts as processed when the next one is requested.
                     output.flush()
         else:
@@ -302,6 +304,24 @@ async def consume_in_group(
                     break
         # Unlike the commit at the end of the block, this one fails the command.
         await records.commit()
+
+
+class PartLines:
+    """Formats each batch once, although it comes in parts."""
+
+    def __init__(self, lines_of: Callable[[Batch], list[bytes]]) -> None:
+        self._lines_of = lines_of
+        # The frames of the current batch, and its lines from `_offset` on.
+        self._frames: memoryview | None = None
+        self._lines: list[bytes] = []
+        self._offset = 0
+
+    def lines_of(self, part: Batch) -> list[bytes]:
+        start, stop = part.wanted.start, part.wanted.stop
+        if part.frames is not self._frames:
+            self._frames, self._offset = part.frames, start
+            self._lines = self._lines_of(replace(part, wanted=range(start, part.next_offset)))
+        return self._lines[start - self._offset : stop - self._offset]
 
 
 class GroupWarnings(logging.Handler):

@@ -59,6 +59,7 @@ from distlog.client.group_thread import GroupThread
 from distlog.client.group_values import (
     GroupDescription,
     GroupOptions,
+    GroupSettings,
     GroupSummary,
     OffsetReset,
     settings_of,

@@ -16,7 +16,7 @@ from distlog.client.forks import FORKS
 from distlog.client.partition_reader import PartitionReader, ReadSettings
 from distlog.client.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC, Record, TopicRange
-from distlog.errors import InvalidRequest, PartitionNotFound
+from distlog.errors import DistlogError, InvalidRequest, PartitionNotFound
 
 if TYPE_CHECKING:
     from distlog.client.loop_thread import LoopThread
@@ -169,14 +169,21 @@ class Consumer:
         """Return the batch with the next record; None at the end."""
         FORKS.check()
         self._hand_out(None)
-        if not self.is_closed:
-            await self._begin()
-        while not self.is_closed:
-            found = await self._next_of_any()
-            if not isinstance(found, PartitionCount):
-                self._has_ended = found is None
-                return found
-            self._read_all(found)
+        try:
+            if not self.is_closed:
+                await self._begin()
+            while not self.is_closed:
+                found = await self._next_of_any()
+                if self.is_closed:
+                    break
+                if not isinstance(found, PartitionCount):
+                    self._has_ended = found is None
+                    return found
+                self._read_all(found)
+        except DistlogError:
+            # Closing fails the calls that another task waits for.
+            if not self.is_closed:
+                raise
         self.check_complete()
         return None
 
@@ -262,6 +269,8 @@ class Consumer:
             if not self._tasks:
                 return None
             await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
+            if self.is_closed:
+                return None
             ready = next(partition for partition, task in self._tasks.items() if task.done())
             found = self._tasks.pop(ready).result()
             if found is not None:

@@ -21,7 +21,12 @@ from distlog.client.batches import Batch
 from distlog.client.consumer import EARLIEST, LATEST
 from distlog.client.group_session import GroupSession
 from distlog.client.group_thread import GroupThread
-from distlog.client.group_values import IS_CALLED_BACK, OnChange, TopicPartition
+from distlog.client.group_values import (
+    IS_CALLED_BACK,
+    OnChange,
+    TopicPartition,
+    check_record_count_max,
+)
 from distlog.client.sync_group_consumer import SyncGroupConsumer
 from distlog.client.values import DEFAULT_TOPIC, Record
 from distlog.errors import InvalidRequest
@@ -88,13 +93,17 @@ class GroupConsumer:
                 raise StopAsyncIteration
         return record
 
-    async def batches(self) -> AsyncGenerator[Batch, None]:
-        """Yield whole batches, like `Consumer.batches`.  The request for the next batch marks the previous one as processed."""
+    async def batches(self, record_count_max: int | None = None) -> AsyncGenerator[Batch, None]:
+        """Yield batches, like `Consumer.batches`.  The request for the next batch marks the previous one as processed.
+
+        record_count_max: yield larger batches in parts, so that progress is committed, and partitions move, between the parts.
+        """
+        check_record_count_max(record_count_max)
         self._session.begin_loop()
         while True:
             if self._now() >= self._yield_at:
                 await self._yield()
-            batch = self._session.take_batch(is_in_loop=True)
+            batch = self._session.take_batch(True, record_count_max)
             if batch is not None:
                 yield batch
             elif not await self.wait():

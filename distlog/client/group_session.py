@@ -193,15 +193,17 @@ class GroupSession:
         hand.taken, hand.is_in_loop = record.offset + 1, is_in_loop
         return record
 
-    def take_batch(self, is_in_loop: bool = False) -> Batch | None:
-        """Like `take`, for the whole rest of the batch."""
+    def take_batch(
+        self, is_in_loop: bool = False, record_count_max: int | None = None
+    ) -> Batch | None:
+        """Like `take`, for the rest of the batch, or for its next `record_count_max` records."""
         self.mark_processed()
         hand = self._hand
         if hand is None or hand.share.is_leaving or self._failure is not None:
             return None
-        batch = hand.batch.from_offset(hand.taken)
-        hand.taken, hand.is_in_loop = batch.wanted.stop, is_in_loop
-        return batch if batch.wanted else None
+        wanted = range(hand.taken, hand.batch.wanted.stop)[:record_count_max]
+        hand.taken, hand.is_in_loop = wanted.stop, is_in_loop
+        return replace(hand.batch, wanted=wanted) if wanted else None
 
     def check_complete(self, *, is_client_closed: bool = False) -> None:
         """Raise InvalidRequest if the client was closed before the program reached the end that it asked for."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, TypedDict
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.arguments import seconds
+from distlog.client.arguments import seconds, whole_number
 from distlog.errors import InvalidRequest
 
 # The interval of automatic commits.
@@ -77,6 +77,11 @@ def settings_of(options: Mapping[str, Any]) -> GroupSettings:
         if name not in GroupOptions.__annotations__:
             raise TypeError(f"consume() got an unexpected keyword argument {name!r}")
     return GroupSettings(**options)
+
+
+def check_record_count_max(count: int | None) -> None:
+    if count is not None and not whole_number("record_count_max", count):
+        raise InvalidRequest("record_count_max", "must be above 0, or None for whole batches")
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,12 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from weakref import finalize
 
 from distlog.client.batches import Batch
-from distlog.client.group_values import IS_CALLED_BACK, OnChange, TopicPartition
+from distlog.client.group_values import (
+    IS_CALLED_BACK,
+    OnChange,
+    TopicPartition,
+    check_record_count_max,
+)
 from distlog.client.loop_thread import LoopThread
 from distlog.client.values import Record
 from distlog.errors import DistlogError, InvalidRequest
@@ -67,10 +72,12 @@ class SyncGroupConsumer:
             raise StopIteration
         return record
 
-    def batches(self) -> Iterator[Batch]:
-        """Yield whole batches; see `GroupConsumer.batches`."""
+    def batches(self, record_count_max: int | None = None) -> Iterator[Batch]:
+        """Yield batches; see `GroupConsumer.batches`."""
+        check_record_count_max(record_count_max)
+        take = partial(self._session.take_batch, record_count_max=record_count_max)
         self._session.begin_loop()
-        while (batch := self._next(self._session.take_batch, True)) is not None:
+        while (batch := self._next(take, True)) is not None:
             yield batch
 
     def commit(self) -> None:

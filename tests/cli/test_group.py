@@ -8,6 +8,7 @@ import json
 import os
 import signal
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -99,6 +100,24 @@ def test_exit_of_the_command(distlog: Cluster, row: list[str]) -> None:
     assert (finished.code, bool(finished.error)) == (int(code), code == "1")
     assert bool(finished.output) == (continues == "behind the printed records")
     assert (left.members, left.partitions[0].offset) == ((), len(finished.output.split()))
+
+
+@pytest.mark.parametrize("flags", [(), ("--json",)])
+def test_large_batch_is_committed_in_parts(distlog: Cluster, flags: tuple[str, ...]) -> None:
+    class Failing(io.BytesIO):
+        def write(self, data: Any) -> int:
+            if self.getvalue().count(b"\n") >= 2 * consume.PART_RECORD_COUNT:
+                raise BrokenPipeError
+            return super().write(data)
+
+    values = [b"%d" % number for number in range(4 * consume.PART_RECORD_COUNT + 1)]
+    with SyncClient(distlog.address) as log, log.producer(distlog.topic) as producer:
+        producer.produce_batch(values)
+    arguments, output = (distlog.topic, "--group", distlog.topic, *flags), Failing()
+    with pytest.raises(BrokenPipeError):
+        run(consume.consume(parsed(consume, None, *arguments, "--server", distlog.address), output))
+    lines = output.getvalue().splitlines() + consumed(distlog, *arguments)
+    assert [json.loads(line)["value"].encode() if flags else line for line in lines] == values
 
 
 def test_skipped_records_are_reported(distlog: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import signal
 import subprocess
@@ -111,6 +112,13 @@ def test_second_loop_repeats_record_in_work(log: SyncClient, distlog: Cluster) -
         assert [record.value for record in records] == [b"c"]
 
 
+def test_batches_come_in_parts(log: SyncClient, distlog: Cluster) -> None:
+    with exits.consumer(log, distlog.topic) as records:
+        with pytest.raises(InvalidRequest, match="record_count_max"):
+            next(records.batches(0))
+        assert [batch.values() for batch in records.batches(2)] == [[b"a", b"b"], [b"c"]]
+
+
 def test_second_async_loop_repeats_record_in_work(log: SyncClient, distlog: Cluster) -> None:
     async def scenario() -> None:
         async with Client(distlog.address) as client:
@@ -167,3 +175,22 @@ def test_closed_client_is_not_the_end(distlog: Cluster, group: str | None) -> No
     assert list(endless) == []
     with pytest.raises(InvalidRequest, match="before the consumer reached its end"):
         next(bounded)
+
+
+@pytest.mark.parametrize("partition_count", [1, 3])
+@pytest.mark.parametrize("group", [None, "waiting"])
+def test_closed_client_ends_waiting_loop(
+    log: SyncClient, distlog: Cluster, group: str | None, partition_count: int
+) -> None:
+    if partition_count > 1:
+        log.add_partitions(distlog.topic, partition_count=partition_count)
+
+    async def scenario() -> None:
+        async with Client(distlog.address) as client:
+            records = client.consume(distlog.topic, group=group)
+            assert [(await anext(records)).value for _ in VALUES] == VALUES
+            waiting = asyncio.ensure_future(anext(records, None))
+            await client.describe_topic(distlog.topic)
+        assert await waiting is None
+
+    run(scenario())
