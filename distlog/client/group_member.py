@@ -106,9 +106,10 @@ class GroupMembership:
                     now = loop.time()
                     timeout_s = self._outage_timeout_s if self.has_joined else self._timeout_s
                     # A stall of this process is no outage of the cluster.
-                    if now - heard_at - self._loop_watch.total_s(heard_at) >= timeout_s:
+                    stalled_s = self._loop_watch.total_s(heard_at)
+                    if now - stalled_s - heard_at >= timeout_s:
                         raise
-                    if now >= warn_at:
+                    if now - stalled_s >= warn_at:
                         warn_at = now + WARN_INTERVAL_S
                         self._warn(error, now - heard_at)
                     continue
