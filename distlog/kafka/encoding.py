@@ -121,11 +121,17 @@ def read_varint(data: bytes | memoryview, position: int) -> tuple[int, int]:
 Element = TypeVar("Element")
 # The head of a request: API, version, correlation id, size of the client's id.
 HEADER = struct.Struct(">hhih")
-TOO_MANY_ELEMENTS = "a request for more topics and partitions than the limit"
 
 
 class MalformedRequest(Exception):
     """The bytes are no valid request.  Close the connection, and log the reason."""
+
+
+class TooManyElements(MalformedRequest):
+    """The request has more elements than its reader accepts."""
+
+    def __init__(self) -> None:
+        super().__init__("a request for more topics and partitions than the limit")
 
 
 class RequestFields:
@@ -231,5 +237,5 @@ class RequestFields:
         for _ in range(count):
             self._elements_left -= 1
             if self._elements_left < 0:
-                raise MalformedRequest(TOO_MANY_ELEMENTS)
+                raise TooManyElements
             yield

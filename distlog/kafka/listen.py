@@ -103,7 +103,7 @@ class KafkaListener:
         self._tracer = tracer
         self._clock = clock
         self._random_bytes = random_bytes
-        self._produce = ProduceService(log, gate, self.limits, worker, self.failed)
+        self._produce = ProduceService(log, gate, self.limits, worker, self.turns, self.failed)
         # Begins a Produce.  The returned coroutine must end before another request of the connection begins.
         self.produce: BeginProduce = self._produce.begin
         if tracer.is_on:

@@ -26,15 +26,15 @@ from distlog.kafka.encoding import (
     INT16,
     INT32,
     NO_THROTTLE,
-    TOO_MANY_ELEMENTS,
     Flexible,
     MalformedRequest,
+    TooManyElements,
     read_varint,
     skip_tagged_fields,
 )
 from distlog.kafka.error_codes import Code, code_of
 from distlog.kafka.limits import KafkaLimits
-from distlog.kafka.pacing import ELEMENTS_PER_STEP, paced
+from distlog.kafka.pacing import ELEMENTS_PER_STEP, Turns, paced
 from distlog.kafka.permission import TOPIC_NAME, KafkaRefusal, refusal_of
 from distlog.kafka_batches import BatchRefused, CheckedBatch, check_batch, is_large
 from distlog.partitions import log_name
@@ -98,7 +98,6 @@ class Produce:
         "_has_begun",
         "_service",
         "acks",
-        "element_count",
         "head",
         "request",
         "timeout_s",
@@ -108,11 +107,18 @@ class Produce:
     )
 
     def __init__(
-        self, service: ProduceService, request: Request, frame: memoryview, *, is_kept: bool
+        self,
+        service: ProduceService,
+        request: Request,
+        frame: memoryview,
+        *,
+        is_kept: bool,
+        is_short: bool = False,
     ) -> None:
         """Read the body of a request.  Raises MalformedRequest.
 
         is_kept: nothing overwrites the frame later, so records are not copied.
+        is_short: raise TooManyElements for more topics and batches than fit into one step of the event loop.
         """
         self._service = service
         self.request = request
@@ -137,15 +143,14 @@ class Produce:
             count, position = read_count(frame, start)
             # The count of topics, which the answer repeats, too.
             self.head = bytes(frame[start:position])
-            elements_left = _left(service.limits.element_count_max, count)
+            most = service.limits.element_count_max
+            elements_left = _left(min(most, ELEMENTS_PER_STEP) if is_short else most, count)
             for _ in range(count):
                 topic, position = _read_topic(
                     frame, position, elements_left, is_flexible=is_flexible, is_kept=is_kept
                 )
                 elements_left -= len(topic[2])
                 self.topics.append(topic)
-            # Topics and batches together.
-            self.element_count = service.limits.element_count_max - elements_left
             if is_flexible:
                 position = (
                     position + 1 if not frame[position] else skip_tagged_fields(frame, position)
@@ -230,14 +235,16 @@ class ProduceService:
         gate: Gate,
         limits: KafkaLimits,
         worker: Worker,
+        turns: Turns,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """worker: checks large batches.  failed(error): logs an internal error."""
+        """worker: checks large batches.  turns: for reading long requests.  failed(error): logs an internal error."""
         self.limits = limits
         self.failed = failed
         self._log = log
         self._gate = gate
         self._worker = worker
+        self._turns = turns
 
     def begin(
         self, request: Request, frame: memoryview, is_kept: bool
@@ -246,11 +253,10 @@ class ProduceService:
 
         The returned coroutine proposes the rest.  It must end before the next request of the connection begins.
         """
-        produce = Produce(self, request, frame, is_kept=is_kept)
-        timeout_s = min(produce.timeout_s, self.limits.write_timeout_s)
-        request.expires_at_s, request.expire = request.began_at_s + timeout_s, produce.give_up
-        if produce.element_count > ELEMENTS_PER_STEP:
-            return self._begin_in_steps(produce)
+        try:
+            produce = self._read(request, frame, is_kept, is_short=True)
+        except TooManyElements:
+            return self._begin_in_steps(request, frame if is_kept else memoryview(bytes(frame)))
         batches = self._let_in(produce, produce.topics)
         if is_large(*map(RECORDS, batches)):
             return self._check_and_propose(produce, batches)
@@ -260,7 +266,16 @@ class ProduceService:
         produce.begun()
         return None
 
-    async def _begin_in_steps(self, produce: Produce) -> None:
+    def _read(self, request: Request, frame: memoryview, is_kept: bool, is_short: bool) -> Produce:
+        produce = Produce(self, request, frame, is_kept=is_kept, is_short=is_short)
+        timeout_s = min(produce.timeout_s, self.limits.write_timeout_s)
+        request.expires_at_s, request.expire = request.began_at_s + timeout_s, produce.give_up
+        return produce
+
+    async def _begin_in_steps(self, request: Request, frame: memoryview) -> None:
+        produce = await self._turns.run(
+            partial(self._read, request, frame, is_kept=True, is_short=False)
+        )
         batches = []
         async for topic in paced(produce.topics):
             batches += self._let_in(produce, (topic,))
@@ -413,7 +428,7 @@ def _left(element_count_max: int, count: int) -> int:
     if count < 0:
         raise MalformedRequest("an array that must be there is null")
     if count > element_count_max:
-        raise MalformedRequest(TOO_MANY_ELEMENTS)
+        raise TooManyElements
     return element_count_max - count
 
 
