@@ -20,12 +20,25 @@ GRACE_S = 1.0
 OUTPUT_SIZE_MAX = 1 << 20
 # Runs in the new process before the program.  It makes the kernel stop the program when this process ends for any reason, and checks
 # whether that has happened already.  A function between fork and exec could hang, because this process has threads.
-BEGIN = (
-    "import ctypes,os,signal,sys;"
-    "ctypes.CDLL(None).prctl(1,signal.SIGTERM,0,0,0);"
-    "os.getppid()==int(sys.argv[1]) or os._exit(1);"
-    "os.execv(sys.argv[2],sys.argv[2:])"
-)
+# Only Linux has prctl.  Elsewhere a child of the program polls for the end of either process.
+BEGIN = """
+import ctypes, os, signal, sys, time
+node, program, library = int(sys.argv[1]), os.getpid(), ctypes.CDLL(None)
+if hasattr(library, "prctl"):
+    library.prctl(1, signal.SIGTERM, 0, 0, 0)
+elif not os.fork():
+    while os.getppid() == program:
+        try:
+            os.kill(node, 0)
+        except OSError:
+            os.kill(program, signal.SIGTERM)
+            break
+        time.sleep(0.2)
+    os._exit(0)
+if os.getppid() != node:
+    os._exit(1)
+os.execv(sys.argv[2], sys.argv[2:])
+"""
 
 
 class RunningProgram(Protocol):
@@ -76,7 +89,7 @@ class Programs(Protocol):
 
 
 class SystemPrograms:
-    """Runs processes on this machine.  Linux only: no other kernel ends a process with its parent."""
+    """Runs processes on this machine."""
 
     def find(self, program: str) -> str | None:
         directories = [""] if "/" in program else os.environ.get("PATH", os.defpath).split(":")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import gc
 import logging
@@ -59,6 +60,8 @@ AUDIT_STOP_TIMEOUT_MIN_S = 0.1
 SPANS_STOP_TIMEOUT_S, SPANS_STOP_TIMEOUT_MIN_S = 1.0, 0.2
 # The fewest file descriptors with which a node starts: for a few clients, and the files of a few topics.
 DESCRIPTORS_MIN = 256
+# macOS reports no hard limit of open files, but may refuse more than this (OPEN_MAX).
+DESCRIPTORS_OF_MACOS = 10_240
 # Time limit for leaving the cluster with --leave-on-stop, before the stop.
 LEAVE_TIMEOUT_S = 10.0
 # How many new container objects trigger a garbage collection.
@@ -109,15 +112,18 @@ def _raise_descriptor_limit() -> int:
     Raises ConfigurationInvalid if it is too low for a node.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    if hard < DESCRIPTORS_MIN:
+    for wanted in (hard, DESCRIPTORS_OF_MACOS):
+        if wanted > soft:
+            with contextlib.suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                soft = wanted
+    if soft < DESCRIPTORS_MIN:
         raise ConfigurationInvalid(
             key="open files",
-            problem=f"the system allows this process {hard}, but a node needs {DESCRIPTORS_MIN}: raise the limit (ulimit -n, "
+            problem=f"the system allows this process {soft}, but a node needs {DESCRIPTORS_MIN}: raise the limit (ulimit -n, "
             "or LimitNOFILE of a service)",
         )
-    return hard
+    return soft
 
 
 async def _run(

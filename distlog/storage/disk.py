@@ -47,6 +47,8 @@ WRITING = ("write", "reserve", "truncate")
 BLOCK_SIZE = 4096
 # A new name may need this much: the directory grows by a block.
 NAME_SIZE = BLOCK_SIZE
+# How file systems say that they do not have a call.
+UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
 # Bytes that `rewrite` copies at once.
 CHUNK_SIZE = 1 << 20
 
@@ -221,7 +223,7 @@ class RealDisk:
         except OSError as error:
             raise _refusal("sync directory", path, error) from error
         try:
-            os.fsync(descriptor)
+            _sync_fully(descriptor)
         except OSError as error:
             raise _failure("sync directory", path, error) from error
         finally:
@@ -348,15 +350,16 @@ class RealFile:
 
     def _allocate(self, before: int, size: int) -> None:
         try:
-            os.posix_fallocate(self._descriptor, 0, size)
-        except OSError as error:
-            if error.errno == errno.EOPNOTSUPP:
-                # Some file systems cannot allocate, and not every C library writes zeros instead.  `Reserve` detects this.
-                self.truncate(max(before, size))
+            if hasattr(os, "posix_fallocate"):
+                os.posix_fallocate(self._descriptor, 0, size)
                 return
-            # A refused reservation may have grown the file by the remaining space.
-            self.truncate(before)
-            raise _refusal("reserve", self.path, error) from error
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:
+                # A refused reservation may have grown the file by the remaining space.
+                self.truncate(before)
+                raise _refusal("reserve", self.path, error) from error
+        # macOS and some file systems cannot allocate, and not every C library writes zeros instead.  `Reserve` detects this.
+        self.truncate(max(before, size))
 
     def allocated(self) -> int:
         try:
@@ -372,7 +375,10 @@ class RealFile:
 
     def sync(self) -> None:
         try:
-            os.fdatasync(self._descriptor)
+            if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+                os.fdatasync(self._descriptor)
+            else:
+                _sync_fully(self._descriptor)
         except OSError as error:
             # A lack of space is a failure here too, since earlier writes may be lost.
             raise sync_failure(self.path, error) from error
@@ -518,6 +524,19 @@ class _ReservedFile:
     def map(self, size: int, *, writable: bool) -> DiskMap:
         # A map needs its own descriptor.
         return self._disk.with_room(lambda: self._file.map(size, writable=writable))
+
+
+def _sync_fully(descriptor: int) -> None:
+    """Make a file or directory durable.  On macOS, fsync leaves the data in the drive's cache, and only F_FULLFSYNC flushes that."""
+    if hasattr(fcntl, "F_FULLFSYNC"):
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            # After a real failure, a second sync could succeed without writing anything.
+            if error.errno not in UNSUPPORTED:
+                raise
+    os.fsync(descriptor)
 
 
 def _refusal(operation: str, path: str, error: OSError) -> DistlogError:

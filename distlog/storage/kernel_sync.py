@@ -6,7 +6,7 @@ Linux's native asynchronous I/O supports fdatasync on every file system (IOCB_CM
 the same, but it has to be woken, and competes with the event loop for the interpreter's lock twice per sync.  That doubles the processor
 time, and on a busy node it is most of the time of a small append.
 
-If the kernel does not support it (an old kernel, a sandbox, an unknown architecture), `open` or `begin` returns None, and the caller
+If the kernel does not support it (macOS, an old kernel, a sandbox, an unknown architecture), `open` or `begin` returns None, and the caller
 syncs in a thread.  The module calls the C library's `syscall`, since Python has no function for it.
 """
 
@@ -87,6 +87,9 @@ class KernelSync:
         """Return a queue; None if the kernel offers none."""
         calls = SYSTEM_CALLS.get(platform.machine())
         if sys.platform != "linux" or sys.byteorder != "little" or calls is None:
+            return None
+        # A Python that was built for an old C library lacks it.
+        if not hasattr(os, "eventfd"):
             return None
         context = ctypes.c_ulong(0)
         if ctypes.PyDLL(None).syscall(calls[0], IN_FLIGHT_MAX, ctypes.byref(context)):

@@ -39,6 +39,11 @@ class Cluster:
         # By node name and purpose.  A socket that is bound but does not listen reserves its port: the system gives it to nobody else, but
         # the node can still use it.
         self._ports = {(name, use): _bound() for name in self.names for use in USES}
+        self._places = {key: port.getsockname() for key, port in self._ports.items()}
+        if not _can_share(self._places["n1", "listen"]):
+            # On macOS the reservation would keep the node out, too.
+            for port in self._ports.values():
+                port.close()
         self._running: set[str] = set()
         self._paused: set[str] = set()
         self._topic = ""
@@ -139,7 +144,7 @@ class Cluster:
         return ",".join(self._address(name, use) for name in self.names)
 
     def _address(self, name: str, use: str) -> str:
-        host, port = self._ports[name, use].getsockname()
+        host, port = self._places[name, use]
         return f"{host}:{port}"
 
     def _settings_of(self, name: str) -> dict[str, str]:
@@ -181,3 +186,14 @@ def _bound() -> socket.socket:
     found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     found.bind(("127.0.0.1", 0))
     return found
+
+
+def _can_share(place: tuple[str, int]) -> bool:
+    """Tell whether a node can bind the address of a socket from `_bound`."""
+    with socket.socket() as second:
+        second.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            second.bind(place)
+        except OSError:
+            return False
+    return True

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import os
-import select
+import selectors
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Collection, Mapping
@@ -28,7 +29,6 @@ del sys.path[0]
 from distlog.testing.keeper_process import main
 main()
 """
-PACKET_SIZE_MAX = 1 << 17
 # This usually takes a tenth of a second, but the machine may be busy with other tests.
 TIMEOUT_S = 60.0
 # How much of a node's output to show if it does not become ready.
@@ -42,10 +42,10 @@ class Keeper:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._socket, theirs = socket.socketpair()
         self._socket.settimeout(TIMEOUT_S)
-        # The output of the keeper, in memory.  It is only read if the keeper ends.
-        self._output = os.memfd_create("distlog-keeper")
+        # The output of the keeper, in a file without a name.  It is only read if the keeper ends.
+        self._output = tempfile.TemporaryFile()  # noqa: SIM115
         with theirs:
             self._process = subprocess.Popen(
                 [
@@ -77,10 +77,10 @@ class Keeper:
         """Return when nodes are ready for clients.  nodes: the result of `start` by name.  Raises NodeNotReady."""
         deadline = time.monotonic() + TIMEOUT_S
         for name, descriptor in nodes.items():
-            ready = select.poll()
-            ready.register(descriptor, select.POLLIN)
-            if not ready.poll(1000 * max(0.0, deadline - time.monotonic())):
-                self._fail(name, f"it was not ready within {TIMEOUT_S:g} s")
+            with selectors.DefaultSelector() as ready:
+                ready.register(descriptor, selectors.EVENT_READ)
+                if not ready.select(max(0.0, deadline - time.monotonic())):
+                    self._fail(name, f"it was not ready within {TIMEOUT_S:g} s")
             if not os.read(descriptor, 1):
                 self._fail(name, "it ended")
 
@@ -96,20 +96,27 @@ class Keeper:
             try:
                 if self._directory is None:
                     self._directory = Path(json.loads(self._received()))
-                socket.send_fds(self._socket, [json.dumps(request).encode()], list(descriptors))
+                line = json.dumps(request).encode() + b"\n"
+                # The descriptors travel with the first byte.
+                if descriptors:
+                    line = line[socket.send_fds(self._socket, [line[:1]], list(descriptors)) :]
+                self._socket.sendall(line)
                 answer = json.loads(self._received())
             except OSError as error:
-                said = os.pread(self._output, LOG_SIZE_SHOWN, 0).decode("utf-8", "replace")
+                said = os.pread(self._output.fileno(), LOG_SIZE_SHOWN, 0).decode("utf-8", "replace")
                 raise NodeNotReady("the process that starts nodes", str(error), said) from None
         if "error" in answer:
             raise NodeNotReady("the cluster", "it refused a request of the test", answer["error"])
         return answer.get("answer")
 
     def _received(self) -> bytes:
-        packet = self._socket.recv(PACKET_SIZE_MAX)
-        if not packet:
-            raise ConnectionResetError("it has ended")
-        return packet
+        """Return the next line.  The keeper sends nothing more until the next request."""
+        line = b""
+        while not line.endswith(b"\n"):
+            if not (part := self._socket.recv(4096)):
+                raise ConnectionResetError("it has ended")
+            line += part
+        return line
 
     def _fail(self, name: str, problem: str) -> None:
         assert self._directory is not None, "the node was started"
@@ -120,7 +127,7 @@ class Keeper:
         """Kill the nodes; return when they and their files are gone."""
         self._socket.close()
         self._process.wait(TIMEOUT_S)
-        os.close(self._output)
+        self._output.close()
 
 
 def _environment() -> dict[str, str]:
@@ -128,5 +135,5 @@ def _environment() -> dict[str, str]:
     kept = {
         name: value for name, value in os.environ.items() if not name.startswith(VARIABLES_LEFT_OUT)
     }
-    # numpy must not start threads, because the process could not fork then.
-    return {**kept, "OPENBLAS_NUM_THREADS": "1"}
+    # numpy must not start threads, because the process could not fork then.  macOS must not abort a fork that uses its libraries.
+    return {**kept, "OPENBLAS_NUM_THREADS": "1", "OBJC_DISABLE_INITIALIZE_FORK_SAFETY": "YES"}

@@ -1,7 +1,7 @@
 """The process that runs the nodes of a test process.  It forks them, and removes them and their files when the test process has gone.
 
 A node spends most of its start on imports.  This process imports the modules of a node once, starts no thread, and forks.  The test process
-sends one request at a time as a JSON packet, and gets a JSON packet back.
+sends one request at a time as a line of JSON, and gets such a line back.
 """
 
 from __future__ import annotations
@@ -11,13 +11,15 @@ import ctypes
 import gc
 import json
 import os
-import select
 import signal
 import socket
 import sys
 import tempfile
+import threading
+import time
 import traceback
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
 from typing import Any
 
 from distlog.client import Client
@@ -25,7 +27,8 @@ from distlog.config import load
 from distlog.errors import DistlogError
 from distlog.serve import run_node
 
-PACKET_SIZE_MAX = 1 << 17
+# How often a process checks that its parent still runs.
+PARENT_INTERVAL_S = 0.1
 # A node writes this to its own descriptor when it is ready for clients.
 READY = b"ready"
 # For prctl(2): the signal that a process gets when its parent ends.
@@ -91,7 +94,7 @@ class ForkedNodes:
             return pid
         try:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+            _end_with_parent(keeper_pid)
             # The parent may have ended before the line above.
             if os.getppid() == keeper_pid:
                 child()
@@ -127,26 +130,55 @@ class ForkedNodes:
         except Exception as error:
             # The test waits for an answer, whatever the error is.
             answer = {"error": str(error) or repr(error)}
-        self._connection.send(json.dumps(answer).encode())
+        _send(self._connection, answer)
+
+
+def _end_with_parent(parent_pid: int) -> None:
+    """Arrange that this process is killed when its parent ends: by the kernel on Linux, and elsewhere by a thread."""
+
+    def watch() -> None:
+        while os.getppid() == parent_pid:
+            time.sleep(PARENT_INTERVAL_S)
+        os._exit(1)
+
+    library = ctypes.CDLL(None)
+    if hasattr(library, "prctl"):
+        library.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    else:
+        threading.Thread(target=watch, name="parent", daemon=True).start()
+
+
+def _send(connection: socket.socket, answer: object) -> None:
+    connection.sendall(json.dumps(answer).encode() + b"\n")
+
+
+def _requests(connection: socket.socket, parent_pid: int) -> Iterator[tuple[Any, list[int]]]:
+    """Yield each request with its descriptors, until the test process closes the connection or ends."""
+    line, descriptors = b"", []
+    # The connection does not show the end of the test process, because a fork of that process may hold it open.
+    while os.getppid() == parent_pid:
+        with suppress(TimeoutError):
+            part, received, *_ = socket.recv_fds(connection, 4096, 1)
+            if not part:
+                return
+            line += part
+            descriptors += received
+        if line.endswith(b"\n"):
+            yield json.loads(line), descriptors
+            line, descriptors = b"", []
 
 
 def serve(connection: socket.socket, parent_pid: int) -> None:
     """Handle requests until the test process has ended."""
-    # Readable when the test process has ended.  The connection does not show this, because a fork of the test process may hold it open.
-    parent = os.pidfd_open(parent_pid)
-    if os.getppid() != parent_pid:
-        return
+    connection.settimeout(PARENT_INTERVAL_S)
     with tempfile.TemporaryDirectory(prefix="distlog-", ignore_cleanup_errors=True) as directory:
         nodes = ForkedNodes(connection, directory)
         try:
-            connection.send(json.dumps(directory).encode())
-            while parent not in select.select([connection.fileno(), parent], [], [])[0]:
-                packet, descriptors, *_ = socket.recv_fds(connection, PACKET_SIZE_MAX, 1)
-                if not packet:
-                    break
-                answer = nodes.answer(json.loads(packet), descriptors)
+            _send(connection, directory)
+            for request, descriptors in _requests(connection, parent_pid):
+                answer = nodes.answer(request, descriptors)
                 if answer is not None:
-                    connection.send(json.dumps(answer).encode())
+                    _send(connection, answer)
         finally:
             nodes.end()
 
