@@ -5,13 +5,21 @@ pytest loads it at every start, also in projects that do not use distlog, so it 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
     from distlog.testing import Cluster
+
+Settings = Mapping[str, str | int | float | bool]
+# The definitions of `distlog_settings` that the last test saw.
+DEFINITIONS = pytest.StashKey[object]()
+# By the name of the fixture: a function that ends its nodes.
+ENDINGS = pytest.StashKey[dict[str, Callable[[], None]]]()
+# The settings with which each cluster was started.
+STARTED_WITH = pytest.StashKey[dict[object, Settings]]()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -25,28 +33,46 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     getattr(hook, "_must_rewrite", set()).discard("distlog")
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> None:
+    """Remember how to end the nodes of a fixture."""
+    if fixturedef.argname in ("distlog_node", "distlog_nodes"):
+        endings = request.config.stash.setdefault(ENDINGS, {})
+        endings[fixturedef.argname] = lambda: fixturedef.finish(request)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """End the nodes, and the fixtures that use them, before a test that sees another override of `distlog_settings`.
+
+    pytest would keep them for the session, with the settings of the first test.  It has no public way to find the overrides for a test.
+    If this one fails, `_prepared` notices the wrong settings.
+    """
+    by_name = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
+    definitions, stash = by_name.get("distlog_settings"), item.config.stash
+    if definitions and definitions != stash.get(DEFINITIONS, None):
+        stash[DEFINITIONS] = definitions
+        endings = stash.get(ENDINGS, {})
+        while endings:
+            endings.popitem()[1]()
+
+
 @pytest.fixture(scope="session")
-def distlog_settings() -> Mapping[str, str | int | float | bool]:
+def distlog_settings() -> Settings:
     """Return settings for the nodes, with the keys of the configuration file of `distlog serve`.  Override this fixture to change them."""
     return {}
 
 
 @pytest.fixture(scope="session")
-def distlog_node(distlog_settings: Mapping[str, str | int | float | bool]) -> Iterator[Cluster]:
+def distlog_node(request: pytest.FixtureRequest, distlog_settings: Settings) -> Iterator[Cluster]:
     """Run one node for the whole session.  Use it in fixtures whose scope is wider than that of `distlog`."""
-    from distlog.testing import node
-
-    with node(**distlog_settings) as found:
-        yield found
+    yield from _running(1, distlog_settings, request)
 
 
 @pytest.fixture(scope="session")
-def distlog_nodes(distlog_settings: Mapping[str, str | int | float | bool]) -> Iterator[Cluster]:
+def distlog_nodes(request: pytest.FixtureRequest, distlog_settings: Settings) -> Iterator[Cluster]:
     """Run three nodes for the whole session.  Use it in fixtures whose scope is wider than that of `distlog_cluster`."""
-    from distlog.testing import cluster
-
-    with cluster(3, **distlog_settings) as found:
-        yield found
+    yield from _running(3, distlog_settings, request)
 
 
 @pytest.fixture
@@ -61,7 +87,23 @@ def distlog_cluster(request: pytest.FixtureRequest, distlog_nodes: Cluster) -> C
     return _prepared(distlog_nodes, request)
 
 
+def _running(count: int, settings: Settings, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    from distlog.testing import cluster
+
+    with cluster(count, **settings) as found:
+        request.config.stash.setdefault(STARTED_WITH, {})[found] = settings
+        yield found
+
+
 def _prepared(cluster: Cluster, request: pytest.FixtureRequest) -> Cluster:
+    # None if the project has overridden the fixture that starts the nodes.
+    started_with = request.config.stash.get(STARTED_WITH, {}).get(cluster)
+    if started_with is not None and started_with != request.getfixturevalue("distlog_settings"):
+        pytest.fail(
+            f"the nodes run with {started_with}, not with the distlog_settings of this test: name the fixture as an argument of the "
+            "test, instead of calling getfixturevalue",
+            pytrace=False,
+        )
     cluster.renew_topic(request.node.name)
     # Undo what the last test has changed.
     cluster.resume()
