@@ -1,7 +1,7 @@
 """distlog: a distributed commit log.
 
     from distlog import Client, SyncClient
-    distlog.open("data/")
+    distlog.open("events/")
 
 Each node stores segmented, memory-mapped, append-only logs and serves them by gRPC.  Raft copies every append to the disks of a majority
 before it is acknowledged.  ARCHITECTURE.md describes the packages and their invariants.

@@ -627,11 +627,12 @@ class LibraryUnsuitable(DistlogError):
 
 @dataclass(eq=False)
 class DataDirectoryInUse(DistlogError):
-    """Another process uses the data directory. Stop that process, or choose another directory."""
+    """Another process, or another `distlog.open` of this one, uses the data directory. Stop that, or choose another directory."""
 
     reason = "DATA_DIRECTORY_IN_USE"
-    text = "{path} is in use by another process: stop that one, or choose another --data-dir"
+    text = "{path} is in use by {holder}"
     path: str
+    holder: str = "another process: stop that one, or choose another --data-dir"
 
 
 @dataclass(eq=False)

@@ -1,6 +1,6 @@
 """A log inside a program: one node, without a process and a network of its own.
 
-    async with distlog.open("data/") as log:
+    async with distlog.open("events/") as log:
         await log.produce(b"a record", topic="orders")
 
     open --> client.Client -- InProcessChannel --> EmbeddedNode: server.Services, node.Node

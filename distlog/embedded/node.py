@@ -14,7 +14,7 @@ from random import Random
 from distlog.config import ServeConfig
 from distlog.embedded.address import ADDRESS
 from distlog.embedded.channel import InProcessChannel
-from distlog.errors import DataDirectoryUnusable, DistlogError
+from distlog.errors import DataDirectoryInUse, DataDirectoryUnusable, DistlogError
 from distlog.node import Node
 from distlog.node_settings import NodeSettings, stored_configuration
 from distlog.real_node import node_settings, real_ports
@@ -29,6 +29,8 @@ logger = logging.getLogger(__name__)
 
 # How long `close` waits for running calls.
 STOP_TIMEOUT_S = 2.0
+# The process id and the real path of each log that is open, or being opened.  A lock on a file does not tell who holds it.
+OPENED: list[tuple[int, str]] = []
 
 
 class EmbeddedNode:
@@ -36,6 +38,8 @@ class EmbeddedNode:
 
     def __init__(self, node: Node, services: Services, worker: ThreadWorker) -> None:
         """Use `open`."""
+        # The entry in OPENED; None until the node has started.
+        self._place: tuple[int, str] | None = None
         self._node = node
         self._services = services
         self._worker = worker
@@ -46,6 +50,21 @@ class EmbeddedNode:
 
         Raises DataDirectoryInUse, DataDirectoryUnusable, StorageFull, and the other errors of a starting node.
         """
+        place = (os.getpid(), os.path.realpath(path))  # noqa: ASYNC240
+        OPENED.append(place)
+        try:
+            opened = await cls._start(path, durability)
+        except BaseException as error:
+            OPENED.remove(place)
+            if isinstance(error, DataDirectoryInUse) and place in OPENED:
+                holder = "another distlog.open of this process: share its client, also between threads, or close it first"
+                raise DataDirectoryInUse(error.path, holder) from None
+            raise
+        opened._place = place
+        return opened
+
+    @classmethod
+    async def _start(cls, path: str, durability: str) -> EmbeddedNode:
         config = ServeConfig(
             data_dir=path, durability=durability, http_listen=None, kafka_listen=None
         )
@@ -93,6 +112,8 @@ class EmbeddedNode:
             with suppress(DistlogError):
                 self._node.close_files()
         self._worker.close()
+        if self._place is not None:
+            OPENED.remove(self._place)
         if failure is not None:
             raise failure
 

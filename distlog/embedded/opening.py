@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Protocol, Self
@@ -21,16 +22,41 @@ class PathLike(Protocol):
 
 
 class OpenLog:
-    """A log in this process.  `async with` returns a `Client`, and `with` a `SyncClient`."""
+    """A log in this process.  `async with` returns a `Client`, and `with` a `SyncClient`.
+
+    Without either, it has the methods of a `SyncClient`.  The first one opens the log, until `close` or the end of the program.
+    """
 
     def __init__(self, path: str, durability: str) -> None:
-        self._carrier = NodeCarrier(path, durability)
+        self._path = path
+        self._durability = durability
         self._client: Client
-        self._sync_client: _SyncClient
+        # None while the log is not open for code without `async`.  The lock lets only one thread open it.
+        self._sync_client: SyncClient | None = None
+        self._lock = threading.Lock()
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(SyncClient, name):
+            raise AttributeError(f"a log has no attribute {name!r}")
+        return getattr(self._opened(), name)
+
+    def close(self) -> None:
+        """Close a log that was used without `with`, like `SyncClient.close`."""
+        if self._sync_client is not None:
+            self._sync_client.close()
+
+    def _opened(self) -> SyncClient:
+        with self._lock:
+            if self._sync_client is None:
+                self._sync_client = _SyncClient(ADDRESS, carrier=self._carrier()).__enter__()
+            return self._sync_client
+
+    def _carrier(self) -> NodeCarrier:
+        return NodeCarrier(self._path, self._durability)
 
     async def __aenter__(self) -> Client:
-        self._client = Client(ADDRESS, carrier=self._carrier)
-        return await self._client.__aenter__()
+        self._client = await Client(ADDRESS, carrier=self._carrier()).__aenter__()
+        return self._client
 
     async def __aexit__(
         self,
@@ -41,8 +67,7 @@ class OpenLog:
         await self._client.__aexit__(kind, error, trace)
 
     def __enter__(self) -> SyncClient:
-        self._sync_client = _SyncClient(ADDRESS, carrier=self._carrier)
-        return self._sync_client.__enter__()
+        return self._opened()
 
     def __exit__(
         self,
@@ -50,15 +75,17 @@ class OpenLog:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._sync_client.__exit__(kind, error, trace)
+        client, self._sync_client = self._sync_client, None
+        if client is not None:
+            client.__exit__(kind, error, trace)
 
 
 def open(path: str | PathLike, *, durability: Literal["fsync", "os"] = "fsync") -> OpenLog:
-    """Open a log in the directory `path`, inside this process: `async with distlog.open("data/") as log`, or `with`.
+    """Open a log in the directory `path`, inside this process: `async with distlog.open("events/") as log`, or `with`.
 
     durability: when records are acknowledged.  "fsync": after the disk has stored them.  "os": after the operating system has them; then a
     crash of the program loses nothing, but a power cut can lose the records of the last second.
-    Entering it raises DataDirectoryInUse while another process uses the directory, and DataDirectoryUnusable with the reason.
+    Its first use raises DataDirectoryInUse while the directory is open elsewhere, and DataDirectoryUnusable with the reason.
     """
     return OpenLog(path if isinstance(path, str) else path.__fspath__(), durability)
 

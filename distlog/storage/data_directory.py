@@ -270,6 +270,8 @@ def _require_usable(disk: Disk, path: str) -> None:
         return
     if any(name.endswith(STORE) for name in names):
         problem = "it holds a log and no node: `distlog import` makes a data directory of it"
+    elif inner := [name for name in names if disk.exists(f"{path}/{name}/{FORMAT_NAME}")]:
+        problem = f"it contains the data directory {inner[0]}: name that one, or a new one"
     else:
         problem = f"it is not empty and has no {FORMAT_NAME} file: name an empty or a new one"
     raise DataDirectoryUnusable(path=path, problem=problem)

@@ -72,7 +72,7 @@ WAKE_UPS = ("api/wake_ups",)
 FORKS = ("client/forks",)
 ENVIRONMENT = ("client/environment",)
 # The event loop of programs that have none.
-LOOP_THREADS = ("client/loop_thread", "client/sync_producer")
+LOOP_THREADS = ("client/loop_thread", "client/sync_producer", "embedded/opening")
 CERTIFICATES = ("security/files", "security/rotated_file")
 
 PORTS = (
