@@ -15,10 +15,10 @@ from itertools import count
 
 from benchmarks.steps import Step, print_figures, us_each
 from distlog.security.authorizer import Authorizer
-from distlog.security.deciding import PolicyDecider
+from distlog.security.enforcer import PolicyDecider
 from distlog.security.policy import Action, Permission, Policy, RoleMembership, Rule
-from distlog.server.gate import Gate, NoAudit
-from distlog.server.rpc_operations import OPERATIONS
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.grpc.rpc_operations import OPERATIONS
 
 RULE_COUNTS = (10, 100, 1000)
 CACHED_AT_MOST_US = 20.0

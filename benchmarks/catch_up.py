@@ -26,7 +26,7 @@ from random import Random
 
 from benchmarks.cluster import NAMES, BenchCluster, machine, running_cluster
 from benchmarks.produce_latency import percentile
-from distlog.cli.units import size as parse_size
+from distlog.cli.console.units import size as parse_size
 from distlog.client import Client
 from distlog.errors import DistlogError
 

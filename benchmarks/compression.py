@@ -13,8 +13,8 @@ import time
 from random import Random
 
 from benchmarks.cluster import machine
-from distlog.block import Block
-from distlog.kafka_batches.packing import PACKERS, packed
+from distlog.records.block import Block
+from distlog.records.kafka.packing import PACKERS, packed
 
 SEED = 1
 RUNS = 5

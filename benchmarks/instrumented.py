@@ -88,14 +88,14 @@ def sample(output: Path) -> None:
 
 def trace(output: Path) -> None:
     """Note when the stations of an append are passed."""
-    from distlog.consensus.group import Group
-    from distlog.consensus.proposals import Proposals
-    from distlog.journal.journal import JournalWriter
-    from distlog.journal.sync import JournalSync
-    from distlog.peer.network import Stream
-    from distlog.raft.pysyncobj_adapter import Library
-    from distlog.server.produce import ProduceCalls
+    from distlog.cluster.raft.pysyncobj_adapter import Library
+    from distlog.cluster.replica.proposals import Proposals
+    from distlog.cluster.replica.replica import Group
+    from distlog.cluster.transport.network import Stream
+    from distlog.server.grpc.produce import ProduceCalls
     from distlog.state.machine import StateMachine
+    from distlog.storage.journal.journal import JournalWriter
+    from distlog.storage.journal.sync import JournalSync
 
     passed: list[tuple[float, str]] = []
 

@@ -35,7 +35,7 @@ from random import Random
 from benchmarks.catch_up import load
 from benchmarks.cluster import HOST, NAMES, free_ports, machine
 from benchmarks.figures import Figure, table
-from distlog.cli.units import size as parse_size
+from distlog.cli.console.units import size as parse_size
 from distlog.client import Client
 from distlog.errors import DistlogError
 

@@ -28,13 +28,13 @@ import uvloop
 
 from benchmarks.cluster import NAMES, free_ports, machine
 from benchmarks.figures import Figure, table
-from distlog.block import Block
 from distlog.errors import DistlogError
-from distlog.journal.durability import Durability
-from distlog.node import Node
-from distlog.node_settings import NodeSettings
-from distlog.real_node import real_ports
-from distlog.serve import _tune_garbage_collector
+from distlog.node.node import Node
+from distlog.node.real import real_ports
+from distlog.node.serve import _tune_garbage_collector
+from distlog.node.settings import NodeSettings
+from distlog.records.block import Block
+from distlog.storage.journal.durability import Durability
 
 RECORD = b"x" * 100
 WARM_UP_ROUNDS = 300

@@ -20,15 +20,15 @@ from collections.abc import Iterator, Sequence
 from benchmarks.cluster import machine
 from benchmarks.figures import Figure, table
 from benchmarks.steps import Step, figures, us_each
-from distlog.block import Block
-from distlog.consensus.replicated_log import ReplicatedLog
-from distlog.logs import LogMemory
-from distlog.monitoring.monitor import Monitor, readyz, status
-from distlog.node import Node
-from distlog.node_settings import NodeSettings
-from distlog.real_node import real_ports
-from distlog.runtime import SystemClock
-from distlog.server.listen import Listener
+from distlog.base.runtime import SystemClock
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.node.logs import LogMemory
+from distlog.node.monitoring.monitor import Monitor, readyz, status
+from distlog.node.node import Node
+from distlog.node.real import real_ports
+from distlog.node.settings import NodeSettings
+from distlog.records.block import Block
+from distlog.server.grpc.listen import Listener
 from distlog.storage.segment_files import SegmentLimits
 
 TOPIC_COUNTS = (100, 1000)

@@ -20,8 +20,8 @@ from random import Random
 
 from benchmarks.figures import Figure
 from benchmarks.storage_speed import LIMITS, MIB, block_of, timed
-from distlog.block import Block
-from distlog.storage.disk import RealDisk
+from distlog.base.disk import RealDisk
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 
 # Bytes between two syncs while the history is written, as a checkpoint would have it.

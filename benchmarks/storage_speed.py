@@ -12,8 +12,8 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import Figure
-from distlog.block import Block, crc32c
-from distlog.storage.disk import RealDisk
+from distlog.base.disk import RealDisk
+from distlog.records.block import Block, crc32c
 from distlog.storage.log import Log, SegmentLimits
 
 MIB = 1 << 20

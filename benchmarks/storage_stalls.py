@@ -16,8 +16,8 @@ import uvloop
 from benchmarks.figures import Figure
 from benchmarks.storage_history import forget_cached
 from benchmarks.storage_speed import LIMITS, MIB, block_of, fill, new_log
-from distlog.block import Block
-from distlog.runtime import ThreadWorker
+from distlog.base.runtime import ThreadWorker
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 
 TICK_S = 0.001

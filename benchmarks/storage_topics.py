@@ -16,10 +16,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from benchmarks.figures import Figure
-from distlog.block import Block
-from distlog.consensus.checkpoints import SYNCS_PER_STEP
+from distlog.base.disk import RealDisk
+from distlog.cluster.replica.checkpoints import SYNCS_PER_STEP
+from distlog.records.block import Block
 from distlog.state.topics import Topic, Topics
-from distlog.storage.disk import RealDisk
 from distlog.storage.segment_files import SegmentLimits
 
 LIMITS = SegmentLimits()

@@ -20,11 +20,11 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON, ParentBasedTraceIdRatio,
 
 from benchmarks.steps import Step, print_figures, us_each
 from distlog.api.log.v1 import log_pb2
-from distlog.raft.entry_traces import EntryTraces
-from distlog.raft.messages import AppendEntries, AppendReply
-from distlog.server.traced import begin_call, end_call, is_traced, note_topic
-from distlog.tracing.recording import tracer_of
-from distlog.tracing.spans import NO_TRACER, Tracer
+from distlog.base.tracing.recording import tracer_of
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.raft.entry_traces import EntryTraces
+from distlog.cluster.raft.messages import AppendEntries, AppendReply
+from distlog.server.grpc.traced import begin_call, end_call, is_traced, note_topic
 
 # What a node does for a call beside its work, which takes some hundreds of microseconds.
 OFF_AT_MOST_US = 1.0

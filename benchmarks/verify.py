@@ -23,8 +23,8 @@ from random import Random
 import google_crc32c
 
 from benchmarks.cluster import machine
-from distlog.block import PREFIX_SIZE, Block
-from distlog.storage.disk import RealDisk
+from distlog.base.disk import RealDisk
+from distlog.records.block import PREFIX_SIZE, Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.survey import survey_log
 

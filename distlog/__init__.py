@@ -51,13 +51,13 @@ if TYPE_CHECKING:
         User,
         partition_of,
     )
-    from distlog.embedded import open as open
+    from distlog.node.embedded import open as open
 else:
     # Hidden from type checkers, which then report unknown names.
     def __getattr__(name: str) -> object:
         # Not in __all__: `from distlog import *` must not hide Python's own `open`.
         if name == "open":
-            return import_module("distlog.embedded").open
+            return import_module("distlog.node.embedded").open
         if name == "testing":
             return import_module("distlog.testing")
         if name not in __all__:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
-from distlog.block import Block
+from distlog.records.block import Block
 
 NONE, GZIP, SNAPPY, LZ4, ZSTD = range(5)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.addresses import address_text, far_end_text, host_and_port
+from distlog.base.addresses import address_text, far_end_text, host_and_port
 
 
 @pytest.mark.parametrize("text", ["", "h", "h:", ":1", "h:0", "h:65536", "h:x"])

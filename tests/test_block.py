@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.block import (
+from distlog.errors import InvalidRequest
+from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     ATTRIBUTES_KNOWN,
     HEADER,
@@ -14,7 +15,6 @@ from distlog.block import (
     kafka_offset_count,
     kafka_timestamp_ms,
 )
-from distlog.errors import InvalidRequest
 from tests.kafka_batches import ZSTD, kafka_batch
 
 THREE = kafka_batch([b"a", b"bb", b"ccc"], [5, 9, 7])

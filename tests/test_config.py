@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.config import (
+from distlog.errors import ConfigurationInvalid
+from distlog.node.config import (
     SETTINGS,
     Address,
     ServeConfig,
@@ -19,8 +20,7 @@ from distlog.config import (
     parse_address,
     unknown_variables,
 )
-from distlog.config.kinds import MIB, DiscoveryChoice, LogLevels, parse_bytes, show_bytes
-from distlog.errors import ConfigurationInvalid
+from distlog.node.config.kinds import MIB, DiscoveryChoice, LogLevels, parse_bytes, show_bytes
 
 PEERS = "n1=127.0.0.1:8401,n2=127.0.0.1:8411,n3=127.0.0.1:8421"
 # For each setting: an acceptable text that is not the default, and the value that it means.

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from distlog.config.key_files import KEY_SIZE, read_gossip_key, read_secret
 from distlog.errors import ConfigurationInvalid
+from distlog.security.key_files import KEY_SIZE, read_gossip_key, read_secret
 
 KEY = base64.b64encode(bytes(range(KEY_SIZE))).decode()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.partitions import log_name, split_log_name
+from distlog.records.partitions import log_name, split_log_name
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from distlog import programs
-from distlog.programs import OUTPUT_SIZE_MAX, SystemPrograms
+from distlog.base import programs
+from distlog.base.programs import OUTPUT_SIZE_MAX, SystemPrograms
 
 SHELL = "/bin/sh"
 

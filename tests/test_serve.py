@@ -10,18 +10,18 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
-from distlog.config import ServeConfig
-from distlog.config.kinds import Address
+from distlog.base.disk import RealDisk
+from distlog.base.kernel_sync import KernelSync
+from distlog.base.runtime import ThreadWorker
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.messages import AppendEntries
 from distlog.errors import DiskFailed
-from distlog.raft import messages
-from distlog.raft.messages import AppendEntries
-from distlog.real_node import node_settings, server_limits
-from distlog.runtime import ThreadWorker
-from distlog.serve import client_address, reached_by
+from distlog.node.config import ServeConfig
+from distlog.node.config.kinds import Address
+from distlog.node.real import node_settings, server_limits
+from distlog.node.serve import client_address, reached_by
+from distlog.records.block import Block
 from distlog.state.commands import ENTRY_HEADER, Append, ProducerStamp, command_size
-from distlog.storage.disk import RealDisk
-from distlog.storage.kernel_sync import KernelSync
 
 MIB = 1 << 20
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.texts import decode_text
+from distlog.base.texts import decode_text
 
 TEXT = "eins\nzwei: ä€𝄞\n"
 

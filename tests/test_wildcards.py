@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from distlog.runtime import TcpNetwork
-from distlog.server.listen import Listener
+from distlog.base.runtime import TcpNetwork
+from distlog.server.grpc.listen import Listener
 from tests.own_network import needs_own_network, run_in_own_network
 from tests.server.fake_replicated_log import FakeReplicatedLog
 

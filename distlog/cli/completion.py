@@ -10,7 +10,7 @@ import importlib
 import os
 from typing import TYPE_CHECKING
 
-from distlog.cli.arguments import CommandParser
+from distlog.cli.console.arguments import CommandParser
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

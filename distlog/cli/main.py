@@ -12,13 +12,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from distlog import __version__
-from distlog.cli.arguments import CommandParser, late
 from distlog.cli.completion import ASKED_VARIABLE, complete
-from distlog.cli.signals import EXIT_INTERRUPTED, TerminationFlag
-from distlog.cli.streams import prepare_streams
-from distlog.cli.terminal import abandon_stdout, print_error
-from distlog.config import check_environment, nearest
+from distlog.cli.console.arguments import CommandParser, late
+from distlog.cli.console.signals import EXIT_INTERRUPTED, TerminationFlag
+from distlog.cli.console.streams import prepare_streams
+from distlog.cli.console.terminal import abandon_stdout, print_error
 from distlog.errors import ConfigurationInvalid, DistlogError
+from distlog.node.config import check_environment, nearest
 from distlog.security.ciphers import CIPHERS_VARIABLE, NO_CIPHER
 
 EXIT_FINE, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
@@ -35,41 +35,49 @@ class Command:
 
 COMMANDS = (
     Command("serve", "distlog.cli.serve", "run a node"),
-    Command("produce", "distlog.cli.produce", "append each line of a file or a pipe as a record"),
-    Command("consume", "distlog.cli.consume", "print records"),
-    Command("cluster", "distlog.cli.cluster", "show the nodes, and change the members"),
-    Command("leave", "distlog.cli.leave", "remove a running node from its cluster, and stop it"),
     Command(
-        "topic", "distlog.cli.topic", "list, create, describe, configure, trim and delete topics"
+        "produce", "distlog.cli.records.produce", "append each line of a file or a pipe as a record"
+    ),
+    Command("consume", "distlog.cli.records.consume", "print records"),
+    Command("cluster", "distlog.cli.admin.cluster", "show the nodes, and change the members"),
+    Command(
+        "leave", "distlog.cli.admin.leave", "remove a running node from its cluster, and stop it"
+    ),
+    Command(
+        "topic",
+        "distlog.cli.admin.topic",
+        "list, create, describe, configure, trim and delete topics",
     ),
     Command(
         "group",
-        "distlog.cli.group",
+        "distlog.cli.admin.group",
         "list, describe, reset and delete consumer groups",
     ),
-    Command("acl", "distlog.cli.acl", "add, remove and list rules: who may do what"),
-    Command("user", "distlog.cli.user", "add, remove and list users with passwords"),
-    Command("certs", "distlog.cli.certs", "make certificates for testing"),
-    Command("bench", "distlog.cli.bench", "measure the throughput and the latency of a cluster"),
+    Command("acl", "distlog.cli.admin.acl", "add, remove and list rules: who may do what"),
+    Command("user", "distlog.cli.admin.user", "add, remove and list users with passwords"),
+    Command("certs", "distlog.cli.admin.certs", "make certificates for testing"),
+    Command(
+        "bench", "distlog.cli.bench.command", "measure the throughput and the latency of a cluster"
+    ),
     Command(
         "inspect",
-        "distlog.cli.inspect",
+        "distlog.cli.offline.inspect",
         "show the contents of the data directory of a stopped node",
     ),
     Command(
         "verify",
-        "distlog.cli.verify",
+        "distlog.cli.offline.verify",
         "check the data directory of a stopped node",
     ),
     Command(
         "recover",
-        "distlog.cli.recover",
+        "distlog.cli.offline.recover",
         "continue with one node after the loss of most voters",
     ),
     Command("completion", "distlog.cli.completion", "print the completion script for a shell"),
     Command(
         "import",
-        "distlog.cli.import_seed",
+        "distlog.cli.offline.import_seed",
         "import a data directory of the system that preceded distlog",
     ),
 )

@@ -10,7 +10,7 @@ import argparse
 import os
 from typing import Any
 
-from distlog.config import SETTINGS, load
+from distlog.node.config import SETTINGS, load
 
 EXAMPLES = (
     "distlog serve     # one node, in ./data",
@@ -40,7 +40,7 @@ def run(namespace: argparse.Namespace) -> int:
     flags = {name: value for name, value in vars(namespace).items() if value is not None}
     config = load(flags, os.environ)
     # Imported here, so that a mistake in the flags is reported without loading a node.
-    from distlog.serve import run_node
+    from distlog.node.serve import run_node
 
     return run_node(config, announce)
 

@@ -37,10 +37,10 @@ Deliberately absent: forwarding, and any state on disk.  A program that restarts
 older instance, and reads the log to find its place.
 """
 
-from distlog.client.batches import Batch
 from distlog.client.client import Client
-from distlog.client.consumer import Consumer
-from distlog.client.group_consumer import GroupConsumer
+from distlog.client.consuming.batches import Batch
+from distlog.client.consuming.consumer import Consumer
+from distlog.client.consuming.group_consumer import GroupConsumer
 from distlog.client.group_values import (
     GroupDescription,
     GroupMember,
@@ -50,11 +50,11 @@ from distlog.client.group_values import (
     OffsetReset,
     TopicPartition,
 )
-from distlog.client.producer import Producer
-from distlog.client.sync_client import SyncClient
-from distlog.client.sync_consumer import SyncConsumer
-from distlog.client.sync_group_consumer import SyncGroupConsumer
-from distlog.client.sync_producer import SyncProducer
+from distlog.client.producing.producer import Producer
+from distlog.client.sync.sync_client import SyncClient
+from distlog.client.sync.sync_consumer import SyncConsumer
+from distlog.client.sync.sync_group_consumer import SyncGroupConsumer
+from distlog.client.sync.sync_producer import SyncProducer
 from distlog.client.values import (
     NULL,
     Headers,

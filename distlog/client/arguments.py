@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from distlog.client.values import NULL, GivenHeaders
 from distlog.errors import InvalidRequest
-from distlog.kafka_batches.packing import NO_TIME, TIME_MAX_MS
+from distlog.records.kafka.packing import NO_TIME, TIME_MAX_MS
 
 Value = TypeVar("Value")
 

@@ -14,17 +14,6 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_KAFKA
-from distlog.client.answers import (
-    member_of,
-    membership_of,
-    merged,
-    node_status_of,
-    record_of,
-    rule_message,
-    rule_of,
-    topic_range_of,
-)
 from distlog.client.arguments import (
     address_texts,
     bytes_of,
@@ -37,15 +26,12 @@ from distlog.client.arguments import (
     topic_name,
     whole_number,
 )
-from distlog.client.attempts import (
-    PAUSE_FIRST_S,
-    Deadline,
-    OnRetry,
-    read_error,
-    write_error,
-)
-from distlog.client.connections import login_of
-from distlog.client.consumer import EARLIEST, LATEST, Consumer, Offsets
+from distlog.client.consuming.consumer import EARLIEST, LATEST, Consumer, Offsets
+from distlog.client.consuming.group_consumer import GroupConsumer, topics_of
+from distlog.client.consuming.group_session import GroupSession
+from distlog.client.consuming.group_thread import GroupThread
+from distlog.client.consuming.groups import Groups, reset_request
+from distlog.client.consuming.partition_reader import PREFETCH_SIZE, RECORD_TIMEOUT_S, ReadSettings
 from distlog.client.environment import (
     FROM_ENVIRONMENT,
     login_in_environment,
@@ -53,9 +39,6 @@ from distlog.client.environment import (
     server_addresses,
     server_credentials,
 )
-from distlog.client.group_consumer import GroupConsumer, topics_of
-from distlog.client.group_session import GroupSession
-from distlog.client.group_thread import GroupThread
 from distlog.client.group_values import (
     GroupDescription,
     GroupOptions,
@@ -64,14 +47,37 @@ from distlog.client.group_values import (
     OffsetReset,
     settings_of,
 )
-from distlog.client.groups import Groups, reset_request
-from distlog.client.identities import open_identity
-from distlog.client.partition_reader import PREFETCH_SIZE, RECORD_TIMEOUT_S, ReadSettings
-from distlog.client.producer import ANSWER_TIMEOUT_S, Producer, is_orderly
+from distlog.client.producing.identities import open_identity
+from distlog.client.producing.producer import ANSWER_TIMEOUT_S, Producer, is_orderly
+from distlog.client.producing.single_records import SingleRecords
+from distlog.client.producing.window import (
+    BATCH_RECORD_COUNT,
+    BATCH_SIZE,
+    MEMORY_SIZE,
+    batch_limits,
+)
 from distlog.client.records import packer
-from distlog.client.routing import ASK_TIMEOUT_S, Carrier, Routing
-from distlog.client.single_records import SingleRecords
+from distlog.client.responses import (
+    member_of,
+    membership_of,
+    merged,
+    node_status_of,
+    record_of,
+    rule_message,
+    rule_of,
+    topic_range_of,
+)
 from distlog.client.traced import tracer_of
+from distlog.client.transport.attempts import (
+    PAUSE_FIRST_S,
+    Deadline,
+    OnRetry,
+    read_error,
+    write_error,
+)
+from distlog.client.transport.connections import login_of
+from distlog.client.transport.routing import ASK_TIMEOUT_S, Carrier, Routing
+from distlog.client.transport.waiting import Waiting
 from distlog.client.users import user_request
 from distlog.client.values import (
     DEFAULT_TOPIC,
@@ -88,8 +94,6 @@ from distlog.client.values import (
     TopicRange,
     User,
 )
-from distlog.client.waiting import Waiting
-from distlog.client.window import BATCH_RECORD_COUNT, BATCH_SIZE, MEMORY_SIZE, batch_limits
 from distlog.errors import (
     AnswerInvalid,
     InvalidRequest,
@@ -100,6 +104,7 @@ from distlog.errors import (
     TopicNotFound,
     UserNotFound,
 )
+from distlog.records.block import ATTRIBUTE_KAFKA
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import grpc
 
-from distlog.addresses import (
+from distlog.base.addresses import (
     DEFAULT_SERVERS,
     INSECURE_PASSWORDS_VARIABLE,
     PASSWORD_VARIABLE,
@@ -17,7 +17,7 @@ from distlog.addresses import (
     tls_variable,
 )
 from distlog.client.arguments import address_texts
-from distlog.client.routing import check_address
+from distlog.client.transport.routing import check_address
 from distlog.errors import InvalidRequest
 
 # Stands for the addresses in the variable, or for the local nodes without it.
@@ -45,7 +45,7 @@ def login_in_environment() -> tuple[str, str, bool]:
     password = ""
     if path:
         # Imported here, because most programs have no password file and need none of the configuration code.
-        from distlog.config.key_files import read_password
+        from distlog.security.key_files import read_password
 
         password = read_password(PASSWORD_VARIABLE, path)
     return user, password, os.environ.get(INSECURE_PASSWORDS_VARIABLE) == "true"

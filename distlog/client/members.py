@@ -6,9 +6,9 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.attempts import read_error, write_error
-from distlog.client.routing import ASK_TIMEOUT_S, RemoteNode
-from distlog.discovery.view import NodeDescription
+from distlog.client.transport.attempts import read_error, write_error
+from distlog.client.transport.routing import ASK_TIMEOUT_S, RemoteNode
+from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import Unreachable
 
 CHANGE_TIMEOUT_S = 5.0

@@ -10,11 +10,11 @@ from google.protobuf.message import DecodeError
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import error_from_message
-from distlog.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.client.arguments import header_pairs, key_of, value_of
 from distlog.client.values import NULL, GivenHeaders, NewRecord, Record
 from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
-from distlog.kafka_batches.packing import NO_TIME, PACKERS, kafka_block, loose_record, packed
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
+from distlog.records.kafka.packing import NO_TIME, PACKERS, kafka_block, loose_record, packed
 
 # The forms of a record before it joins a block.  The records of a block have the same one.  A higher form keeps more.
 PLAIN, STRUCTURED = 0, ATTRIBUTE_STRUCTURED

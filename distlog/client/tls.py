@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import grpc
 
+from distlog.base.runtime import SystemClock
 from distlog.errors import ConfigurationInvalid
-from distlog.runtime import SystemClock
 from distlog.security.certificates import CA, CERT, KEY, TlsPaths
 from distlog.security.files import DiskFileReader
 from distlog.security.tls import client_credentials

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 
-from distlog.client.routing import RemoteNode
+from distlog.base.tracing.spans import NO_TRACER, Parent, Span, SpanKind, Tracer
+from distlog.client.transport.routing import RemoteNode
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import DistlogError
-from distlog.tracing.spans import NO_TRACER, Parent, Span, SpanKind, Tracer
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
@@ -28,7 +28,7 @@ def tracer_of(provider: TracerProvider | None) -> Tracer:
     """
     if provider is None and "opentelemetry.trace" not in sys.modules:
         return NO_TRACER
-    from distlog.tracing import recording
+    from distlog.base.tracing import recording
 
     return recording.tracer_of(provider)
 

@@ -21,7 +21,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from distlog.runtime import Clock, Worker
+from distlog.base.runtime import Clock, Worker
 
 logger = logging.getLogger(__name__)
 

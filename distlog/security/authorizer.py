@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from distlog.errors import NoLeader
-from distlog.security.deciding import Decider, PolicyDecider
+from distlog.security.enforcer import Decider, PolicyDecider
 from distlog.security.policy import NO_POLICY, Action, is_group
 from distlog.security.subject import ANONYMOUS
 

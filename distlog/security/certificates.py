@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from distlog.base.texts import ENCODINGS_BY_MARK
 from distlog.errors import ConfigurationInvalid
 from distlog.security.files import FileReader, read_whole
-from distlog.texts import ENCODINGS_BY_MARK
 
 CERT, KEY, CA, PEER_CA = "--tls-cert", "--tls-key", "--tls-ca", "--tls-peer-ca"
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH

@@ -15,8 +15,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
+from distlog.base.runtime import Worker
 from distlog.errors import DistlogError, NoLeader, NotAuthenticated, Overloaded
-from distlog.runtime import Worker
 from distlog.security.passwords import (
     ITERATIONS_MAX,
     PASSWORD_LENGTH_MAX,

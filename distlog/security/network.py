@@ -13,8 +13,8 @@ import ssl
 from collections.abc import Callable
 from typing import Any, cast
 
-from distlog.addresses import far_end_text
-from distlog.runtime import Clock, Network
+from distlog.base.addresses import far_end_text
+from distlog.base.runtime import Clock, Network
 from distlog.security.certificates import names_in
 from distlog.security.peer_name import ANY, peer_name_problem
 

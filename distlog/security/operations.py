@@ -1,8 +1,8 @@
 """The operations that clients can ask for, and the rights that each needs.
 
-This is the only table of permissions.  Every gRPC call (`server/rpc_operations.py`) and every Kafka request (`kafka/apis.py`) names one
-row, so a caller needs the same rights by either protocol.  A node checks the rights before it looks at a topic or a group, so a refusal
-reveals nothing about them.
+This is the only table of permissions.  Every gRPC call (`server/grpc/rpc_operations.py`) and every Kafka request (`server/kafka/apis.py`)
+names one row, so a caller needs the same rights by either protocol.  A node checks the rights before it looks at a topic or a group, so a
+refusal reveals nothing about them.
 """
 
 from __future__ import annotations

@@ -13,13 +13,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+from distlog.base.texts import decode_text
 from distlog.errors import ConfigurationInvalid, InvalidRequest
 from distlog.security.authorizer import Authorizer
-from distlog.security.deciding import Decider, ModelDecider, PolicyDecider
+from distlog.security.enforcer import Decider, ModelDecider, PolicyDecider
 from distlog.security.files import FileReader, FileStamp, read_whole
 from distlog.security.policy import Policy, rule_of
 from distlog.security.policy_rows import parse_rows
-from distlog.texts import decode_text
 
 logger = logging.getLogger(__name__)
 

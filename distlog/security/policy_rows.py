@@ -13,8 +13,8 @@ import csv
 import re
 from collections.abc import Sequence
 
+from distlog.base.texts import decode_text
 from distlog.errors import ConfigurationInvalid
-from distlog.texts import decode_text
 
 # The first rule shows the separator: it begins with p or g, or with p2, g2 and so on for a model of the operator.  Excel may have written
 # `sep=;` above all rows.

@@ -18,8 +18,8 @@ from typing import Any
 import grpc
 from cryptography.x509 import ObjectIdentifier
 
+from distlog.base.runtime import Clock
 from distlog.errors import ConfigurationInvalid
-from distlog.runtime import Clock
 from distlog.security.certificates import (
     CERT,
     CLIENT,

@@ -13,5 +13,5 @@ Invariants
   local setting.
 - Logs hold committed records only, so a log is never rolled back.
 
-Any change to the effect of an entry requires a new cluster level (distlog/consensus/cluster_level.py).
+Any change to the effect of an entry requires a new cluster level (distlog/cluster/replica/cluster_level.py).
 """

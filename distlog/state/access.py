@@ -12,10 +12,10 @@ import struct
 from collections.abc import Iterable, Sequence
 
 from distlog.errors import DistlogError, EntryCorrupt, EntryUnknown, InvalidRequest, UserNotFound
-from distlog.groups.stored import BYTES_SIZE, FieldReader, encode_text
 from distlog.security.passwords import Credential, Mechanism
 from distlog.security.policy import Permission, RoleMembership, Rule
 from distlog.security.users import USER_COUNT_MAX, StoredUser, problem_of_user
+from distlog.state.groups.stored import BYTES_SIZE, FieldReader, encode_text
 
 RULE_COUNT = struct.Struct("<I")
 KIND = struct.Struct("<B")

@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from distlog.block import crc32c
+from distlog.base.disk import Disk
 from distlog.errors import CorruptCheckpoint, DistlogError, EntryUnknown, FormatUnsupported
-from distlog.journal.journal import JournalEntry
-from distlog.partitions import SEPARATOR, split_log_name
+from distlog.records.block import crc32c
+from distlog.records.partitions import SEPARATOR, split_log_name
 from distlog.security.policy import NO_POLICY, Policy
 from distlog.state.access import decode_rules, encode_rules
 from distlog.state.commands import FIRST_LEVEL, HIGHEST_LEVEL
@@ -32,7 +32,7 @@ from distlog.state.configuration import (
 )
 from distlog.state.producers import HEAD as PRODUCER_HEAD
 from distlog.state.producers import row_size
-from distlog.storage.disk import Disk
+from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits

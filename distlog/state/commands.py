@@ -14,10 +14,9 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from distlog.block import ATTRIBUTES_KNOWN, Block
-from distlog.block import HEADER as BLOCK_HEADER
 from distlog.errors import EntryCorrupt, EntryUnknown, InvalidRequest
-from distlog.groups.stored import LIFETIME, CommittedOffset, StoredGroup, encode_group
+from distlog.records.block import ATTRIBUTES_KNOWN, Block
+from distlog.records.block import HEADER as BLOCK_HEADER
 from distlog.security.passwords import Mechanism
 from distlog.security.policy import Rule
 from distlog.security.users import StoredUser
@@ -29,7 +28,7 @@ from distlog.state.access import (
     encode_removal,
     encode_user,
 )
-from distlog.state.groups import (
+from distlog.state.group_commands import (
     decode_commit,
     decode_forgotten,
     decode_names,
@@ -38,6 +37,7 @@ from distlog.state.groups import (
     encode_forgotten,
     encode_names,
 )
+from distlog.state.groups.stored import LIFETIME, CommittedOffset, StoredGroup, encode_group
 from distlog.state.settings import (
     NO_SETTINGS,
     SETTINGS,
@@ -58,8 +58,8 @@ ENTRY_KIND_COMMANDS = 1
 # A new producer's id combines the raft index with the command's position in the entry, and has 16 bits for the position.
 COMMAND_COUNT_MAX = 1 << 16
 
-# The cluster level determines the parts of this format that members may write (distlog/consensus/cluster_level.py).  The first release
-# supports only level 1.
+# The cluster level determines the parts of this format that members may write (distlog/cluster/replica/cluster_level.py).  The first
+# release supports only level 1.
 FIRST_LEVEL, HIGHEST_LEVEL = 1, 4
 # From this level on, offsets have a replicated lifetime, and a full table of consumer groups evicts idle ones.
 GROUP_LIFETIME_LEVEL = 4

@@ -17,13 +17,7 @@ import struct
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
-from distlog.block import (
-    ATTRIBUTE_KAFKA,
-    ATTRIBUTES_KNOWN,
-    PREFIX_SIZE,
-    RECORD_COUNT_MAX,
-    Block,
-)
+from distlog.base.disk import Disk
 from distlog.errors import (
     CorruptCheckpoint,
     DistlogError,
@@ -36,8 +30,13 @@ from distlog.errors import (
     TopicExists,
     TopicNotFound,
 )
-from distlog.groups.stored import GroupTable
-from distlog.journal.journal import JournalEntry
+from distlog.records.block import (
+    ATTRIBUTE_KAFKA,
+    ATTRIBUTES_KNOWN,
+    PREFIX_SIZE,
+    RECORD_COUNT_MAX,
+    Block,
+)
 from distlog.security.policy import NO_POLICY, RULE_COUNT_MAX, Policy, problem_of
 from distlog.state.access import UserTable
 from distlog.state.checkpoint import (
@@ -81,6 +80,7 @@ from distlog.state.configuration import (
     Configuration,
     decode_configuration_entry,
 )
+from distlog.state.groups.stored import GroupTable
 from distlog.state.kafka_producers import ID_BITS, KafkaProducerTable, is_kafka_row
 from distlog.state.producers import ProducerTable
 from distlog.state.results import (
@@ -108,7 +108,7 @@ from distlog.state.settings import (
     decode_settings_rows,
 )
 from distlog.state.topics import Topic, Topics, synced_log
-from distlog.storage.disk import Disk
+from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 
@@ -282,7 +282,7 @@ class StateMachine:
     ) -> AppendResult | DistlogError | None:
         """Check `command` against the current state.  Return None if it is accepted, an AppendResult for a duplicate, or an error.
 
-        `expected` is the producer's next sequence after those in flight (see `Admission` in distlog/consensus/proposals.py).  `apply`
+        `expected` is the producer's next sequence after those in flight (see `Admission` in distlog/cluster/replica/proposals.py).  `apply`
         passes None.
         """
         match command:

@@ -14,8 +14,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from distlog.block import Block
-from distlog.partitions import log_name, split_log_name
+from distlog.base.disk import Disk
+from distlog.records.block import Block
+from distlog.records.partitions import log_name, split_log_name
 from distlog.state.checkpoint import TopicImage
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -23,7 +24,6 @@ from distlog.state.settings import (
     TopicSettings,
     encode_settings_row,
 )
-from distlog.storage.disk import Disk
 from distlog.storage.log import Log, remove_log
 from distlog.storage.log_mark import MarkFile
 from distlog.storage.retention import KEEP_ALL, Retention

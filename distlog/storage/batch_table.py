@@ -20,8 +20,8 @@ from typing import NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from distlog.block import crc32c
 from distlog.errors import CorruptBatch
+from distlog.records.block import crc32c
 from distlog.storage.mapped_file import MappedFile
 
 ROW = struct.Struct("<QQIIqQQHHIII")

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from distlog.block import ATTRIBUTE_KAFKA
+from distlog.base.disk import Disk
+from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
-from distlog.storage.disk import Disk
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
 from distlog.storage.invariants import Fault, Invariant
 from distlog.storage.segment_files import INDEX, STORE, TABLE, segment_path

@@ -18,14 +18,14 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from random import Random
 
-from distlog.block import crc32c
+from distlog.base.disk import Disk, DiskLock
 from distlog.errors import (
     DataDirectoryInUse,
     DataDirectoryUnusable,
     DiskFailed,
     FormatUnsupported,
 )
-from distlog.storage.disk import Disk, DiskLock
+from distlog.records.block import crc32c
 from distlog.storage.segment_files import STORE
 
 FORMAT = 1
@@ -40,7 +40,7 @@ TEMPORARY = ".tmp"
 DIRECTORY_ID_SIZE = 16
 IDENTITY_SIZE_MAX = 1 << 20
 IDENTITY_KEYS = frozenset({"node_id", "directory_id", "cluster_id", "voters"})
-# A key of node.json while the node looks for others to form a cluster with (consensus/formation.py).
+# A key of node.json while the node looks for others to form a cluster with (cluster/replica/formation.py).
 PROPOSAL_KEY = "proposal"
 # A key of node.json: the checksum of the other keys.
 CHECKSUM_KEY = "crc32c"

@@ -2,7 +2,7 @@
 
     parts/TOPIC_ID/BASE.{log,idx,batch}    being copied: the whole table, and the beginning of the other files
     topics/TOPIC_ID/BASE.{log,idx,batch}   complete, synced, and checked against their own table
-    switch                                 the checkpoint for which the segments above replace the node's own (catch_up/switch.py)
+    switch                                 the checkpoint for which the segments above replace the node's own (cluster/snapshot/install.py)
 
 Staged segments do not belong to a certain copy.  Segments with the same base offset have the same bytes on all nodes at all times, so a
 later copy from any peer can use them.  A crash may leave any part of `parts`; a file gets a name in `topics` only when all of it is
@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from distlog.base.disk import Disk, DiskFile, Octets
 from distlog.errors import CorruptBatch, StorageFull
-from distlog.storage.disk import Disk, DiskFile, Octets
 from distlog.storage.listing import (
     Prefix,
     SegmentListing,

@@ -13,14 +13,14 @@ from collections.abc import Sequence
 import numpy as np
 import numpy.typing as npt
 
-from distlog.block import (
+from distlog.errors import CorruptIndex, OffsetOutOfRange
+from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     KAFKA_HEADER_SIZE,
     PREFIX,
     PREFIX_SIZE,
     kafka_offset_count,
 )
-from distlog.errors import CorruptIndex, OffsetOutOfRange
 from distlog.storage.batch_table import BatchRow
 from distlog.storage.mapped_file import MappedFile
 

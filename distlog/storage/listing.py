@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from distlog.base.disk import Disk, DiskFile
 from distlog.errors import DiskFailed
 from distlog.storage.batch_table import AHEAD_MAX_S
-from distlog.storage.disk import Disk, DiskFile
 from distlog.storage.invariants import Fault
 from distlog.storage.log_mark import LogMark
 from distlog.storage.segment import SegmentFiles

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from distlog.block import ATTRIBUTE_KAFKA, Block
+from distlog.base.disk import Disk
 from distlog.errors import DataDirectoryUnusable, OffsetOutOfRange
+from distlog.records.block import ATTRIBUTE_KAFKA, Block
 from distlog.storage.batch_table import BatchRow
-from distlog.storage.disk import Disk
 from distlog.storage.listing import SegmentListing
 from distlog.storage.log_mark import EMPTY_MARK, MARK_NAME, LogMark, MarkFile
 from distlog.storage.read_plan import (

@@ -15,8 +15,8 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-from distlog.block import crc32c
-from distlog.storage.disk import Disk, rewrite
+from distlog.base.disk import Disk, rewrite
+from distlog.records.block import crc32c
 
 MARK_NAME = "synced"
 _SLOT = struct.Struct("<8sQQQqQQI")

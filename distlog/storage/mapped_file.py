@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
+from distlog.base.disk import DiskFile, DiskMap, Octets
 from distlog.errors import DescriptorsExhausted
-from distlog.storage.disk import DiskFile, DiskMap, Octets
 
 # The first step of reserved space.  Each further step doubles the file, up to its limit.
 RESERVE_SIZE_MIN = 64 << 10

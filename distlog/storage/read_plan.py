@@ -23,9 +23,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from distlog.block import ATTRIBUTE_KAFKA, kafka_timestamp_ms
 from distlog.errors import CorruptBatch
-from distlog.kafka_batches import BatchRefused, KafkaRecord, records_of
+from distlog.records.block import ATTRIBUTE_KAFKA, kafka_timestamp_ms
+from distlog.records.kafka import BatchRefused, KafkaRecord, records_of
 from distlog.storage.seed import SeedSegment
 from distlog.storage.segment import NO_LIMIT_MS, Segment
 from distlog.storage.stored_batch import StoredBatch

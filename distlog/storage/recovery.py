@@ -17,9 +17,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import pairwise
 
+from distlog.base.disk import Disk, rewrite
 from distlog.errors import CorruptBatch
 from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
-from distlog.storage.disk import Disk, rewrite
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
 from distlog.storage.invariants import Fault
 from distlog.storage.log_mark import LogMark

@@ -15,10 +15,10 @@ from weakref import WeakSet
 import numpy as np
 import numpy.typing as npt
 
-from distlog.block import PREFIX, PREFIX_SIZE, crc32c, frames_match
+from distlog.base.disk import Disk, DiskFile
 from distlog.errors import CorruptBatch, DataDirectoryUnusable, RecordTooLarge
+from distlog.records.block import PREFIX, PREFIX_SIZE, crc32c, frames_match
 from distlog.storage.batch_table import BatchRow
-from distlog.storage.disk import Disk, DiskFile
 from distlog.storage.index import ROW_SIZE, encode_rows, frame_offsets
 from distlog.storage.log_mark import LogMark, MarkFile
 from distlog.storage.segment import SegmentFiles

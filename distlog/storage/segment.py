@@ -23,7 +23,9 @@ from weakref import WeakSet
 
 import numpy as np
 
-from distlog.block import (
+from distlog.base.disk import Disk, DiskFile
+from distlog.errors import CorruptBatch, CorruptIndex, DescriptorsExhausted, DistlogError
+from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     PREFIX,
     PREFIX_SIZE,
@@ -32,7 +34,6 @@ from distlog.block import (
     crc32c,
     crc32c_of_bytes,
 )
-from distlog.errors import CorruptBatch, CorruptIndex, DescriptorsExhausted, DistlogError
 from distlog.storage.batch_table import (
     AHEAD_MAX_S,
     CHECKED,
@@ -42,7 +43,6 @@ from distlog.storage.batch_table import (
     seconds_ahead,
 )
 from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
-from distlog.storage.disk import Disk, DiskFile
 from distlog.storage.index import ROW as INDEX_ROW
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
 from distlog.storage.index import Index

@@ -10,8 +10,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from distlog.block import ATTRIBUTE_KAFKA, PREFIX, PREFIX_SIZE, crc32c, kafka_offset_count
 from distlog.errors import CorruptBatch
+from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX, PREFIX_SIZE, crc32c, kafka_offset_count
 from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
 from distlog.storage.batch_table import BatchRow, BatchTable
 from distlog.storage.index import Numbers, batch_rows, frame_offsets

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from distlog.base.disk import Disk
 from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
 from distlog.storage.batch_table import BatchRow
-from distlog.storage.disk import Disk
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
 
 STORE, INDEX, TABLE = ".log", ".idx", ".batch"

@@ -17,16 +17,16 @@ import google_crc32c
 import numpy as np
 import numpy.typing as npt
 
-from distlog.block import (
+from distlog.base.disk import Disk, DiskFile
+from distlog.errors import DiskFailed
+from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     KAFKA_HEADER_SIZE,
     PREFIX_SIZE,
     kafka_offset_counts,
     kafka_timestamps,
 )
-from distlog.errors import DiskFailed
 from distlog.storage.batch_table import AHEAD_MAX_S, ROW_SIZE, BatchRow, seconds_ahead
-from distlog.storage.disk import Disk, DiskFile
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
 from distlog.storage.index import Numbers, batch_rows, frame_offsets
 from distlog.storage.invariants import Fault, Invariant

@@ -6,7 +6,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from distlog.block import ATTRIBUTE_KAFKA, PREFIX, PREFIX_SIZE, kafka_offset_count, split_frames
+from distlog.records.block import (
+    ATTRIBUTE_KAFKA,
+    PREFIX,
+    PREFIX_SIZE,
+    kafka_offset_count,
+    split_frames,
+)
 
 
 class StoredFrame(NamedTuple):

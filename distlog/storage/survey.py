@@ -10,9 +10,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import pairwise
 
+from distlog.base.disk import Disk
 from distlog.errors import CorruptBatch, DataDirectoryUnusable
 from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
-from distlog.storage.disk import Disk
 from distlog.storage.invariants import Fault, Invariant
 from distlog.storage.log_mark import MARK_NAME, LogMark, MarkFile, damaged_slots
 from distlog.storage.seed import SeedSegment, seed_segments

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from distlog.errors import InvalidRequest
-from distlog.testing.keeper import Keeper
+from distlog.testing.supervisor import Keeper
 
 # Tests kill processes but cut no power.  Written data survives that, so no test waits for the disk.
 SETTINGS = {"durability": "os", "http_listen": "none", "log_format": "text"}

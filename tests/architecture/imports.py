@@ -484,17 +484,18 @@ LAYERS = (
         ("distlog.errors", "distlog.config", "distlog.security.ciphers", "distlog.cli"),
     ),
     Layer(
-        "distlog.cli.certs", ("distlog.errors", "distlog.security", "distlog.config", "distlog.cli")
+        "distlog.cli.admin.certs",
+        ("distlog.errors", "distlog.security", "distlog.config", "distlog.cli"),
     ),
     Layer(
         "distlog.cli.serve", ("distlog.errors", "distlog.config", "distlog.serve", "distlog.cli")
     ),
     # Reads the same files as a node.
     Layer(
-        "distlog.cli.acl",
+        "distlog.cli.admin.acl",
         ("distlog.errors", "distlog.client", "distlog.security.policy_rows", "distlog.cli"),
     ),
-    Layer("distlog.cli.bench_plot", ("distlog.errors", "distlog.cli"), ("matplotlib",)),
+    Layer("distlog.cli.bench.plot", ("distlog.errors", "distlog.cli"), ("matplotlib",)),
     Layer("distlog.cli.completion", ("distlog.cli",), ("argcomplete",)),
     # What looks at the files of a node that does not run, and makes those of one that never did.
     *(
@@ -528,13 +529,13 @@ LAYERS = (
         for name in ("rejoin", "recover")
     ),
     Layer(
-        "distlog.cli.journal_survey",
+        "distlog.cli.offline.journal_survey",
         (*RAFT, "distlog.raft", "distlog.consensus", "distlog.cli"),
         ("numpy",),
     ),
     # Records with a key are messages of the API, also on the disk.
     Layer(
-        "distlog.cli.stored_records",
+        "distlog.cli.offline.stored_records",
         (*VALUES, "distlog.storage", "distlog.state", "distlog.api", "distlog.cli"),
         ("numpy", "google.protobuf"),
     ),

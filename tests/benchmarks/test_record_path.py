@@ -87,7 +87,7 @@ def test_the_program_finds_the_path_through_leader_and_follower(
     }
     assert set(paths) >= {("Produce", "leader"), ("Produce", "follower"), ("Consume", "leader")}
     assert paths["Produce", "leader"]["us"] > 0
-    service = {"grpc": "server/produce.py", "kafka": "kafka/produce.py"}[protocol]
+    service = {"grpc": "server/grpc/produce.py", "kafka": "server/kafka/produce.py"}[protocol]
     leader, follower = (
         [each["file"] for each in paths["Produce", role]["files"]]
         for role in ("leader", "follower")

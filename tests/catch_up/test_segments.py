@@ -7,9 +7,9 @@ from random import Random
 import msgspec
 import pytest
 
-from distlog.block import Block
-from distlog.catch_up import messages
+from distlog.cluster.snapshot import messages
 from distlog.errors import CorruptBatch, DiskFailed, StorageFull
+from distlog.records.block import Block
 from distlog.storage import listing as listing_module
 from distlog.storage.incoming import Incoming, check_listing
 from distlog.storage.listing import (

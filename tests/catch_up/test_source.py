@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from distlog.catch_up import messages
-from distlog.catch_up.messages import (
+from distlog.cluster.snapshot import messages
+from distlog.cluster.snapshot.messages import (
     ANSWER_TIMEOUT_S,
     Answer,
     CheckpointPart,
@@ -24,7 +24,7 @@ from distlog.catch_up.messages import (
     Segments,
     SegmentsRequest,
 )
-from distlog.catch_up.source import WAITING_MAX, Pace, Source
+from distlog.cluster.snapshot.source import WAITING_MAX, Pace, Source
 from distlog.errors import PeerRefused
 from tests.catch_up.test_segments import filled
 from tests.simulation.virtual_loop import VirtualClock, VirtualLoop

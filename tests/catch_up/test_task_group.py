@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from distlog.task_group import RecoverableTaskGroup
+from distlog.base.task_group import RecoverableTaskGroup
 
 
 @pytest.mark.parametrize("body_waits", [False, True])

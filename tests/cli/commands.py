@@ -9,7 +9,7 @@ import sys
 from dataclasses import dataclass
 from types import ModuleType
 
-from distlog.cli.arguments import CommandParser
+from distlog.cli.console.arguments import CommandParser
 from tests.client.fake_cluster import FakeCluster
 
 PROCESS_TIMEOUT_S = 30.0

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.disk import RealDisk
 from distlog.cli.main import main
-from distlog.storage.disk import RealDisk
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 
 SEED = Path(__file__).parents[1] / "data" / "seed"

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from distlog.cli import acl
+from distlog.cli.admin import acl
 from distlog.client import Rule
-from distlog.consensus.status import MemberStatus
+from distlog.cluster.replica.status import MemberStatus
 from distlog.errors import ConfigurationInvalid
 from tests.cli.commands import parsed
 from tests.server.serving import Serving, serve

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from distlog.cli import bench
-from distlog.cli.bench import load_of
-from distlog.cli.bench_loads import STAMP
-from distlog.cli.bench_samples import LoadSamples
+from distlog.cli.bench import command as bench
+from distlog.cli.bench.command import load_of
+from distlog.cli.bench.loads import STAMP
+from distlog.cli.bench.samples import LoadSamples
 from distlog.cli.main import main
 from distlog.errors import ConfigurationInvalid, InvalidRequest, RecordTooLarge, TopicNotFound
 from tests.cli.commands import distlog, finish, parsed, start

@@ -6,8 +6,8 @@ import math
 
 import pytest
 
-from distlog.cli import bench_samples
-from distlog.cli.bench_samples import LoadSamples, percentiles
+from distlog.cli.bench import samples as bench_samples
+from distlog.cli.bench.samples import LoadSamples, percentiles
 
 
 class Time:

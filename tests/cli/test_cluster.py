@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cli import cluster as cluster_module
-from distlog.cli import members
-from distlog.cli.cluster import (
+from distlog.cli.admin import cluster as cluster_module
+from distlog.cli.admin import members
+from distlog.cli.admin.cluster import (
     NODE_COLUMNS,
     add_member,
     look,
@@ -22,7 +22,7 @@ from distlog.cli.cluster import (
     transfer_leadership,
     view,
 )
-from distlog.cli.terminal import table
+from distlog.cli.console.terminal import table
 from distlog.errors import (
     DistlogError,
     LeadershipNotTransferred,

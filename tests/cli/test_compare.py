@@ -5,9 +5,9 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from distlog.block import Block
+from distlog.base.disk import RealDisk
 from distlog.cli.main import main
-from distlog.storage.disk import RealDisk
+from distlog.records.block import Block
 from distlog.storage.log import Log
 from tests.cli.directories import LIMITS, Capture, json_of, topic_path
 

@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
+from distlog.base.disk import RealDisk
 from distlog.cli.main import main
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.disk import RealDisk
 
 Capture = pytest.CaptureFixture[str]
 COMMANDS = [["cluster", "rejoin"], ["recover", "--force-new-cluster"]]

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from distlog.cli import connecting, produce
-from distlog.cli.connecting import SERIES_GAP_S, SILENCE_MAX_S, WaitNotice
+from distlog.cli.console import connecting
+from distlog.cli.console.connecting import SERIES_GAP_S, SILENCE_MAX_S, WaitNotice
+from distlog.cli.records import produce
 from distlog.errors import NoLeader, Unreachable
 from tests.cli.commands import parsed
 from tests.client.fake_cluster import FakeCluster

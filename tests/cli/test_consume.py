@@ -9,9 +9,9 @@ import signal
 
 import pytest
 
-from distlog.cli import consume
-from distlog.cli.json_records import json_line
-from distlog.cli.lines import wait_until_readable
+from distlog.cli.records import consume
+from distlog.cli.records.json_records import json_line
+from distlog.cli.records.lines import wait_until_readable
 from distlog.client import Record
 from distlog.client.values import NULL
 from distlog.errors import (

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.cli.lines import TextConversion
+from distlog.cli.records.lines import TextConversion
 from distlog.errors import InvalidRequest
 
 TEXT = "eins\r\nzwei: ä€𝄞\r\n\r\ndrei\r"

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.cli.csv_records import SAMPLE_COUNT, CsvReader
+from distlog.cli.records.csv_records import SAMPLE_COUNT, CsvReader
 from distlog.errors import InvalidRequest
 
 told: list[str] = []

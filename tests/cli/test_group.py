@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 
 from distlog import SyncClient
-from distlog.cli import consume, group
+from distlog.cli.admin import group
 from distlog.cli.main import main
+from distlog.cli.records import consume
 from distlog.errors import GroupNotEmpty
 from distlog.testing import Cluster
 from tests.cli.commands import Finished, finish, parsed, start

@@ -6,13 +6,13 @@ import shutil
 from pathlib import Path
 from random import Random
 
-from distlog.cli.import_seed import adopt
+from distlog.base.disk import RealDisk
 from distlog.cli.main import main
-from distlog.cli.stopped_node import look_at
-from distlog.consensus.checkpoints import recover
+from distlog.cli.offline.import_seed import adopt
+from distlog.cli.offline.stopped_node import look_at
+from distlog.cluster.replica.checkpoints import recover
 from distlog.errors import DataDirectoryUnusable
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.disk import RealDisk
 from tests.cli.directories import (
     RECORDS,
     SEED,

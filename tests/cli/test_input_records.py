@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.cli import produce
-from distlog.cli.input_records import InputRecord, JsonReader, LineReader
-from distlog.cli.json_records import json_line
+from distlog.cli.records import produce
+from distlog.cli.records.input_records import InputRecord, JsonReader, LineReader
+from distlog.cli.records.json_records import json_line
 from distlog.client import NULL, Record
 from distlog.errors import ConfigurationInvalid, InvalidRequest
 from tests.cli.commands import parsed

@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED, Block
+from distlog.base.disk import RealDisk
 from distlog.cli.main import main
-from distlog.groups.stored import CommittedOffset
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.security.policy import Permission, RoleMembership
 from distlog.state.commands import (
     Append,
@@ -22,8 +22,8 @@ from distlog.state.commands import (
     RaiseLevel,
     TrimTopic,
 )
+from distlog.state.groups.stored import CommittedOffset
 from distlog.state.results import ProducerOpened
-from distlog.storage.disk import RealDisk
 from distlog.storage.log import Log, SegmentLimits
 from tests.cli.directories import (
     LIMITS,

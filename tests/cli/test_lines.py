@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.cli import lines as lines_module
-from distlog.cli.lines import read_lines
+from distlog.cli.records import lines as lines_module
+from distlog.cli.records.lines import read_lines
 from distlog.errors import RecordTooLarge
 from tests.client.running import run
 

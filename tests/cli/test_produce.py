@@ -13,9 +13,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from distlog.cli import produce
-from distlog.cli.lines import LINE_SIZE_MAX
-from distlog.cli.produce import ProduceSummary
+from distlog.cli.records import produce
+from distlog.cli.records.lines import LINE_SIZE_MAX
+from distlog.cli.records.produce import ProduceSummary
 from distlog.errors import RecordTooLarge, TopicNotFound, Unreachable
 from tests.cli.commands import distlog, finish, parsed, start
 from tests.client.fake_cluster import RECORD_SIZE_MAX, FakeCluster

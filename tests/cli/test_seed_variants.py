@@ -20,11 +20,11 @@ from random import Random
 
 import pytest
 
-from distlog.cli.import_seed import adopt
+from distlog.base.disk import Disk, RealDisk
 from distlog.cli.main import main
-from distlog.cli.stopped_node import look_at
-from distlog.cli.stored_records import record_of
-from distlog.storage.disk import Disk, RealDisk
+from distlog.cli.offline.import_seed import adopt
+from distlog.cli.offline.stopped_node import look_at
+from distlog.cli.offline.stored_records import record_of
 from distlog.storage.log import Log, SegmentLimits
 from tests.cli.directories import RECORDS, SEED, Capture, tree
 from tests.storage.simulated_disk import SimulatedDisk

@@ -8,7 +8,7 @@ import pytest
 
 from distlog.cli import serve
 from distlog.cli.main import main
-from distlog.config import SETTINGS, Setting
+from distlog.node.config import SETTINGS, Setting
 from tests.cli.commands import parsed
 
 

@@ -11,8 +11,8 @@ import threading
 
 import pytest
 
-from distlog.cli.lines import wait_until_readable
-from distlog.cli.streams import WholeWriter
+from distlog.cli.console.streams import WholeWriter
+from distlog.cli.records.lines import wait_until_readable
 from tests.cli.commands import environment, finish, start
 from tests.client.fake_cluster import FakeCluster
 from tests.client.running import run

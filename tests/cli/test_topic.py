@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from distlog.cli import topic
+from distlog.cli.admin import topic
 from distlog.cli.main import main
 from distlog.errors import (
     ConfigurationInvalid,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from distlog.cli.units import (
+from distlog.cli.console.units import (
     age_text,
     count_text,
     is_offset,

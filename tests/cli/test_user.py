@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from distlog.cli import user
-from distlog.consensus.status import MemberStatus
+from distlog.cli.admin import user
+from distlog.cluster.replica.status import MemberStatus
 from distlog.errors import ConfigurationInvalid, UserNotFound
 from distlog.security.passwords import is_password_of
 from tests.cli.commands import parsed

@@ -14,15 +14,15 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.disk import RealDisk, RealFile
+from distlog.cli.console.terminal import CLEAR_LINE, line
 from distlog.cli.main import main
-from distlog.cli.terminal import CLEAR_LINE, line
 from distlog.errors import DiskFailed
-from distlog.journal.format import HEADER
-from distlog.journal.recovery import read_operations
+from distlog.records.block import Block
 from distlog.storage.batch_table import decode_row
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.disk import RealDisk, RealFile
+from distlog.storage.journal.format import HEADER
+from distlog.storage.journal.recovery import read_operations
 from distlog.storage.log import Log, SegmentLimits
 from tests.cli.directories import (
     LIMITS,

@@ -7,10 +7,10 @@ from functools import partial
 from itertools import islice
 from random import Random
 
-from distlog.block import Block
-from distlog.cli.stopped_node import DirectorySurvey, look_at
-from distlog.consensus.checkpoints import recover
+from distlog.cli.offline.stopped_node import DirectorySurvey, look_at
+from distlog.cluster.replica.checkpoints import recover
 from distlog.errors import DataDirectoryUnusable
+from distlog.records.block import Block
 from distlog.state.commands import (
     Append,
     Command,

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.disk import RealDisk
 from distlog.cli.main import main
+from distlog.records.block import Block
 from distlog.state.commands import Append, Command, CreateTopic
-from distlog.storage.disk import RealDisk
 from distlog.storage.segment_files import SegmentLimits
 from tests.cli.directories import Capture, json_of
 from tests.releases.node_files import NodeFiles

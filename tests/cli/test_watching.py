@@ -8,8 +8,8 @@ import os
 
 import pytest
 
-from distlog.cli import watching
-from distlog.cli.watching import fitting
+from distlog.cli.console import watching
+from distlog.cli.console.watching import fitting
 from tests.client.running import run
 
 TEXT = "one\ntwo two two\nthree\nfour"

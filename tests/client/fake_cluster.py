@@ -21,7 +21,6 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -39,6 +38,7 @@ from distlog.errors import (
     TopicExists,
     TopicNotFound,
 )
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from tests.client.fake_services import Broken, FakeClusterService, FakeLogService, Muted, fail
 from tests.client.faults import REFUSALS, UNTOLD, Fault
 

@@ -11,7 +11,6 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import message_of, status_of
-from distlog.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.errors import (
     DistlogError,
     LeadershipNotTransferred,
@@ -22,6 +21,7 @@ from distlog.errors import (
     NoLeader,
     OffsetOutOfRange,
 )
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 
 if TYPE_CHECKING:
     from tests.client.fake_cluster import FakeCluster, FakeNode, FakeTopic

@@ -7,7 +7,7 @@ import contextlib
 from types import TracebackType
 from typing import Self
 
-from distlog.addresses import host_and_port
+from distlog.base.addresses import host_and_port
 
 
 class Forwarder:

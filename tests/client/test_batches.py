@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED, PREFIX, Block, crc32c
 from distlog.client import Batch, Client, Consumer
-from distlog.client.batches import batch_of
+from distlog.client.consuming.batches import batch_of
 from distlog.errors import AnswerInvalid, Unreachable
+from distlog.records.block import ATTRIBUTE_STRUCTURED, PREFIX, Block, crc32c
 from tests.client.fake_cluster import FakeCluster
 from tests.client.running import run
 from tests.kafka_codec.batches import AiokafkaBuilder, Given, encoded

@@ -9,13 +9,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import distlog
-from distlog.block import ATTRIBUTE_KAFKA, Block
 from distlog.client import Batch
 from distlog.client.records import packer, stored_form
 from distlog.client.values import NewRecord
 from distlog.errors import InvalidRequest
-from distlog.kafka_batches import check_batch
-from distlog.kafka_batches.packing import PACKERS, stamped
+from distlog.records.block import ATTRIBUTE_KAFKA, Block
+from distlog.records.kafka import check_batch
+from distlog.records.kafka.packing import PACKERS, stamped
 from tests.client.fake_cluster import FakeCluster
 from tests.client.producing import client_of, numbered
 from tests.client.running import run

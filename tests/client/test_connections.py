@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from distlog.client import Client, connections
+from distlog.client import Client
+from distlog.client.transport import connections
 from tests.client.fake_cluster import FakeCluster
 from tests.client.forwarder import Forwarder
 from tests.client.running import run
@@ -48,7 +49,7 @@ def test_a_follower_whose_connection_died_without_a_word_goes_on_when_a_ping_is_
 def test_a_write_on_a_connection_that_died_without_a_word_is_repeated_on_a_new_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("distlog.client.routing.ATTEMPT_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("distlog.client.transport.routing.ATTEMPT_TIMEOUT_S", 1.0)
 
     async def scenario() -> None:
         async with behind_a_network() as (cluster, network, client):
@@ -120,7 +121,7 @@ def test_a_client_has_more_followers_and_producers_than_http2_lets_on_one_connec
 def test_a_connection_that_was_given_up_is_closed_when_nothing_is_on_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("distlog.client.routing.ATTEMPT_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("distlog.client.transport.routing.ATTEMPT_TIMEOUT_S", 1.0)
 
     async def scenario() -> None:
         async with behind_a_network() as (_, network, client):

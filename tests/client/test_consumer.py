@@ -260,7 +260,7 @@ def test_a_follower_outlives_an_outage_longer_than_the_timeout_of_calls_and_logs
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("distlog.client.client.TIMEOUT_S", 0.1)
-    monkeypatch.setattr("distlog.client.partition_reader.WARN_AFTER_S", 0.2)
+    monkeypatch.setattr("distlog.client.consuming.partition_reader.WARN_AFTER_S", 0.2)
 
     async def scenario() -> None:
         async with (

@@ -10,7 +10,7 @@ import pytest
 import distlog
 import distlog.client
 from distlog import Client
-from distlog.addresses import DEFAULT_SERVERS
+from distlog.base.addresses import DEFAULT_SERVERS
 from distlog.errors import ConfigurationInvalid, InvalidRequest
 from tests.client.fake_cluster import FakeCluster
 from tests.client.running import run

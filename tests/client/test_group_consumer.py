@@ -11,9 +11,9 @@ import pytest
 
 import distlog as package
 from distlog import Client, GroupConsumer, Record, SyncClient, TopicPartition
-from distlog.client import group_session
-from distlog.client.attempts import Deadline
-from distlog.client.groups import Groups
+from distlog.client.consuming import group_session
+from distlog.client.consuming.groups import Groups
+from distlog.client.transport.attempts import Deadline
 from distlog.errors import (
     GroupNotEmpty,
     GroupNotFound,

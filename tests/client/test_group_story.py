@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from distlog import Client, Record, SyncClient
-from distlog.client.group_session import GroupSession
+from distlog.client.consuming.group_session import GroupSession
 from distlog.testing import Cluster
 
 PARTITION_COUNT, BATCH_COUNT, BATCH_RECORD_COUNT, THREAD_COUNT = 4, 3, 20, 3

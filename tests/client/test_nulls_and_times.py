@@ -18,8 +18,8 @@ from distlog.api.log.v1 import log_pb2
 from distlog.api.status import message_of
 from distlog.client.records import block_of, packer, refusal_of, stored_form
 from distlog.errors import InvalidRequest, OffsetMismatch, RecordTooLarge, UpgradeNeeded
-from distlog.kafka_batches import check_batch
-from distlog.kafka_batches.packing import TIME_MAX_MS
+from distlog.records.kafka import check_batch
+from distlog.records.kafka.packing import TIME_MAX_MS
 from tests.client.fake_cluster import FakeCluster
 from tests.client.producing import client_of
 from tests.client.running import run

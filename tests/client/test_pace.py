@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from distlog.client.window import PACE_MIN, ProducerPace
+from distlog.client.producing.window import PACE_MIN, ProducerPace
 
 MIB = 1 << 20
 

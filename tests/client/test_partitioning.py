@@ -8,12 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner.default import murmur2 as murmur2_of_kafka_python
 
-from distlog.client.partitioning import (
-    SPREAD_COUNT_MAX,
-    Turns,
-    murmur2,
-    partition_of_key,
-)
+from distlog.client.producing.partitioning import SPREAD_COUNT_MAX, Turns, murmur2, partition_of_key
 
 # Of Kafka's own tests, where the numbers are signed.
 KNOWN = {

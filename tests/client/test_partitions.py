@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import Consumer, NewRecord, Record, partition_of
-from distlog.client.partitioning import partition_of_key
-from distlog.client.producer import OUT_OF_SEQUENCE_COUNT_MAX
+from distlog.client.producing.partitioning import partition_of_key
+from distlog.client.producing.producer import OUT_OF_SEQUENCE_COUNT_MAX
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,

@@ -11,9 +11,10 @@ import grpc.aio
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client import Client, Server, routing
-from distlog.client.answers import merged, told_address
-from distlog.client.attempts import PAUSE_FACTOR_MAX, RetryPauses, read_error, write_error
+from distlog.client import Client, Server
+from distlog.client.responses import merged, told_address
+from distlog.client.transport import routing
+from distlog.client.transport.attempts import PAUSE_FACTOR_MAX, RetryPauses, read_error, write_error
 from distlog.errors import (
     AnswerInvalid,
     InvalidRequest,

@@ -6,10 +6,10 @@ import asyncio
 from itertools import chain
 
 from distlog.client import NewRecord, partition_of
-from distlog.client.attempts import Deadline
-from distlog.client.routing import Routing
-from distlog.client.single_records import SingleRecords
-from distlog.client.window import BATCH_SIZE
+from distlog.client.producing.single_records import SingleRecords
+from distlog.client.producing.window import BATCH_SIZE
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.routing import Routing
 from distlog.errors import OutcomeUnknown, RecordTooLarge, TopicNotFound, Unreachable
 from tests.client.fake_cluster import FakeCluster
 from tests.client.faults import Fault

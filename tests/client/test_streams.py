@@ -10,8 +10,8 @@ import grpc.aio
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client import single_records
-from distlog.client.streams import ProduceStream
+from distlog.client.producing import single_records
+from distlog.client.transport.streams import ProduceStream
 from distlog.errors import OutcomeUnknown
 from tests.client.fake_cluster import FakeCluster
 from tests.client.producing import client_of

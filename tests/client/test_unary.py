@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client import Client
-from distlog.client.attempts import Deadline
-from distlog.client.identities import Delivery, IdentityPool
-from distlog.client.routing import RemoteNode, Routing
+from distlog.client.producing.identities import Delivery, IdentityPool
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.routing import RemoteNode, Routing
 from distlog.errors import (
     OutcomeUnknown,
     RecordTooLarge,

@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from distlog.client import Client, waiting
+from distlog.client import Client
+from distlog.client.transport import waiting
 from distlog.errors import NoLeader, Unreachable
 from tests.client.fake_cluster import FakeCluster
 from tests.client.running import run

@@ -10,8 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED, Block
-from distlog.client.window import (
+from distlog.client.producing.window import (
     ALONE_SIZE_MIN,
     IN_FLIGHT_COUNT_MAX,
     IN_FLIGHT_SIZE_MAX,
@@ -21,6 +20,7 @@ from distlog.client.window import (
     PendingBlock,
     Window,
 )
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 
 MIB = 1 << 20
 

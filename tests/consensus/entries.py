@@ -6,9 +6,8 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from distlog.block import Block
 from distlog.errors import TopicNotFound
-from distlog.groups.stored import CommittedOffset, StoredGroup, StoredMember
+from distlog.records.block import Block
 from distlog.security.passwords import Credential, Mechanism
 from distlog.security.policy import Permission, RoleMembership, Rule
 from distlog.security.users import StoredUser
@@ -34,6 +33,7 @@ from distlog.state.commands import (
     StoreGroup,
     TrimTopic,
 )
+from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from distlog.state.settings import (
     ALL_STATED,
     NO_SETTINGS,

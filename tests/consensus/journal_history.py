@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import NamedTuple
 
-from distlog.journal.journal import Journal, JournalEntry, SyncTicket
+from distlog.storage.journal.journal import Journal, JournalEntry, SyncTicket
 
 DIRECTORY = "group/journal"
 

@@ -6,8 +6,8 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-from distlog.raft.messages import AppendEntries, AppendReply
-from distlog.raft.rules import ConfigurationLog, Filtered, Rules, complete_rules
+from distlog.cluster.raft.messages import AppendEntries, AppendReply
+from distlog.cluster.raft.rules import ConfigurationLog, Filtered, Rules, complete_rules
 
 
 class NoPersistenceGate:

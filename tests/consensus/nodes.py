@@ -10,14 +10,14 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from distlog.block import Block
-from distlog.consensus.group import RaftGroupSettings
-from distlog.consensus.replicated_log import ReplicatedLog, ReplicatedLogSettings
-from distlog.node import Node
-from distlog.node_settings import NodePorts, NodeSettings
-from distlog.raft.pysyncobj_adapter import RaftSettings
-from distlog.runtime import Network
-from distlog.tracing.spans import NO_TRACER, Tracer
+from distlog.base.runtime import Network
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.node.node import Node
+from distlog.node.settings import NodePorts, NodeSettings
+from distlog.records.block import Block
 from tests.simulation.simulated_network import SimulatedNetwork
 from tests.simulation.virtual_loop import VirtualClock, VirtualLoop
 from tests.storage.simulated_disk import SimulatedDisk

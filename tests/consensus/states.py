@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from distlog.journal.journal import JournalEntry
+from distlog.base.disk import Disk
 from distlog.state.checkpoint import (
     CheckpointImage,
     encode_checkpoint,
@@ -16,7 +16,7 @@ from distlog.state.commands import Command, encode_entry
 from distlog.state.configuration import Configuration
 from distlog.state.machine import StateMachine
 from distlog.state.results import Result
-from distlog.storage.disk import Disk
+from distlog.storage.journal.journal import JournalEntry
 from tests.storage.simulated_disk import SimulatedDisk
 
 TOPICS = "groups/0/topics"

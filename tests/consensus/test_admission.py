@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from distlog.consensus.proposals import Admission
+from distlog.cluster.replica.proposals import Admission
 from distlog.errors import (
     DistlogError,
     InvalidRequest,

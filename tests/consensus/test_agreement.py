@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from distlog.consensus.formation import NOTHING, Agreement, FormationProposal
+from distlog.cluster.replica.formation import NOTHING, Agreement, FormationProposal
 from distlog.errors import StorageFull
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.raft.voter import APPLY_SIZE_MAX, APPLY_TIME_MAX_S
+from distlog.cluster.raft.voter import APPLY_SIZE_MAX, APPLY_TIME_MAX_S
 from tests.consensus.voters import Voters
 
 

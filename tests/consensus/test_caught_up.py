@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from distlog.raft.rules import LAG_MAX, STEADY_S, CaughtUp
+from distlog.cluster.raft.rules import LAG_MAX, STEADY_S, CaughtUp
 
 CLOSE: dict[str, Any] = {
     "is_silent": False,

@@ -12,9 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.block import crc32c
 from distlog.errors import CorruptCheckpoint, DiskFailed, FormatUnsupported, StorageFull
-from distlog.journal.journal import JournalEntry
+from distlog.records.block import crc32c
 from distlog.security.policy import NO_POLICY, Permission, Policy, RoleMembership
 from distlog.state.checkpoint import (
     COMMITTED_OFFSETS,
@@ -29,6 +28,7 @@ from distlog.state.checkpoint import (
 from distlog.state.commands import HIGHEST_LEVEL, CreateTopic, OpenProducer, ProducerStamp
 from distlog.state.configuration import Addresses, Configuration
 from distlog.state.producers import ProducerTable
+from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log_mark import LogMark
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits

@@ -8,12 +8,13 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus.cluster_level import ClusterLevel, need_of
-from distlog.consensus.proposals import Proposals
+from distlog.base.reserve import Reserve
+from distlog.base.runtime import SystemClock
+from distlog.cluster.raft.space import Space
+from distlog.cluster.replica.cluster_level import ClusterLevel, need_of
+from distlog.cluster.replica.proposals import Proposals
 from distlog.errors import DistlogError, StorageFull, UpgradeNeeded
-from distlog.raft.space import Space
-from distlog.runtime import SystemClock
+from distlog.records.block import Block
 from distlog.security.policy import Permission, RoleMembership
 from distlog.state.commands import (
     Append,
@@ -26,7 +27,6 @@ from distlog.state.commands import (
     decode_entry,
 )
 from distlog.state.results import LevelRaised
-from distlog.storage.reserve import Reserve
 from tests.consensus.entries import append
 from tests.consensus.states import Replica
 from tests.kafka_batches import kafka_batch

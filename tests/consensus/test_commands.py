@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.block import Block
 from distlog.errors import EntryCorrupt, EntryUnknown
+from distlog.records.block import Block
 from distlog.state.commands import (
     COMMAND_COUNT_MAX,
     ENTRY_HEADER,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.journal.durability import Durability
-from distlog.journal.journal import Journal, read_operations
-from distlog.raft.messages import AppendReply, Message, VoteReply, VoteRequest
+from distlog.cluster.raft.messages import AppendReply, Message, VoteReply, VoteRequest
+from distlog.storage.journal.durability import Durability
+from distlog.storage.journal.journal import Journal, read_operations
 from tests.consensus.journal_history import DIRECTORY, flush, sync
 from tests.consensus.voters import ELECTION_S, Voters
 from tests.storage.simulated_disk import SimulatedDisk

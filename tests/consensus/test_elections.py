@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from distlog.raft.messages import (
+from distlog.cluster.raft.messages import (
     AppendEntries,
     PreVoteReply,
     PreVoteRequest,
     TermNotice,
     VoteRequest,
 )
-from distlog.raft.rules import PreVote, complete_rules
+from distlog.cluster.raft.rules import PreVote, complete_rules
 from distlog.state.commands import HIGHEST_LEVEL
 from tests.consensus.missing_rules import without
 from tests.consensus.voters import ELECTION_S, Voters, directory_of

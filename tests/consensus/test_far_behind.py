@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from distlog.raft.messages import CheckpointNeeded
+from distlog.cluster.raft.messages import CheckpointNeeded
 from distlog.state.commands import HIGHEST_LEVEL
 from tests.consensus.voters import Voters, directory_of
 

@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus import group as group_module
-from distlog.consensus.replicated_log import ReplicatedLogSettings
+from distlog.base.runtime import Network
+from distlog.cluster.raft.messages import LeadershipQuery, encode
+from distlog.cluster.replica import replica as group_module
+from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.transport.connection import FrameDecoder
+from distlog.cluster.transport.limits import PeerLimits
 from distlog.errors import Overloaded
-from distlog.peer.connection import FrameDecoder
-from distlog.peer.limits import PeerLimits
-from distlog.raft.messages import LeadershipQuery, encode
-from distlog.runtime import Network
+from distlog.records.block import Block
 from distlog.state.commands import COMMAND_COUNT_MAX
 from tests.consensus.nodes import DISK_DELAY_S, NodeCluster, Place, on_virtual_time
 from tests.simulation.simulated_network import SimulatedNetwork

@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
-from distlog.consensus.formation import NOTHING, Agreement, Formation, FormationProposal
-from distlog.peer.handshake import Hello
+from distlog.cluster.replica.formation import NOTHING, Agreement, Formation, FormationProposal
+from distlog.cluster.transport.handshake import Hello
 from distlog.state.configuration import Addresses, Configuration
 
 HERE = Addresses("h2:8401", "h2:8400")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from distlog.raft.messages import AppendEntries, AppendReply
+from distlog.cluster.raft.messages import AppendEntries, AppendReply
 from tests.consensus.voters import Voter, Voters
 
 RESERVE_SIZE = 1 << 20

@@ -8,19 +8,19 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus.cluster_level import ClusterLevel
-from distlog.consensus.proposals import (
+from distlog.base.reserve import Reserve
+from distlog.cluster.raft.pysyncobj_adapter import Done
+from distlog.cluster.raft.space import Space
+from distlog.cluster.replica.cluster_level import ClusterLevel
+from distlog.cluster.replica.proposals import (
     GATHER_PAUSE_S,
     GATHER_TIME_MAX_S,
     WAITING_SIZE_MAX,
     Proposals,
 )
 from distlog.errors import NoLeader, Overloaded, ShuttingDown
-from distlog.raft.pysyncobj_adapter import Done
-from distlog.raft.space import Space
+from distlog.records.block import Block
 from distlog.state.commands import Append, CreateTopic, ProducerStamp, decode_entry
-from distlog.storage.reserve import Reserve
 from distlog.storage.segment_files import SegmentLimits
 from tests.consensus.entries import append
 from tests.consensus.nodes import on_virtual_time

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.consensus import group as inbox
-from distlog.consensus.group import Inbox
+from distlog.cluster.raft.messages import VoteReply
+from distlog.cluster.replica import replica as inbox
+from distlog.cluster.replica.replica import Inbox
 from distlog.errors import PeerRefused
-from distlog.raft.messages import VoteReply
 
 
 def test_messages_come_out_in_the_order_of_their_arrival() -> None:

@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 
+from distlog.base.disk import RealDisk
 from distlog.errors import DescriptorsExhausted, DiskFailed, StorageFull
-from distlog.journal.format import PAYLOAD_SIZE_MAX, operation_size
-from distlog.journal.journal import Journal, JournalEntry, SyncTicket
-from distlog.journal.recovery import read_operations
-from distlog.storage.disk import RealDisk
+from distlog.storage.journal.format import PAYLOAD_SIZE_MAX, operation_size
+from distlog.storage.journal.journal import Journal, JournalEntry, SyncTicket
+from distlog.storage.journal.recovery import read_operations
 from tests.consensus.journal_history import DIRECTORY, History, state, sync
 from tests.storage.simulated_disk import SimulatedDisk
 

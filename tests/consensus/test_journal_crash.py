@@ -18,8 +18,8 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from distlog.journal.durability import Durability
-from distlog.journal.journal import Flush, Journal, JournalEntry, SyncTicket
+from distlog.storage.journal.durability import Durability
+from distlog.storage.journal.journal import Flush, Journal, JournalEntry, SyncTicket
 from tests.consensus.journal_history import DIRECTORY, History, carry_out, state
 from tests.crash_tally import CrashTally
 from tests.storage.simulated_disk import SimulatedDisk

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from distlog.base.disk import RealDisk
 from distlog.errors import CorruptJournal, DiskFailed
-from distlog.journal.format import operation_size
-from distlog.journal.journal import CHUNK_SIZE, Journal
-from distlog.storage.disk import RealDisk
+from distlog.storage.journal.format import operation_size
+from distlog.storage.journal.journal import CHUNK_SIZE, Journal
 from tests.consensus.journal_history import DIRECTORY, History, state, sync
 from tests.storage.simulated_disk import SimulatedDisk
 

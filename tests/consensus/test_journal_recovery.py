@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from distlog.errors import CorruptJournal
-from distlog.journal.format import (
+from distlog.storage.journal.format import (
     HEADER,
     Operation,
     encode_header,
@@ -17,8 +17,8 @@ from distlog.journal.format import (
     operation_size,
     padding,
 )
-from distlog.journal.journal import Journal
-from distlog.journal.recovery import READ_SIZE, durable_sequence_in, read_operations
+from distlog.storage.journal.journal import Journal
+from distlog.storage.journal.recovery import READ_SIZE, durable_sequence_in, read_operations
 from tests.consensus.journal_history import DIRECTORY, History, state
 from tests.storage.simulated_disk import SimulatedDisk
 

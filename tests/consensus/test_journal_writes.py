@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from distlog.errors import StorageFull
-from distlog.journal.journal import LOOP_WRITE_MAX, Journal, SyncTicket
+from distlog.storage.journal.journal import LOOP_WRITE_MAX, Journal, SyncTicket
 from tests.consensus.journal_history import DIRECTORY, sync
 from tests.storage.simulated_disk import SimulatedDisk
 

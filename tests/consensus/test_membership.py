@@ -10,14 +10,19 @@ from typing import Any
 
 import pytest
 
-from distlog.discovery.view import DiscoveredNode, DiscoverySnapshot, Liveness, NodeDescription
+from distlog.cluster.discovery.view import (
+    DiscoveredNode,
+    DiscoverySnapshot,
+    Liveness,
+    NodeDescription,
+)
+from distlog.cluster.raft.rules import complete_rules
 from distlog.errors import (
     InvalidRequest,
     MemberNotFound,
     MembershipChangeRefused,
     MembershipChangeUnderWay,
 )
-from distlog.raft.rules import complete_rules
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.configuration import Addresses
 from tests.consensus.voters import ELECTION_S, RulesMaker, Voters, directory_of

@@ -10,9 +10,8 @@ from random import Random
 import msgspec
 import pytest
 
-from distlog.errors import PeerRefused
-from distlog.raft import messages
-from distlog.raft.messages import (
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.messages import (
     TRACE_COUNT_MAX,
     AppendEntries,
     AppendReply,
@@ -29,6 +28,7 @@ from distlog.raft.messages import (
     VoteReply,
     VoteRequest,
 )
+from distlog.errors import PeerRefused
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "change" / "protocol.md"
 ALL = [

@@ -9,9 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.block import Block
-from distlog.consensus.cluster_level import PARTITIONS, need_of
-from distlog.consensus.status import describe, described_pages
+from distlog.cluster.replica.cluster_level import PARTITIONS, need_of
+from distlog.cluster.replica.status import describe, described_pages
 from distlog.errors import (
     CorruptCheckpoint,
     InvalidRequest,
@@ -19,7 +18,8 @@ from distlog.errors import (
     TopicExists,
     TopicNotFound,
 )
-from distlog.partitions import log_name
+from distlog.records.block import Block
+from distlog.records.partitions import log_name
 from distlog.state.checkpoint import decode_checkpoint, encode_checkpoint
 from distlog.state.commands import (
     AddPartitions,

@@ -6,11 +6,11 @@ import importlib
 import sys
 from time import perf_counter
 
+import distlog.raft.pysyncobj_adapter as adapter
 import pytest
 
-import distlog.raft.pysyncobj_adapter as adapter
+from distlog.cluster.raft.pysyncobj_adapter import SHA256, VERSION, check_library
 from distlog.errors import LibraryUnsuitable
-from distlog.raft.pysyncobj_adapter import SHA256, VERSION, check_library
 
 
 def installed(name: str) -> bytes:

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from distlog.raft import messages
-from distlog.raft.messages import AppendEntries, AppendReply, VoteReply
-from distlog.raft.rules import ConsensusViolated, complete_rules
-from distlog.raft.voter import RestorePoint
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.messages import AppendEntries, AppendReply, VoteReply
+from distlog.cluster.raft.rules import ConsensusViolated, complete_rules
+from distlog.cluster.raft.voter import RestorePoint
 from distlog.state.commands import ENTRY_TYPE_OPAQUE, HIGHEST_LEVEL
 from tests.consensus.missing_rules import without
 from tests.consensus.voters import Voters, directory_of

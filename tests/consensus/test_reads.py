@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
+from distlog.cluster.raft.messages import Message
+from distlog.cluster.raft.read_index import ReadIndex
 from distlog.errors import NoLeader
-from distlog.raft.messages import Message
-from distlog.raft.read_index import ReadIndex
 from tests.consensus.voters import Voters
 
 

@@ -7,7 +7,13 @@ from typing import Any
 
 import pytest
 
-from distlog.consensus.members import (
+from distlog.cluster.discovery.view import (
+    DiscoveredNode,
+    DiscoverySnapshot,
+    Liveness,
+    NodeDescription,
+)
+from distlog.cluster.replica.members import (
     Asking,
     Change,
     Intention,
@@ -16,7 +22,6 @@ from distlog.consensus.members import (
     Situation,
     plan,
 )
-from distlog.discovery.view import DiscoveredNode, DiscoverySnapshot, Liveness, NodeDescription
 from distlog.state.configuration import Addresses, Configuration
 
 ALIVE, FAILED, LEFT = Liveness.ALIVE, Liveness.FAILED, Liveness.LEFT

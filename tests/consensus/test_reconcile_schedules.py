@@ -11,7 +11,13 @@ from random import Random
 
 import pytest
 
-from distlog.consensus.members import (
+from distlog.cluster.discovery.view import (
+    DiscoveredNode,
+    DiscoverySnapshot,
+    Liveness,
+    NodeDescription,
+)
+from distlog.cluster.replica.members import (
     Asking,
     Change,
     Intention,
@@ -21,7 +27,6 @@ from distlog.consensus.members import (
     leaves_majority,
     plan,
 )
-from distlog.discovery.view import DiscoveredNode, DiscoverySnapshot, Liveness, NodeDescription
 from distlog.state.configuration import Addresses, Configuration
 
 DETECTION_S, START_S = 6, 2

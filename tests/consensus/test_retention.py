@@ -9,10 +9,9 @@ from typing import Any
 
 import pytest
 
-from distlog.consensus.leader_clock import LeaderClock
-from distlog.consensus.retention import TOPICS_PER_STEP, Trimmer, plan_topics
+from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.replica.retention import TOPICS_PER_STEP, Trimmer, plan_topics
 from distlog.errors import Overloaded, StorageFull
-from distlog.journal.journal import JournalEntry
 from distlog.state.commands import (
     Command,
     ConfigureTopic,
@@ -22,6 +21,7 @@ from distlog.state.commands import (
     encode_entry,
 )
 from distlog.state.topics import Topic
+from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import TABLE, SegmentLimits, segment_path
 from tests.consensus.entries import append

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus.cluster_level import ClusterLevel
-from distlog.consensus.proposals import Proposals
+from distlog.base.disk import BLOCK_SIZE
+from distlog.base.runtime import SystemClock
+from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX, Space, commands_cost, entry_cost
+from distlog.cluster.replica.cluster_level import ClusterLevel
+from distlog.cluster.replica.proposals import Proposals
 from distlog.errors import DistlogError, StorageFull
-from distlog.journal.format import operation_size
-from distlog.raft.space import ENTRY_TOPIC_COUNT_MAX, Space, commands_cost, entry_cost
-from distlog.runtime import SystemClock
+from distlog.records.block import Block
 from distlog.state.commands import (
     NO_OP,
     Append,
@@ -24,7 +24,7 @@ from distlog.state.commands import (
     encode_entry,
 )
 from distlog.state.machine import StateMachine
-from distlog.storage.disk import BLOCK_SIZE
+from distlog.storage.journal.format import operation_size
 from distlog.storage.segment_files import SegmentLimits
 from tests.storage.simulated_disk import SimulatedDisk
 

@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from distlog.consensus.stalls import BUCKETS_S, NO_STALLS, Stalls
+from distlog.cluster.replica.stalls import BUCKETS_S, NO_STALLS, Stalls
 from distlog.storage.segment_files import SegmentLimits
 from tests.consensus.nodes import NodeCluster, on_virtual_time
 

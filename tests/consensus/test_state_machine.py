@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.block import Block
-from distlog.client.attempts import RETRIED
+from distlog.client.transport.attempts import RETRIED
 from distlog.errors import (
     DistlogError,
     EntryCorrupt,
@@ -23,7 +22,7 @@ from distlog.errors import (
     TopicExists,
     TopicNotFound,
 )
-from distlog.journal.journal import JournalEntry
+from distlog.records.block import Block
 from distlog.state.commands import (
     Append,
     Command,
@@ -46,6 +45,7 @@ from distlog.state.results import (
     TopicDeleted,
     TopicTrimmed,
 )
+from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log import StoredBatch
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
+from distlog.records.block import Block
 from distlog.state.checkpoint import write_checkpoint
 from distlog.state.commands import Append, CreateTopic, DeleteTopic, TrimTopic
 from distlog.state.topics import Topics

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from distlog.cluster.raft.messages import TimeoutNow
+from distlog.cluster.raft.transfer import LeadershipTransfer
 from distlog.errors import LeadershipNotTransferred
-from distlog.raft.messages import TimeoutNow
-from distlog.raft.transfer import LeadershipTransfer
 from tests.consensus.voters import HEARTBEAT_S, Voters
 
 # Of a story in which each voter lets a heartbeat pass several times.

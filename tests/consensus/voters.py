@@ -11,19 +11,19 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
-from distlog.consensus.members import MembershipChanges
-from distlog.journal.durability import Durability
-from distlog.journal.journal import FILE_SIZE_MAX, Journal
-from distlog.raft import messages
-from distlog.raft.messages import Message
-from distlog.raft.pysyncobj_adapter import RaftSettings
-from distlog.raft.rules import Rules, complete_rules
-from distlog.raft.space import Space
-from distlog.raft.voter import Raft, RestorePoint
+from distlog.base.disk import ReservedDisk
+from distlog.base.reserve import Reserve
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.messages import Message
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.raft.rules import Rules, complete_rules
+from distlog.cluster.raft.space import Space
+from distlog.cluster.raft.voter import Raft, RestorePoint
+from distlog.cluster.replica.members import MembershipChanges
 from distlog.state.commands import ENTRY_TYPE_OPAQUE, HIGHEST_LEVEL
 from distlog.state.configuration import CONFIGURATION_START, Addresses, Configuration
-from distlog.storage.disk import ReservedDisk
-from distlog.storage.reserve import Reserve
+from distlog.storage.journal.durability import Durability
+from distlog.storage.journal.journal import FILE_SIZE_MAX, Journal
 from tests.storage.simulated_disk import SimulatedDisk
 
 HEARTBEAT_S = RaftSettings().heartbeat_interval_s

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from distlog.cli.arguments import CommandParser, server_addresses
+from distlog.cli.console.arguments import CommandParser, server_addresses
 from distlog.cli.main import find
-from distlog.config import ServeConfig, check_environment, load
+from distlog.node.config import ServeConfig, check_environment, load
 from tests.deploy.containers import Run
 
 

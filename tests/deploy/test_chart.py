@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from distlog import __version__
-from distlog.config import ServeConfig
-from distlog.config.table import VOTER_COUNT_MAX
+from distlog.base.tracing.process import tracing_settings
+from distlog.node.config import ServeConfig
+from distlog.node.config.table import VOTER_COUNT_MAX
 from distlog.state.configuration import MEMBER_COUNT_MAX
-from distlog.tracing.process import tracing_settings
 from tests.deploy.charts import (
     CASES,
     CHART,

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from distlog import serve
-from distlog.config import load
+from distlog.node import serve
+from distlog.node.config import load
 from tests.deploy.containers import DEPLOY, Run
 from tests.deploy.reading import read_settings
 from tests.monitoring.prometheus import get

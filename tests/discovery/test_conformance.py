@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from distlog.discovery.view import Discovery, Liveness
+from distlog.cluster.discovery.view import Discovery, Liveness
 from tests.discovery.serf.real_agents import needs_serf
 from tests.discovery.serf.world import on_real_time
 from tests.discovery.worlds import (

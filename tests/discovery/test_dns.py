@@ -10,10 +10,10 @@ from random import Random
 import pytest
 import uvloop
 
-from distlog.discovery.dns import DnsDiscovery, DnsSettings
-from distlog.discovery.view import Liveness, NodeDescription
+from distlog.base.runtime import resolve
+from distlog.cluster.discovery.dns import DnsDiscovery, DnsSettings
+from distlog.cluster.discovery.view import Liveness, NodeDescription
 from distlog.errors import Unreachable
-from distlog.runtime import resolve
 from tests.discovery.worlds import description_of, pass_time
 from tests.simulation.virtual_loop import VirtualClock, VirtualLoop
 

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.discovery.gossip import GossipDiscovery
-from distlog.discovery.gossip_table import (
+from distlog.cluster.discovery.gossip import GossipDiscovery
+from distlog.cluster.discovery.gossip_table import (
     ADDRESS_SIZE_MAX,
     ALIVE,
     ID_SIZE_MAX,
@@ -26,9 +26,9 @@ from distlog.discovery.gossip_table import (
     encode_rows,
     own_row,
 )
-from distlog.discovery.view import Liveness, NodeDescription, Sighting
+from distlog.cluster.discovery.view import Liveness, NodeDescription, Sighting
+from distlog.cluster.transport.limits import PeerLimits
 from distlog.errors import InvalidRequest
-from distlog.peer.limits import PeerLimits
 from tests.discovery.worlds import GossipWorld, description_of, on_virtual_time
 
 DAY_S = 86_400.0

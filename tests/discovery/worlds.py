@@ -12,11 +12,11 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Protocol
 
-from distlog.discovery.dns import DnsDiscovery
-from distlog.discovery.gossip import GossipDiscovery
-from distlog.discovery.gossip_table import MalformedGossip
-from distlog.discovery.static import StaticDiscovery
-from distlog.discovery.view import Discovery, NodeDescription
+from distlog.cluster.discovery.dns import DnsDiscovery
+from distlog.cluster.discovery.gossip import GossipDiscovery
+from distlog.cluster.discovery.gossip_table import MalformedGossip
+from distlog.cluster.discovery.static import StaticDiscovery
+from distlog.cluster.discovery.view import Discovery, NodeDescription
 from distlog.errors import PeerRefused
 from tests.simulation.virtual_loop import VirtualClock, VirtualLoop
 

@@ -10,7 +10,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from distlog.embedded.channel import PIPE_SIZE_MAX, InProcessChannel, InProcessStream
+from distlog.node.embedded.channel import PIPE_SIZE_MAX, InProcessChannel, InProcessStream
 
 
 def channel(**methods: Callable[..., Awaitable[Any]]) -> InProcessChannel:

@@ -13,6 +13,8 @@ from typing import Any
 import pytest
 
 import distlog
+from distlog.base.disk import RealDisk, RealFile
+from distlog.base.kernel_sync import KernelSync
 from distlog.errors import (
     CorruptCheckpoint,
     DataDirectoryInUse,
@@ -22,8 +24,6 @@ from distlog.errors import (
     TopicNotFound,
 )
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.disk import RealDisk, RealFile
-from distlog.storage.kernel_sync import KernelSync
 from distlog.testing import node
 
 TIMEOUT_S = 60

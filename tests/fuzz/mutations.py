@@ -13,12 +13,12 @@ from typing import Any, Protocol
 
 import msgspec
 
-from distlog.discovery.gossip_table import ALIVE, encode_rows, own_row
-from distlog.discovery.view import NodeDescription
-from distlog.peer.connection import HEADER, HEADER_SIZE, encode_frame
-from distlog.peer.limits import CONTROL, Channel
-from distlog.raft import messages
-from distlog.raft.messages import AppendEntries, Message
+from distlog.cluster.discovery.gossip_table import ALIVE, encode_rows, own_row
+from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.messages import AppendEntries, Message
+from distlog.cluster.transport.connection import HEADER, HEADER_SIZE, encode_frame
+from distlog.cluster.transport.limits import CONTROL, Channel
 
 INTERESTING = (
     b"\x00",

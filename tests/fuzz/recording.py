@@ -9,7 +9,9 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
-from distlog.catch_up.messages import (
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.messages import CheckpointNeeded, Message
+from distlog.cluster.snapshot.messages import (
     CheckpointPart,
     CheckpointRequest,
     FileRefusal,
@@ -19,13 +21,17 @@ from distlog.catch_up.messages import (
     Segments,
     SegmentsRequest,
 )
-from distlog.catch_up.messages import encode as encode_file
+from distlog.cluster.snapshot.messages import encode as encode_file
+from distlog.cluster.transport.connection import FrameDecoder, encode_frame, encode_message
+from distlog.cluster.transport.handshake import (
+    PROTOCOL_VERSION,
+    Greeting,
+    Hello,
+    Refused,
+    decode_message,
+)
+from distlog.cluster.transport.limits import CONTROL, Channel, PeerLimits
 from distlog.errors import DistlogError
-from distlog.peer.connection import FrameDecoder, encode_frame, encode_message
-from distlog.peer.handshake import PROTOCOL_VERSION, Greeting, Hello, Refused, decode_message
-from distlog.peer.limits import CONTROL, Channel, PeerLimits
-from distlog.raft import messages
-from distlog.raft.messages import CheckpointNeeded, Message
 from distlog.state.configuration import Configuration, encode_configuration_entry
 from distlog.storage.segment_files import SegmentLimits
 from tests.consensus.nodes import NodeCluster, on_virtual_time

@@ -7,13 +7,13 @@ from random import Random
 
 import pytest
 
-from distlog.addresses import host_and_port
-from distlog.catch_up.messages import decode as decode_file
-from distlog.cli.acl import read_rules
-from distlog.config.kinds import parse_address, parse_bytes, parse_number, parse_seconds
-from distlog.config.load import load
+from distlog.base.addresses import host_and_port
+from distlog.cli.admin.acl import read_rules
+from distlog.cluster.raft import messages
+from distlog.cluster.snapshot.messages import decode as decode_file
 from distlog.errors import ConfigurationInvalid, DataDirectoryUnusable, PeerRefused
-from distlog.raft import messages
+from distlog.node.config.kinds import parse_address, parse_bytes, parse_number, parse_seconds
+from distlog.node.config.load import load
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.log_mark import LogMark, MarkFile
 from tests.fuzz.parsers.files import disk_with, sealed_rows

@@ -14,12 +14,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from distlog.consensus import group as inbox
-from distlog.peer.connection import FrameDecoder, encode_frame, encode_message
-from distlog.peer.handshake import Accepted, Refused, decode_message
-from distlog.peer.limits import CONTROL, Channel, PeerLimits
-from distlog.raft import read_index as reads
-from distlog.raft.messages import (
+from distlog.cluster.raft import read_index as reads
+from distlog.cluster.raft.messages import (
     TERM_JUMP_MAX,
     AppendEntries,
     AppendReply,
@@ -32,8 +28,12 @@ from distlog.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from distlog.raft.rules import ConsensusViolated
-from distlog.raft.voter import HELD_MAX
+from distlog.cluster.raft.rules import ConsensusViolated
+from distlog.cluster.raft.voter import HELD_MAX
+from distlog.cluster.replica import replica as inbox
+from distlog.cluster.transport.connection import FrameDecoder, encode_frame, encode_message
+from distlog.cluster.transport.handshake import Accepted, Refused, decode_message
+from distlog.cluster.transport.limits import CONTROL, Channel, PeerLimits
 from tests.fuzz.mutations import encoded
 from tests.fuzz.recording import newer_greeting, recorded
 from tests.fuzz.victim import HOSTILE, State, Victim, Wire

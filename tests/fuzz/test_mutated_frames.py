@@ -16,21 +16,9 @@ from typing import Any
 
 import pytest
 
-from distlog.catch_up.messages import decode as decode_file
-from distlog.discovery.gossip_table import MalformedGossip, decode_rows
-from distlog.errors import EntryCorrupt, EntryUnknown, PeerRefused
-from distlog.peer.connection import (
-    Frame,
-    FrameDecoder,
-    PeerConnection,
-    VersionDiffers,
-    Violated,
-    encode_message,
-)
-from distlog.peer.handshake import Accepted, Greeting, Refused, decode_message, printable
-from distlog.peer.limits import Channel, PeerLimits
-from distlog.raft import messages
-from distlog.raft.messages import (
+from distlog.cluster.discovery.gossip_table import MalformedGossip, decode_rows
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.messages import (
     AppendEntries,
     AppendReply,
     Delegate,
@@ -41,7 +29,25 @@ from distlog.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from distlog.raft.rules import ConsensusViolated
+from distlog.cluster.raft.rules import ConsensusViolated
+from distlog.cluster.snapshot.messages import decode as decode_file
+from distlog.cluster.transport.connection import (
+    Frame,
+    FrameDecoder,
+    PeerConnection,
+    VersionDiffers,
+    Violated,
+    encode_message,
+)
+from distlog.cluster.transport.handshake import (
+    Accepted,
+    Greeting,
+    Refused,
+    decode_message,
+    printable,
+)
+from distlog.cluster.transport.limits import Channel, PeerLimits
+from distlog.errors import EntryCorrupt, EntryUnknown, PeerRefused
 from tests.fuzz.line_coverage import LineCoverage
 from tests.fuzz.mutations import encoded, hostile, raw, reframed
 from tests.fuzz.recording import Recording, recorded

@@ -11,15 +11,9 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from distlog.consensus.group import RaftGroupSettings
-from distlog.discovery.backend import Backend
-from distlog.node import Node
-from distlog.node_settings import DiscoverySettings, NodePorts, NodeSettings
-from distlog.peer.connection import FrameDecoder, encode_frame, encode_message
-from distlog.peer.handshake import Accepted, Greeting, Hello
-from distlog.peer.limits import Channel, PeerLimits
-from distlog.raft import messages
-from distlog.raft.messages import (
+from distlog.cluster.discovery.backend import Backend
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.messages import (
     AppendEntries,
     AppendReply,
     LeadershipQuery,
@@ -30,7 +24,13 @@ from distlog.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from distlog.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.transport.connection import FrameDecoder, encode_frame, encode_message
+from distlog.cluster.transport.handshake import Accepted, Greeting, Hello
+from distlog.cluster.transport.limits import Channel, PeerLimits
+from distlog.node.node import Node
+from distlog.node.settings import DiscoverySettings, NodePorts, NodeSettings
 from tests.consensus.nodes import NAMES, PEER_PORT
 from tests.fuzz.recording import Recording
 from tests.simulation.virtual_loop import VirtualClock, VirtualLoop

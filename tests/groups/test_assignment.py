@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.groups import assignment
-from distlog.groups.assignment import assign
-from distlog.groups.consumer_protocol import (
+from distlog.state.groups import assignment
+from distlog.state.groups.assignment import assign
+from distlog.state.groups.consumer_protocol import (
     Partition,
     decode_assignment,
     decode_assignments,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from distlog.groups.classic import (
+from distlog.state.groups.classic import (
     ClassicGroup,
     GroupProblem,
     GroupState,
@@ -16,8 +16,8 @@ from distlog.groups.classic import (
     JoinRequest,
     SyncAnswer,
 )
-from distlog.groups.limits import StoredLimits
-from distlog.groups.stored import StoredGroup
+from distlog.state.groups.limits import StoredLimits
+from distlog.state.groups.stored import StoredGroup
 
 SESSION_S, REBALANCE_S = 10.0, 60.0
 

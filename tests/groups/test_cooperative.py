@@ -15,9 +15,14 @@ from distlog.errors import (
     PartitionNotAssigned,
     TopicNotFound,
 )
-from distlog.groups.consumer_protocol import Partition, decode_assignment
-from distlog.groups.cooperative import END_WAIT_S, AttendAnswer, AttendRequest, CooperativeGroup
-from distlog.groups.stored import StoredGroup
+from distlog.state.groups.consumer_protocol import Partition, decode_assignment
+from distlog.state.groups.cooperative import (
+    END_WAIT_S,
+    AttendAnswer,
+    AttendRequest,
+    CooperativeGroup,
+)
+from distlog.state.groups.stored import StoredGroup
 
 SESSION_S, RELEASE_S = 9.0, 20.0
 TOPICS = {"jobs": 8, "mail": 3}

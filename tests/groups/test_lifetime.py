@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from distlog.errors import InvalidRequest, Overloaded
-from distlog.groups.limits import DAY_MS, StoredLimits
-from distlog.groups.stored import CommittedOffset, DeletedGroup, GroupTable, StoredGroup
 from distlog.state.commands import ExpireGroups, RaiseLevel, SetOffsetLifetime
+from distlog.state.groups.limits import DAY_MS, StoredLimits
+from distlog.state.groups.stored import CommittedOffset, DeletedGroup, GroupTable, StoredGroup
 from tests.groups.test_stored import commit, group, member, refusal, replica
 
 

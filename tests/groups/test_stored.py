@@ -17,8 +17,6 @@ from distlog.errors import (
     InvalidRequest,
     Overloaded,
 )
-from distlog.groups.limits import StoredLimits
-from distlog.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
 from distlog.state.commands import (
     Command,
     CommitOffsets,
@@ -28,6 +26,8 @@ from distlog.state.commands import (
     RaiseLevel,
     StoreGroup,
 )
+from distlog.state.groups.limits import StoredLimits
+from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
 from distlog.state.results import GroupStored, OffsetsCommitted, OffsetsForgotten
 from distlog.storage.segment_files import SegmentLimits
 from tests.consensus.entries import group_commands

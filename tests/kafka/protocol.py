@@ -13,7 +13,7 @@ from kio.index import load_request_schema, load_response_schema
 from kio.schema.errors import ErrorCode
 from kio.serial import entity_reader, entity_writer
 
-from distlog.kafka.apis import API_VERSIONS, APIS
+from distlog.server.kafka.apis import API_VERSIONS, APIS
 
 SIZE = struct.Struct(">i")
 HEADER = struct.Struct(">hhih")

@@ -8,14 +8,14 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker
 from distlog.errors import DistlogError
-from distlog.kafka.apis import PRODUCE
-from distlog.kafka.limits import KafkaLimits
-from distlog.kafka.listen import KafkaListener
-from distlog.runtime import Network, SystemClock, TcpNetwork, ThreadWorker
 from distlog.security.authorizer import Authorizer
-from distlog.server.gate import Gate, NoAudit
-from distlog.server.write_room import WriteRoom
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.kafka.apis import PRODUCE
+from distlog.server.kafka.limits import KafkaLimits
+from distlog.server.kafka.listen import KafkaListener
 from tests.kafka.protocol import SIZE, produce_values, read_answer, request
 from tests.server.fake_replicated_log import FakeReplicatedLog
 

@@ -6,7 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.kafka.acl_view import (
+from distlog.security.enforcer import PolicyDecider
+from distlog.security.policy import ANY, Action, Permission, Policy, RoleMembership, problem_of
+from distlog.server.kafka.acl_view import (
     CLUSTER_NAME,
     MEANINGS,
     Acl,
@@ -17,8 +19,6 @@ from distlog.kafka.acl_view import (
     AclView,
     Pattern,
 )
-from distlog.security.deciding import PolicyDecider
-from distlog.security.policy import ANY, Action, Permission, Policy, RoleMembership, problem_of
 
 ALL_OF_IT = AclFilter(AclResource.ANY, None, Pattern.ANY, None, None, AclOperation.ANY, 1)
 

@@ -28,12 +28,12 @@ from kafka.admin import (
 from kafka.admin import ACLResourcePatternType as PythonPattern
 from kafka.admin import ResourceType as PythonResource
 
-from distlog.kafka import apis
-from distlog.kafka.acl_view import AclOperation as Operation
-from distlog.kafka.acl_view import AclResource as Resource
-from distlog.kafka.acl_view import Pattern
-from distlog.kafka.error_codes import Code
 from distlog.security.policy import Permission, Policy
+from distlog.server.kafka import apis
+from distlog.server.kafka.acl_view import AclOperation as Operation
+from distlog.server.kafka.acl_view import AclResource as Resource
+from distlog.server.kafka.acl_view import Pattern
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.serving import TIMEOUT_S, Client, Serving, serve
 
 ROOT = Permission("*", "*", "*")

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.serving import Client, Serving, serve
 from tests.kafka.test_answers import new_topic
 

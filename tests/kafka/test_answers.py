@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from distlog.consensus.status import KEEP_ALL, SegmentLimits
-from distlog.kafka import apis
-from distlog.kafka.apis import APIS
-from distlog.kafka.error_codes import Code
+from distlog.cluster.replica.status import KEEP_ALL, SegmentLimits
+from distlog.server.kafka import apis
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.protocol import fetch_values, produce_values
 from tests.kafka.serving import Serving, serve
 from tests.kafka_batches import kafka_batch

@@ -13,10 +13,7 @@ from typing import Any
 
 import pytest
 
-from distlog.kafka import apis
-from distlog.kafka.caller import names_as_grpc_has_them
-from distlog.kafka.error_codes import Code
-from distlog.runtime import SystemClock, TcpNetwork
+from distlog.base.runtime import SystemClock, TcpNetwork
 from distlog.security.authorizer import Authorizer
 from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
@@ -25,8 +22,11 @@ from distlog.security.network import KAFKA, TlsNetwork
 from distlog.security.policy import Permission, Policy
 from distlog.security.subject import subject_of
 from distlog.security.tls import Credentials
-from distlog.server.authorization import follow_policy
-from distlog.server.gate import Gate
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
+from distlog.server.kafka import apis
+from distlog.server.kafka.caller import names_as_grpc_has_them
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.protocol import fetch_values, produce_values
 from tests.kafka.serving import INCIDENT_BYTES, TIMEOUT_S, Client, Serving, serving
 from tests.kafka.test_answers import new_topic

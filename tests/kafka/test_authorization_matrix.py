@@ -17,10 +17,10 @@ from typing import Any, get_args
 import pytest
 from kio.index import load_request_schema
 
-from distlog.kafka import apis
-from distlog.kafka.apis import APIS
-from distlog.kafka.error_codes import Code
 from distlog.security.policy import Permission, Policy
+from distlog.server.kafka import apis
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.protocol import _structure_in
 from tests.kafka.serving import Client
 from tests.kafka.test_authorization import write

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.consensus.status import ClusterNodes, KnownNode
-from distlog.kafka.metadata import BROKER_ID_MAX, NOBODY, broker_ids, brokers_of
+from distlog.cluster.replica.status import ClusterNodes, KnownNode
+from distlog.server.kafka.metadata import BROKER_ID_MAX, NOBODY, broker_ids, brokers_of
 
 
 @pytest.mark.parametrize(

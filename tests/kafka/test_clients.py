@@ -8,7 +8,7 @@ import logging
 import pytest
 from confluent_kafka import KafkaError, Producer
 
-from distlog.kafka.error_codes import Code
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.clients import CLIENTS, KCAT, NO_KCAT, TIMEOUT_S, KafkaClient
 from tests.kafka.serving import Serving, serve
 

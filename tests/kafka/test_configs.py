@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from distlog.consensus.status import KEEP_ALL, Retention, SegmentLimits
+from distlog.cluster.replica.status import KEEP_ALL, Retention, SegmentLimits
 from distlog.errors import NoLeader
-from distlog.kafka import apis
-from distlog.kafka.configs import CONFIGS, IGNORED
-from distlog.kafka.error_codes import Code
+from distlog.server.kafka import apis
+from distlog.server.kafka.configs import CONFIGS, IGNORED
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.serving import Client, Serving, serve
 from tests.kafka.test_answers import versions_of
 from tests.kafka_batches import kafka_batch

@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 from pathlib import Path
 
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
-from distlog.kafka.limits import KafkaLimits
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.limits import KafkaLimits
 from tests.kafka.serving import Serving
 from tests.kafka.serving import serve as serve_openly
 from tests.kafka.test_authorization import Secured, serve

@@ -10,10 +10,10 @@ from random import Random
 
 import pytest
 
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
-from distlog.kafka.limits import KafkaLimits
-from distlog.server.write_room import WriteRoom
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.limits import KafkaLimits
 from tests.kafka.protocol import fetch_values, produce_values, request
 from tests.kafka.serving import TIMEOUT_S, Client, Serving, serve, until
 from tests.kafka.test_groups import OUTSIDE, committing

@@ -13,14 +13,14 @@ from typing import Any
 import pytest
 import uvloop
 
-from distlog.kafka import apis
-from distlog.kafka.limits import KafkaLimits
-from distlog.runtime import SystemClock, TcpNetwork
+from distlog.base.runtime import SystemClock, TcpNetwork
 from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
 from distlog.security.network import KAFKA, TlsNetwork
 from distlog.security.tls import Credentials
-from distlog.server.write_room import WriteRoom
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.kafka import apis
+from distlog.server.kafka.limits import KafkaLimits
 from tests.kafka.protocol import fetch_values, produce_values, request
 from tests.kafka.serving import TIMEOUT_S, Client, Serving, serving, until
 from tests.kafka.test_authorization import write

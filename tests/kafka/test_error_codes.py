@@ -7,14 +7,14 @@ from kio.schema.errors import ErrorCode
 
 from distlog import errors
 from distlog.errors import DistlogError, all_errors
-from distlog.kafka.error_codes import (
+from distlog.records.kafka import BatchRefused
+from distlog.server.kafka.error_codes import (
     CODES,
     Code,
     code_of,
     controller_code_of,
     coordinator_code_of,
 )
-from distlog.kafka_batches import BatchRefused
 
 # What each kind of client does when it is told so (librdkafka, Java, aiokafka and kafka-python agree).
 REFRESH = {Code.NOT_LEADER_OR_FOLLOWER, Code.NOT_CONTROLLER, Code.KAFKA_STORAGE_ERROR}

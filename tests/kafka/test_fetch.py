@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
 from distlog.errors import NotLeader
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
-from distlog.partitions import log_name
+from distlog.records.block import Block
+from distlog.records.partitions import log_name
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.protocol import fetch_values
 from tests.kafka.serving import Client, Serving, serve, until
 from tests.kafka_batches import kafka_batch

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from distlog.errors import InvalidRequest, NoLeader
-from distlog.groups.consumer_protocol import Partition, encode_assignment, encode_subscription
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.state.groups.consumer_protocol import Partition, encode_assignment, encode_subscription
 from tests.kafka.serving import Client, Serving, serve, until
 from tests.kafka.test_answers import versions_of
 from tests.kafka_batches import kafka_batch

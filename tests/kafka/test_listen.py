@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 
-from distlog.config import Address, ServeConfig, load
+from distlog.base.runtime import Network, TcpNetwork
+from distlog.base.tracing.spans import NO_TRACER
 from distlog.errors import AddressUnavailable
-from distlog.kafka.port import KafkaPort, advertised, kafka_limits
-from distlog.monitoring.collector import MetricSamples, _kafka
-from distlog.monitoring.metrics import METRICS
-from distlog.runtime import Network, TcpNetwork
+from distlog.node.config import Address, ServeConfig, load
+from distlog.node.kafka_port import KafkaPort, advertised, kafka_limits
+from distlog.node.monitoring.collector import MetricSamples, _kafka
+from distlog.node.monitoring.metrics import METRICS
 from distlog.security.authorizer import Authorizer
-from distlog.server.gate import Gate, NoAudit
-from distlog.server.limits import ServerLimits
-from distlog.server.write_room import WriteRoom
-from distlog.tracing.spans import NO_TRACER
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.common.limits import ServerLimits
+from distlog.server.common.write_budget import WriteRoom
 from tests.kafka.serving import INCIDENT_BYTES, Serving, serve
 from tests.kafka_batches import kafka_batch
 from tests.server.fake_replicated_log import FakeReplicatedLog

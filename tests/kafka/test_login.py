@@ -17,11 +17,8 @@ from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 from kafka import KafkaConsumer
 
+from distlog.base.runtime import SystemClock, TcpNetwork, ThreadWorker
 from distlog.errors import NoLeader
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
-from distlog.kafka.limits import KafkaLimits
-from distlog.runtime import SystemClock, TcpNetwork, ThreadWorker
 from distlog.security.authorizer import Authorizer
 from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
@@ -29,8 +26,11 @@ from distlog.security.logins import ACCEPTED, REFUSED, UNANSWERED, Logins
 from distlog.security.network import KAFKA, TlsNetwork
 from distlog.security.policy import Permission, Policy
 from distlog.security.tls import Credentials
-from distlog.server.authorization import follow_policy
-from distlog.server.gate import Gate
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.limits import KafkaLimits
 from tests.kafka.serving import INCIDENT_BYTES, TIMEOUT_S, Client, Serving, serving, until
 from tests.kafka.test_authorization import write
 from tests.server.fake_replicated_log import FakeReplicatedLog

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from itertools import pairwise
 
-from distlog.groups.limits import SESSIONS
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
-from distlog.kafka.pacing import ELEMENTS_PER_STEP, Turns, paced
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, Turns, paced
+from distlog.state.groups.limits import SESSIONS
 from tests.kafka.protocol import fetch_values, produce_values
 from tests.kafka.serving import Serving, serve
 from tests.kafka_batches import kafka_batch

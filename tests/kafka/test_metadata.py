@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from distlog.errors import InvalidRequest, NoLeader, OutcomeUnknown
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
-from distlog.kafka.metadata import CREATED_COUNT_MAX
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.metadata import CREATED_COUNT_MAX
 from tests.kafka.serving import Client, Serving, serve
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from distlog.base.runtime import SystemClock
 from distlog.errors import (
     DistlogError,
     NoLeader,
@@ -12,10 +13,9 @@ from distlog.errors import (
     OutOfSequence,
     ProducerUnknown,
 )
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
-from distlog.kafka.limits import KafkaLimits
-from distlog.runtime import SystemClock
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.limits import KafkaLimits
 from tests.kafka.protocol import CLIENT_ID, SIZE, produce_values, request
 from tests.kafka.serving import Serving, serve, until
 from tests.kafka_batches import GZIP, kafka_batch

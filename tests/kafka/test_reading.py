@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.kafka import apis
-from distlog.kafka.apis import APIS
-from distlog.kafka.connection import Request
-from distlog.kafka.encoding import MalformedRequest
-from distlog.kafka.limits import KafkaLimits
-from distlog.kafka.produce import Produce
-from distlog.kafka.reading import FetchedPartition, FetchRequest, read_body
+from distlog.server.kafka import apis
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.connection import Request
+from distlog.server.kafka.encoding import MalformedRequest
+from distlog.server.kafka.limits import KafkaLimits
+from distlog.server.kafka.produce import Produce
+from distlog.server.kafka.reading import FetchedPartition, FetchRequest, read_body
 from tests.bounded_memory import bounded_memory
 from tests.kafka.protocol import fetch_values, produce_values, request
 

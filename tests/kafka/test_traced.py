@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from distlog.kafka import apis
-from distlog.tracing.spans import SERVED
+from distlog.base.tracing.spans import SERVED
+from distlog.server.kafka import apis
 from tests.kafka.serving import Serving, serve, until
 from tests.kafka.test_configs import alter, describe
 from tests.kafka_batches import kafka_batch

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from distlog.errors import NotLeader
-from distlog.kafka import apis
-from distlog.kafka.error_codes import Code
 from distlog.security.passwords import Mechanism, is_password_of, salted
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.serving import Client, Serving, serve
 from tests.server.fake_users import ITERATIONS, SALT
 

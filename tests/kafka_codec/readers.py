@@ -7,7 +7,7 @@ from typing import Any
 from aiokafka.record.memory_records import MemoryRecords as AiokafkaReader
 from kafka.record.memory_records import MemoryRecords as KafkaPythonReader
 
-from distlog.block import Block
+from distlog.records.block import Block
 from distlog.storage.stored_batch import StoredBatch
 
 READERS = {"aiokafka": AiokafkaReader, "kafka-python": KafkaPythonReader}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.kafka_batches import BatchRefused, check_batch, is_large
+from distlog.records.kafka import BatchRefused, check_batch, is_large
 from tests.kafka_codec.batches import ENCODERS, Given, batch, encoded, record, varint
 
 SIZE_MAX = 1 << 20

@@ -9,9 +9,9 @@ from aiokafka.codec import gzip_encode, lz4_encode, snappy_encode, zstd_encode
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.block import Block
-from distlog.kafka_batches import BatchRefused, check_batch, records_of
-from distlog.kafka_batches.columns import COLUMNS_COUNT_MIN
+from distlog.records.block import Block
+from distlog.records.kafka import BatchRefused, check_batch, records_of
+from distlog.records.kafka.columns import COLUMNS_COUNT_MIN
 from tests.bounded_memory import bounded_memory
 from tests.kafka_codec.batches import ENCODERS, Given, batch, encoded
 from tests.kafka_codec.readers import stored

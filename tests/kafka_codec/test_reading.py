@@ -7,10 +7,10 @@ from collections.abc import Sequence
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED, Block
-from distlog.kafka_batches import KafkaRecord, first_at_or_after, records_of
-from distlog.kafka_batches.encoding import encode_record, encode_values
-from distlog.kafka_batches.fetching import kafka_frames
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
+from distlog.records.kafka import KafkaRecord, first_at_or_after, records_of
+from distlog.records.kafka.encoding import encode_record, encode_values
+from distlog.records.kafka.fetching import kafka_frames
 from distlog.storage.stored_batch import StoredBatch
 from tests.kafka_codec.batches import ENCODERS, Given, encoded
 from tests.kafka_codec.readers import READERS, seen, stored

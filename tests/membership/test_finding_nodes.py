@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from distlog.discovery.view import NodeDescription
+from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import Unreachable
-from distlog.membership.joining import ANSWER_TIMEOUT_S, SEARCH_DELAY_MAX_S, NodeFinder
+from distlog.node.membership.joining import ANSWER_TIMEOUT_S, SEARCH_DELAY_MAX_S, NodeFinder
 from tests.consensus.nodes import on_virtual_time
 from tests.simulation.virtual_loop import VirtualLoop
 

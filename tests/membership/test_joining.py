@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from distlog.errors import Unreachable
-from distlog.membership.joining import DELAY_MAX_S, GREETING_DELAY_S, JoinRequester
+from distlog.node.membership.joining import DELAY_MAX_S, GREETING_DELAY_S, JoinRequester
 from tests.consensus.nodes import on_virtual_time
 from tests.simulation.virtual_loop import VirtualLoop
 

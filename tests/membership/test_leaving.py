@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from distlog.cluster.raft.read_index import no_leader
 from distlog.errors import MemberNotFound, OutcomeUnknown, Unreachable
-from distlog.membership.leaving import LeaveProcess
-from distlog.raft.read_index import no_leader
+from distlog.node.membership.leaving import LeaveProcess
 from distlog.state.configuration import Configuration
 
 NODES = ("n1", "n2", "n3")

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from distlog.discovery.backend import Backend
-from distlog.discovery.view import DiscoveredNode, Liveness, NodeDescription
-from distlog.membership.node_discovery import NodeDiscovery
-from distlog.node_settings import DiscoverySettings, NodeSettings
+from distlog.cluster.discovery.backend import Backend
+from distlog.cluster.discovery.view import DiscoveredNode, Liveness, NodeDescription
+from distlog.node.membership.node_discovery import NodeDiscovery
+from distlog.node.settings import DiscoverySettings, NodeSettings
 from distlog.state.configuration import NOWHERE, Addresses, Configuration
 from tests.discovery.worlds import description_of
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from distlog.monitoring.metrics import document
+from distlog.node.monitoring.metrics import document
 
 PAGE = Path(__file__).parents[2] / "docs" / "operate" / "metrics.md"
 

@@ -11,15 +11,15 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 
 from distlog.api.log.v1 import log_pb2
-from distlog.logs import LogMemory
-from distlog.monitoring.http import Page
-from distlog.monitoring.monitor import Monitor, livez, readyz, status
+from distlog.node.logs import LogMemory
+from distlog.node.monitoring.monitor import Monitor, livez, readyz, status
 from distlog.security.authorizer import Authorizer
-from distlog.server.calls import Calls, CallStats, OpenStreams
-from distlog.server.gate import Gate, NoAudit
-from distlog.server.health import ALIVE, LEADER, READY, SERVING, Health
-from distlog.server.limits import ServerLimits
-from distlog.server.write_room import WriteRoom
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.common.limits import ServerLimits
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.grpc.calls import Calls, CallStats, OpenStreams
+from distlog.server.grpc.health import ALIVE, LEADER, READY, SERVING, Health
+from distlog.server.http.listener import Page
 from tests.consensus.nodes import NodeCluster, on_virtual_time
 from tests.simulation.virtual_loop import VirtualClock
 

@@ -8,9 +8,9 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from distlog.logs import LogMemory
-from distlog.monitoring.metrics import HISTOGRAM, METRICS
-from distlog.server.calls import CallStats
+from distlog.node.logs import LogMemory
+from distlog.node.monitoring.metrics import HISTOGRAM, METRICS
+from distlog.server.grpc.calls import CallStats
 from tests.monitoring.prometheus import DEPLOY, ROOT, RULES, needs_prometheus, promtool
 
 DASHBOARD = ROOT / "deploy" / "grafana" / "distlog.json"

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus.status import STATES, CopyStatus
+from distlog.cluster.replica.status import STATES, CopyStatus
 from distlog.errors import DiskFailed, NoLeader
+from distlog.records.block import Block
 from distlog.storage.segment_files import SegmentLimits
 from tests.consensus.nodes import NodeCluster
 from tests.monitoring.nodes import Monitored, monitored

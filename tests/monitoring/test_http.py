@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 import pytest
 
+from distlog.base.runtime import SystemClock, TcpNetwork
 from distlog.errors import AddressUnavailable
-from distlog.monitoring.http import HttpLimits, HttpServer, Page, text_page
-from distlog.runtime import SystemClock, TcpNetwork
+from distlog.server.http.listener import HttpLimits, HttpServer, Page, text_page
 
 LIMITS = HttpLimits(connection_count_max=4, request_size_max=1024, page_age_max_s=0.0)
 GET = b"GET /page HTTP/1.1\r\nHost: n1\r\n\r\n"

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from distlog.logs import (
+from distlog.node.logs import (
     CONVERSION,
     FIELD,
     KEPT_MAX,

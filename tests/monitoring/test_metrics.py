@@ -8,10 +8,9 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus.group_coordinator import NewOffset
-from distlog.measures import Histogram
-from distlog.monitoring.collector import (
+from distlog.base.histogram import Histogram
+from distlog.cluster.replica.group_coordinator import NewOffset
+from distlog.node.monitoring.collector import (
     GROUP_LOOK_COUNT,
     LAG_COUNT_MAX,
     LOOK_COUNT,
@@ -21,8 +20,9 @@ from distlog.monitoring.collector import (
     MetricSamples,
     TopicTotals,
 )
-from distlog.monitoring.metrics import COUNTER, GAUGE, HISTOGRAM, METRICS, Metric
-from distlog.server.calls import CallStats
+from distlog.node.monitoring.metrics import COUNTER, GAUGE, HISTOGRAM, METRICS, Metric
+from distlog.records.block import Block
+from distlog.server.grpc.calls import CallStats
 from distlog.storage.segment_files import SegmentLimits
 from tests.consensus.nodes import NodeCluster
 from tests.monitoring.document import PAGE, written

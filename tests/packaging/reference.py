@@ -9,18 +9,18 @@ from pathlib import Path
 import grpc
 
 from distlog.api import status
-from distlog.client.attempts import READ_ELSEWHERE, RETRIED
-from distlog.config import SETTINGS, Setting
+from distlog.client.transport.attempts import READ_ELSEWHERE, RETRIED
 from distlog.errors import (
     DistlogError,
     GroupRebalancing,
     LeadershipNotTransferred,
     all_errors,
 )
-from distlog.kafka import error_codes
+from distlog.node.config import SETTINGS, Setting
+from distlog.server.kafka import error_codes
 
 DOCS = Path(__file__).parents[2] / "docs"
-# Each chapter of the settings begins with this one, in the order of distlog/config/table.py.
+# Each chapter of the settings begins with this one, in the order of distlog/node/config/table.py.
 CHAPTERS = {
     "node_id": "The node and its addresses",
     "peers": "The members of the cluster",
@@ -37,15 +37,15 @@ SETTINGS_HEAD = """\
 # Settings of a node
 
 Each setting of `distlog serve` is a flag, an environment variable and a key of the TOML file that `--config` (or `DISTLOG_CONFIG`) names.
-A flag overrides a variable, and a variable overrides the file. `make reference` writes this page from `distlog/config/table.py`.
+A flag overrides a variable, and a variable overrides the file. `make reference` writes this page from `distlog/node/config/table.py`.
 
 Sizes are bytes, or a number with `KiB`, `MiB` or `GiB`. Names that end with `_s` are seconds."""
 ANSWERS_HEAD = """\
 # Errors
 
 Python programs get these errors as classes of `distlog.errors`, with the details as fields. Other gRPC clients find the reason and the
-fields in a `google.rpc.ErrorInfo` of the domain `distlog`. `make reference` writes this page from `distlog/errors.py` and
-`distlog/kafka/error_codes.py`.
+fields in a `google.rpc.ErrorInfo` of the domain `distlog`. `make reference` writes this page from `distlog/errors/__init__.py` and
+`distlog/server/kafka/error_codes.py`.
 
 ## Answers of a node
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from distlog.cli.arguments import CommandParser
+from distlog.cli.console.arguments import CommandParser
 from distlog.cli.main import COMMANDS
 from distlog.errors import ConfigurationInvalid
 from tests.deploy.reading import check_command
@@ -152,7 +152,7 @@ def test_the_certificates_that_the_page_makes_are_those_that_its_next_command_st
     )
     monkeypatch.chdir(tmp_path)
     arguments = parser_of("certs").parse(shlex.split(command)[1:])
-    importlib.import_module("distlog.cli.certs").run(arguments)
+    importlib.import_module("distlog.cli.admin.certs").run(arguments)
     procfile = (ROOT / "deploy" / "Procfile.tls").read_text("utf-8")
     named = set(re.findall(r"data/pki/\S+\.(?:pem|key)", procfile))
     assert len(named) > 6

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from distlog.kafka.limits import KafkaLimits
-from distlog.monitoring.http import HttpLimits
-from distlog.peer.limits import ChannelLimits, PeerLimits
-from distlog.server.limits import ServerLimits
+from distlog.cluster.transport.limits import ChannelLimits, PeerLimits
+from distlog.server.common.limits import ServerLimits
+from distlog.server.http.listener import HttpLimits
+from distlog.server.kafka.limits import KafkaLimits
 
 PAGE = Path(__file__).parents[2] / "docs" / "operate" / "limits.md"
 ROW = re.compile(r"^\| ([^|]+) \| ([\d.,]+(?: (?:KiB|MiB|s))?) \| ([^|]+) \| `([\w.]+)` \|$", re.M)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from distlog.config import SETTINGS
 from distlog.errors import DistlogError, all_errors
+from distlog.node.config import SETTINGS
 from tests.packaging.reference import CHAPTERS, PAGES
 
 

@@ -17,10 +17,10 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import cast
 
-from distlog.peer.handshake import Hello
-from distlog.peer.limits import Channel
-from distlog.peer.network import PeerNetwork
-from distlog.runtime import SystemClock, TcpNetwork
+from distlog.base.runtime import SystemClock, TcpNetwork
+from distlog.cluster.transport.handshake import Hello
+from distlog.cluster.transport.limits import Channel
+from distlog.cluster.transport.network import PeerNetwork
 
 LOOPBACK = "127.0.0.1"
 SIZE = 100

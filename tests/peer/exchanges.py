@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from distlog.peer.connection import Event, PeerConnection, encode_message
-from distlog.peer.handshake import Accepted, Greeting, Hello
-from distlog.peer.limits import PeerLimits
+from distlog.cluster.transport.connection import Event, PeerConnection, encode_message
+from distlog.cluster.transport.handshake import Accepted, Greeting, Hello
+from distlog.cluster.transport.limits import PeerLimits
 
 LIMITS = PeerLimits()
 

@@ -10,11 +10,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from distlog.base.runtime import Clock, Network
+from distlog.cluster.transport.handshake import Hello
+from distlog.cluster.transport.limits import Channel, PeerLimits
+from distlog.cluster.transport.network import PeerNetwork
 from distlog.errors import PeerRefused
-from distlog.peer.handshake import Hello
-from distlog.peer.limits import Channel, PeerLimits
-from distlog.peer.network import PeerNetwork
-from distlog.runtime import Clock, Network
 from tests.simulation.simulated_network import SimulatedNetwork
 from tests.simulation.virtual_loop import VirtualClock, VirtualLoop
 

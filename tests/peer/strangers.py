@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import cast
 
-from distlog.peer.connection import FrameDecoder
-from distlog.peer.handshake import Message, decode_message
-from distlog.peer.limits import PeerLimits
+from distlog.cluster.transport.connection import FrameDecoder
+from distlog.cluster.transport.handshake import Message, decode_message
+from distlog.cluster.transport.limits import PeerLimits
 from tests.peer.nodes import PORT, World
 
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.peer.connection import (
+from distlog.cluster.transport.connection import (
     HEADER,
     HEADER_SIZE,
     Frame,
@@ -22,8 +22,8 @@ from distlog.peer.connection import (
     encode_frame,
     encode_message,
 )
-from distlog.peer.handshake import Accepted, Alive, Greeting, Refused
-from distlog.peer.limits import CONTROL
+from distlog.cluster.transport.handshake import Accepted, Alive, Greeting, Refused
+from distlog.cluster.transport.limits import CONTROL
 from tests.peer.exchanges import LIMITS, events_of, greeting, opened
 from tests.peer.test_frames import cut
 

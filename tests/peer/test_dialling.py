@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from distlog.peer.complaints import STRANGER, Complaints
-from distlog.peer.dialling import Backoff
-from distlog.peer.limits import PeerLimits
+from distlog.cluster.transport.dialling import Backoff
+from distlog.cluster.transport.limits import PeerLimits
+from distlog.cluster.transport.log_throttle import STRANGER, Complaints
 
 
 @pytest.fixture

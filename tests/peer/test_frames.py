@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.peer.connection import (
+from distlog.cluster.transport.connection import (
     HEADER,
     HEADER_SIZE,
     PARTIAL_SIZE_MIN,
@@ -24,7 +24,7 @@ from distlog.peer.connection import (
     encode_header,
     encode_message,
 )
-from distlog.peer.handshake import Accepted
+from distlog.cluster.transport.handshake import Accepted
 
 SIZES = {0: 100, 1: 1000, 3: 50}
 # Size 8 + 5; CRC-32C of everything behind it, computed bit by bit; channel 1; group 7; "hello".

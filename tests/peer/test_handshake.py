@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.peer.connection import HEADER_SIZE, encode_message
-from distlog.peer.handshake import (
+from distlog.cluster.transport.connection import HEADER_SIZE, encode_message
+from distlog.cluster.transport.handshake import (
     PROBLEM_LENGTH_MAX,
     VOTER_COUNT_MAX,
     Accepted,

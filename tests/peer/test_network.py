@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 
+from distlog.cluster.transport.handshake import Hello
+from distlog.cluster.transport.limits import Channel, ChannelLimits
 from distlog.errors import AddressUnavailable, PeerRefused
-from distlog.peer.handshake import Hello
-from distlog.peer.limits import Channel, ChannelLimits
 from tests.peer.nodes import PORT, PeerNode, World, limits, simulate
 
 MIB = 1 << 20

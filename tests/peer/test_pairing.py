@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from distlog.peer.handshake import Greeting
-from distlog.peer.pairing import Pairing
+from distlog.cluster.transport.handshake import Greeting
+from distlog.cluster.transport.pairing import Pairing
 from tests.peer.exchanges import hello
 
 

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from distlog.peer.connection import ANSWER, HEADER, encode_frame, encode_message
-from distlog.peer.handshake import PROTOCOL_VERSION, Accepted, Greeting, Refused
-from distlog.peer.limits import CONTROL
+from distlog.cluster.transport.connection import ANSWER, HEADER, encode_frame, encode_message
+from distlog.cluster.transport.handshake import PROTOCOL_VERSION, Accepted, Greeting, Refused
+from distlog.cluster.transport.limits import CONTROL
 from tests.peer.exchanges import greeting
 from tests.peer.nodes import World, limits, simulate
 from tests.peer.strangers import stranger

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from distlog.peer.limits import Channel, PeerLimits
+from distlog.cluster.transport.limits import Channel, PeerLimits
 from tests.peer.nodes import World, simulate
 
 MIB = 1 << 20

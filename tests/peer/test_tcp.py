@@ -8,12 +8,12 @@ from random import Random
 
 import pytest
 
+from distlog.base.runtime import SystemClock, TcpNetwork
 from distlog.client import Client
+from distlog.cluster.transport.connection import encode_message
+from distlog.cluster.transport.handshake import Greeting, Hello, Refused
+from distlog.cluster.transport.limits import PeerLimits
 from distlog.errors import Unreachable
-from distlog.peer.connection import encode_message
-from distlog.peer.handshake import Greeting, Hello, Refused
-from distlog.peer.limits import PeerLimits
-from distlog.runtime import SystemClock, TcpNetwork
 from tests.peer.nodes import PeerNode
 from tests.peer.strangers import Stranger
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED, crc32c
+from distlog.records.block import ATTRIBUTE_STRUCTURED, crc32c
 from distlog.storage.batch_table import ROW_SIZE, BatchRow, decode_row
 from distlog.storage.segment_files import STORE, SUFFIXES
 from tests.processes.checker import NodeLog

@@ -19,9 +19,9 @@ import grpc
 import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.peer.connection import encode_message
-from distlog.peer.handshake import Greeting, Hello
-from distlog.server.limits import ServerLimits
+from distlog.cluster.transport.connection import encode_message
+from distlog.cluster.transport.handshake import Greeting, Hello
+from distlog.server.common.limits import ServerLimits
 from tests.processes.commands import run
 from tests.processes.conftest import MakeCluster
 from tests.processes.http2 import (

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from distlog.cli import cluster as cluster_command
+from distlog.cli.admin import cluster as cluster_command
 from distlog.client.client import Client
 from tests.cli.commands import parsed
 from tests.processes.commands import run

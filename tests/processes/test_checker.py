@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from distlog.block import Block
+from distlog.records.block import Block
 from distlog.storage.batch_table import BatchRow
 from tests.processes.checker import (
     PROBLEMS_SHOWN_MAX,

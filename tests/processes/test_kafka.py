@@ -16,8 +16,8 @@ from confluent_kafka.admin import AdminClient
 
 from distlog.cli.main import main
 from distlog.client import Client
-from distlog.kafka.apis import FETCH
-from distlog.kafka.error_codes import Code
+from distlog.server.kafka.apis import FETCH
+from distlog.server.kafka.error_codes import Code
 from tests.kafka.clients import (
     CLIENTS,
     KCAT,

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from distlog.api.log.v1.log_pb2 import DESCRIPTOR
-from distlog.peer.connection import encode_frame
-from distlog.peer.limits import CONTROL, Channel
+from distlog.cluster.transport.connection import encode_frame
+from distlog.cluster.transport.limits import CONTROL, Channel
 from tests.fuzz.pickles import pickles
 from tests.processes.commands import run
 from tests.processes.conftest import MakeCluster

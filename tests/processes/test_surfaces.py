@@ -15,10 +15,10 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import DETAILS_KEY, error_from_status
 from distlog.client.tls import tls_credentials
+from distlog.cluster.transport.connection import FrameDecoder, MalformedFrame, encode_message
+from distlog.cluster.transport.handshake import Greeting, Hello, decode_message
+from distlog.cluster.transport.limits import PeerLimits
 from distlog.errors import NotAuthorized
-from distlog.peer.connection import FrameDecoder, MalformedFrame, encode_message
-from distlog.peer.handshake import Greeting, Hello, decode_message
-from distlog.peer.limits import PeerLimits
 from tests.processes.commands import run
 from tests.processes.conftest import MakeCluster
 from tests.processes.process_cluster import (

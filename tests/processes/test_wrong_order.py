@@ -8,7 +8,7 @@ from random import Random
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.block import Block
+from distlog.records.block import Block
 from tests.processes.process_cluster import TIMEOUT_S, ProcessCluster
 
 BLOCK_COUNT = 30

@@ -14,9 +14,8 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from distlog.block import ATTRIBUTE_STRUCTURED, Block
-from distlog.catch_up.switch import encode_switch
-from distlog.journal.journal import Journal, JournalEntry
+from distlog.cluster.snapshot.install import encode_switch
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
 from distlog.state.checkpoint import CheckpointImage, TopicImage, write_checkpoint
 from distlog.state.commands import (
@@ -37,6 +36,7 @@ from distlog.state.configuration import Configuration
 from distlog.state.kafka_producers import KafkaProducerTable
 from distlog.state.producers import ProducerTable
 from distlog.storage.data_directory import DataDirectory
+from distlog.storage.journal.journal import Journal, JournalEntry
 from distlog.storage.log import Log
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import KEEP_ALL, Retention

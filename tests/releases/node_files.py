@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
+from distlog.base.disk import Disk
 from distlog.errors import DistlogError
-from distlog.journal.journal import Journal
 from distlog.state.checkpoint import CheckpointImage, write_checkpoint
 from distlog.state.commands import NO_OP, Command, encode_entry
 from distlog.state.configuration import Configuration
 from distlog.state.machine import StateMachine
 from distlog.state.results import Result
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.disk import Disk
+from distlog.storage.journal.journal import Journal
 
 NODE_ID = "n1"
 

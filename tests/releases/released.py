@@ -26,7 +26,9 @@ from typing import Any
 
 DATA = Path(__file__).parents[1] / "data" / "releases"
 PACKAGE = "distlog"
-SHARED = ("distlog.error_class", "distlog.errors", "distlog.api")
+SHARED = ("distlog.errors", "distlog.api")
+# Shared modules that have moved since.
+MOVED = {"distlog.error_class": "distlog.errors.base"}
 
 
 def variables(source: Path) -> dict[str, str]:
@@ -149,7 +151,9 @@ class _Renamed(ast.NodeTransformer):
 
     def visit_ImportFrom(self, node: ast.ImportFrom) -> ast.ImportFrom:
         home = node.module or ""
-        if home == PACKAGE:
+        if home in MOVED:
+            node.module = MOVED[home]
+        elif home == PACKAGE:
             shared = {f"{PACKAGE}.{each.name}" in SHARED for each in node.names}
             assert len(shared) == 1, ast.unparse(node)
             node.module = PACKAGE if shared.pop() else self._package

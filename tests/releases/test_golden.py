@@ -9,14 +9,14 @@ from random import Random
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTES_KNOWN, Block
-from distlog.catch_up.switch import decode_switch
-from distlog.journal.journal import Journal
+from distlog.base.disk import RealDisk
+from distlog.cluster.snapshot.install import decode_switch
+from distlog.records.block import ATTRIBUTES_KNOWN, Block
 from distlog.security.policy import Policy
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
 from distlog.state.commands import decode_entry, encode_entry
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.disk import RealDisk
+from distlog.storage.journal.journal import Journal
 from distlog.storage.log import Log
 from distlog.storage.survey import survey_log
 from tests.consensus.entries import comparable

@@ -12,15 +12,15 @@ import grpc.aio
 import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.base.disk import RealDisk
 from distlog.cli.main import main
-from distlog.cli.stopped_node import DirectorySurvey, look_at
-from distlog.cli.stored_records import producer_of, record_of
-from distlog.consensus.checkpoints import recover
-from distlog.partitions import split_log_name
+from distlog.cli.offline.stopped_node import DirectorySurvey, look_at
+from distlog.cli.offline.stored_records import producer_of, record_of
+from distlog.cluster.replica.checkpoints import recover
+from distlog.records.partitions import split_log_name
 from distlog.security.passwords import is_password_of
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.disk import RealDisk
 from tests.cli.directories import tree
 from tests.processes.process_cluster import NodeProcess, random_host, until
 from tests.releases.write_release import LEVELS, RELEASES, write

@@ -16,9 +16,9 @@ from random import Random
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED, Block
-from distlog.groups.stored import OUTSIDE, CommittedOffset, StoredGroup, StoredMember
-from distlog.partitions import log_name
+from distlog.base.disk import RealDisk
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
+from distlog.records.partitions import log_name
 from distlog.security.passwords import Mechanism, credential_of, salted
 from distlog.security.policy import Permission
 from distlog.security.users import StoredUser
@@ -43,11 +43,11 @@ from distlog.state.commands import (
     StoreGroup,
     TrimTopic,
 )
+from distlog.state.groups.stored import OUTSIDE, CommittedOffset, StoredGroup, StoredMember
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import FIRST_INDEX, TOPIC_ID_SHIFT
 from distlog.state.results import ProducerOpened, TopicCreated
 from distlog.state.settings import SettingsChange
-from distlog.storage.disk import RealDisk
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.kafka_batches import kafka_batch

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from distlog.block import Block as RecordBlock
-from distlog.consensus.replicated_log import ReplicatedLog
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, OutcomeUnknown
+from distlog.records.block import Block as RecordBlock
 from tests.scenarios.language import Block, Command
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster
 from tests.simulation.virtual_loop import VirtualLoop

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from distlog.runtime import SystemClock
+from distlog.base.runtime import SystemClock
 from distlog.security.certificates import CLIENT, SERVER, TlsPaths
 from distlog.security.files import DiskFileReader
 from distlog.security.issue import Authority, IssuedCertificate, general_name

@@ -11,12 +11,12 @@ import grpc
 import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.runtime import ThreadWorker
+from distlog.base.runtime import ThreadWorker
 from distlog.security.files import DiskFileReader
 from distlog.security.logins import Logins
 from distlog.security.policy import Action, Permission, Policy
-from distlog.server.authorization import Authorization, AuthorizationSettings
-from distlog.server.gate import NoAudit
+from distlog.server.common.authorization import Authorization, AuthorizationSettings
+from distlog.server.common.gate import NoAudit
 from tests.kafka import serving as kafka_serving
 from tests.security.test_operations import CALLS, LISTED, NAME, Node, is_denied, text_of
 from tests.server import serving as grpc_serving

@@ -17,17 +17,17 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.attempts import read_error
-from distlog.client.connections import channel_options
-from distlog.client.routing import RemoteNode
 from distlog.client.tls import tls_credentials
+from distlog.client.transport.attempts import read_error
+from distlog.client.transport.connections import channel_options
+from distlog.client.transport.routing import RemoteNode
 from distlog.errors import ConfigurationInvalid, Unreachable
-from distlog.real_node import real_ports
+from distlog.node.real import real_ports
 from distlog.security.certificates import CLIENT, TlsPaths
 from distlog.security.subject import subject_of
 from distlog.security.tls import Credentials
-from distlog.server.limits import ServerLimits
-from distlog.server.listen import Listener
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.listen import Listener
 from tests.security.authorities import Pki
 from tests.server.fake_replicated_log import FakeReplicatedLog
 

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distlog.errors import ConfigurationInvalid, NoLeader
-from distlog.security import deciding
+from distlog.security import enforcer as deciding
 from distlog.security.authorizer import ANSWER_COUNT_MAX, Authorizer
-from distlog.security.deciding import (
+from distlog.security.enforcer import (
     MODEL,
     SUBJECT_COUNT_MAX,
     ModelDecider,

@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from distlog.monitoring.http import HttpServer, text_page
-from distlog.monitoring.monitor import GUARDED
-from distlog.runtime import SystemClock, TcpNetwork
+from distlog.base.runtime import SystemClock, TcpNetwork
+from distlog.node.monitoring.monitor import GUARDED
 from distlog.security import network as tls_network
 from distlog.security.certificates import TlsPaths
 from distlog.security.network import HTTP, TlsNetwork
 from distlog.security.tls import Credentials
+from distlog.server.http.listener import HttpServer, text_page
 from tests.security.authorities import Pki
 
 LOOPBACK = "127.0.0.1"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from distlog.security.authorizer import Authorizer
-from distlog.security.deciding import PolicyDecider
+from distlog.security.enforcer import PolicyDecider
 from distlog.security.lockout import LOCKOUT_WARNING, watch_for_lockout
 from distlog.security.logins import Logins
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule

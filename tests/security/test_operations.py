@@ -13,20 +13,20 @@ import pytest
 from kio.index import load_request_schema
 
 from distlog.api.log.v1 import log_pb2
-from distlog.consensus.status import KEEP_ALL, SegmentLimits
+from distlog.cluster.replica.status import KEEP_ALL, SegmentLimits
 from distlog.errors import InvalidRequest, NoLeader, NotAuthorized
-from distlog.groups.stored import CommittedOffset, GroupTable
-from distlog.kafka import apis
-from distlog.kafka.acl_view import AclOperation
-from distlog.kafka.apis import APIS
-from distlog.kafka.error_codes import Code
 from distlog.security.authorizer import Authorizer
 from distlog.security.operations import On, Operation
 from distlog.security.policy import Action, Permission, Policy
-from distlog.server import calls
-from distlog.server.authorization import follow_policy
-from distlog.server.gate import Gate, NoAudit
-from distlog.server.rpc_operations import OPERATIONS
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.grpc import calls
+from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.kafka import apis
+from distlog.server.kafka.acl_view import AclOperation
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.error_codes import Code
+from distlog.state.groups.stored import CommittedOffset, GroupTable
 from tests.kafka import serving as kafka_serving
 from tests.kafka.test_acls import creation, wanted
 from tests.kafka.test_authorization_matrix import REFUSALS, codes_in, sample

@@ -15,9 +15,9 @@ from typing import cast
 import pytest
 import uvloop
 
-from distlog.peer.handshake import Hello
-from distlog.peer.limits import PeerLimits
-from distlog.runtime import Network, SystemClock, TcpNetwork
+from distlog.base.runtime import Network, SystemClock, TcpNetwork
+from distlog.cluster.transport.handshake import Hello
+from distlog.cluster.transport.limits import PeerLimits
 from distlog.security import network as tls_network
 from distlog.security.certificates import TlsPaths
 from distlog.security.network import TlsNetwork

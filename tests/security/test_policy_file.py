@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from distlog.cli.acl import read_rules, rule_line
+from distlog.cli.admin.acl import read_rules, rule_line
 from distlog.errors import ConfigurationInvalid
 from distlog.security.authorizer import Authorizer
-from distlog.security.deciding import MODEL
+from distlog.security.enforcer import MODEL
 from distlog.security.files import FILE_SIZE_MAX, DiskFileReader
 from distlog.security.policy import Action
 from distlog.security.policy_file import PolicyFile

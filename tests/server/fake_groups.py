@@ -7,9 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from distlog.consensus.group_coordinator import GroupCoordinator
+from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.errors import DistlogError
-from distlog.groups.stored import GroupTable
 from distlog.state.commands import (
     Command,
     CommitOffsets,
@@ -17,6 +16,7 @@ from distlog.state.commands import (
     SetOffsetLifetime,
     StoreGroup,
 )
+from distlog.state.groups.stored import GroupTable
 
 if TYPE_CHECKING:
     from tests.server.fake_replicated_log import FakeTopic

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from distlog.block import ATTRIBUTE_KAFKA, Block
-from distlog.consensus.group_coordinator import GroupCoordinator
-from distlog.consensus.stalls import NO_STALLS
-from distlog.consensus.status import (
+from distlog.base.runtime import SystemClock
+from distlog.cluster.replica.group_coordinator import GroupCoordinator
+from distlog.cluster.replica.stalls import NO_STALLS
+from distlog.cluster.replica.status import (
     KEEP_ALL,
     NO_SETTINGS,
     ClusterNodes,
@@ -45,9 +45,9 @@ from distlog.errors import (
     TopicExists,
     TopicNotFound,
 )
-from distlog.kafka_batches import records_of
-from distlog.partitions import log_name, split_log_name
-from distlog.runtime import SystemClock
+from distlog.records.block import ATTRIBUTE_KAFKA, Block
+from distlog.records.kafka import records_of
+from distlog.records.partitions import log_name, split_log_name
 from distlog.security.policy import NO_POLICY, Policy, Rule
 from distlog.state.commands import ChangePolicy, ProducerStamp
 from distlog.state.machine import check_change

@@ -11,14 +11,14 @@ from datetime import UTC, datetime, timedelta
 import grpc
 import grpc.aio
 
-from distlog.block import Block
+from distlog.records.block import Block
 from distlog.security.authorizer import Authorizer
 from distlog.security.certificates import names_in_pem
 from distlog.security.issue import NODE_SUBJECT, Authority
 from distlog.security.policy import Policy, Rule
-from distlog.server.authorization import follow_policy
-from distlog.server.gate import Gate
-from distlog.server.listen import Listener
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
+from distlog.server.grpc.listen import Listener
 from tests.server.fake_replicated_log import FakeReplicatedLog
 from tests.server.serving import CHANNEL_OPTIONS, INCIDENT_BYTES, calls_are_over
 

@@ -13,11 +13,11 @@ import grpc.aio
 
 from distlog.api.log.v1.log_pb2_grpc import ClusterStub, GroupsStub, LogStub
 from distlog.api.status import DETAILS_KEY, error_from_status
-from distlog.discovery.view import DiscoveredNode
+from distlog.cluster.discovery.view import DiscoveredNode
 from distlog.errors import DistlogError
-from distlog.server.gate import Gate
-from distlog.server.limits import ServerLimits
-from distlog.server.listen import Listener
+from distlog.server.common.gate import Gate
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.listen import Listener
 from tests.server.fake_replicated_log import FakeReplicatedLog
 
 # Each channel has connections of its own, takes every message, and never repeats a call.

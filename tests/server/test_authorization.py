@@ -12,13 +12,13 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.api.log.v1.log_pb2_grpc import ClusterStub, LogStub
 from distlog.api.status import error_from_message
-from distlog.block import Block
 from distlog.errors import InvalidRequest, NoLeader, NotAuthorized, RecordTooLarge
+from distlog.records.block import Block
 from distlog.security.authorizer import Authorizer
-from distlog.security.deciding import PolicyDecider
+from distlog.security.enforcer import PolicyDecider
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
-from distlog.server.authorization import follow_policy
-from distlog.server.gate import Gate
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
 from tests.server.fake_replicated_log import FakePolicy
 from tests.server.secured import RecordedAudit, Secured, secured
 from tests.server.serving import Serving, refusal, serve

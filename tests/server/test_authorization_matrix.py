@@ -17,12 +17,12 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import DETAILS_KEY, error_from_message, error_from_status
-from distlog.block import Block
 from distlog.client.users import user_request
 from distlog.errors import DistlogError, NotAuthorized
+from distlog.records.block import Block
 from distlog.security.policy import Permission, RoleMembership, Rule
-from distlog.server.rpc_operations import OPERATIONS
-from distlog.server.services import CLUSTER, GROUPS, HEALTH, LOG, REFLECTION
+from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.grpc.services import CLUSTER, GROUPS, HEALTH, LOG, REFLECTION
 from tests.server.secured import Secured, secured
 
 # nobody has no rule; guest is in the role guests, of which nobody has heard anything but consume.

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from distlog.base.runtime import SystemClock, ThreadWorker
 from distlog.errors import ConfigurationInvalid
-from distlog.runtime import SystemClock, ThreadWorker
 from distlog.security.audit import AuditLog
 from distlog.security.certificates import CLIENT
 from distlog.security.files import DiskFileReader
 from distlog.security.issue import Authority, general_name
 from distlog.security.policy import Action, Permission, Policy
 from distlog.security.rotated_file import RotatedFile
-from distlog.server.authorization import Authorization, AuthorizationSettings
+from distlog.server.common.authorization import Authorization, AuthorizationSettings
 from tests.server.fake_replicated_log import FakePolicy
 
 ROOT = Permission("root", "*", "*")

@@ -10,10 +10,10 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from distlog import __version__
 from distlog.api.log.v1 import log_pb2
 from distlog.client.members import members_at, node_at
-from distlog.consensus import status as views
-from distlog.discovery.view import DiscoveredNode, Liveness, NodeDescription
+from distlog.cluster.discovery.view import DiscoveredNode, Liveness, NodeDescription
+from distlog.cluster.replica import status as views
 from distlog.errors import Unreachable
-from distlog.server.cluster_service import seen_message
+from distlog.server.grpc.cluster_service import seen_message
 from tests.server.fake_replicated_log import TIMESTAMP_MS
 from tests.server.serving import Serving, serve
 

@@ -11,9 +11,9 @@ import pytest
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED, split_frames
-from distlog.server.consume import READ_SIZE
-from distlog.server.limits import ServerLimits
+from distlog.records.block import ATTRIBUTE_STRUCTURED, split_frames
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.consume import READ_SIZE
 from tests.server.fake_replicated_log import FakeTopic
 from tests.server.serving import Serving, refusal, serve
 from tests.server.test_consume_stream import RECORD, RECORD_COUNT, fill, settled

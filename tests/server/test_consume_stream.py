@@ -11,9 +11,9 @@ import grpc.aio
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED
-from distlog.server.consume import READ_SIZE
-from distlog.server.limits import ServerLimits
+from distlog.records.block import ATTRIBUTE_STRUCTURED
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.consume import READ_SIZE
 from tests.server.fake_replicated_log import FakeReplicatedLog, FakeTopic
 from tests.server.serving import Serving, refusal, serve, serving
 

@@ -9,15 +9,10 @@ import pytest
 
 from distlog.errors import NotAuthorized
 from distlog.security.authorizer import Authorizer
-from distlog.security.deciding import PolicyDecider
+from distlog.security.enforcer import PolicyDecider
 from distlog.security.operations import Operation
 from distlog.security.policy import Action, Permission, Policy
-from distlog.server.gate import (
-    QUESTIONS_PER_STEP,
-    STREAM_TOPIC_COUNT_MAX,
-    Access,
-    Gate,
-)
+from distlog.server.common.gate import QUESTIONS_PER_STEP, STREAM_TOPIC_COUNT_MAX, Access, Gate
 from tests.server.secured import RecordedAudit
 
 PRODUCE = Operation.WRITE_RECORDS

@@ -13,10 +13,10 @@ from distlog import errors
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import error_from_message
 from distlog.errors import DistlogError
-from distlog.groups.consumer_protocol import Partition, encode_assignment
-from distlog.groups.stored import StoredGroup, StoredMember
-from distlog.server.group_service import host_of
-from distlog.server.limits import ServerLimits
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.group_service import host_of
+from distlog.state.groups.consumer_protocol import Partition, encode_assignment
+from distlog.state.groups.stored import StoredGroup, StoredMember
 from tests.server.serving import Serving, refusal, serve
 
 

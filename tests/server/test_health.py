@@ -11,8 +11,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
-from distlog.server.calls import OpenStreams
-from distlog.server.health import ALIVE, LEADER, READY, Health
+from distlog.server.grpc.calls import OpenStreams
+from distlog.server.grpc.health import ALIVE, LEADER, READY, Health
 from tests.server.fake_replicated_log import FakeReplicatedLog
 from tests.server.serving import Serving, refusal, serve
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, Block, crc32c, split_frames
-from distlog.server import consume
+from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, Block, crc32c, split_frames
+from distlog.server.grpc import consume
 from tests.kafka_codec.batches import ENCODERS, Given, encoded
 from tests.server.fake_replicated_log import TIMESTAMP_MS, FakeReplicatedLog
 from tests.server.serving import Serving, serve

@@ -12,11 +12,11 @@ import grpc
 import pytest
 
 from distlog import errors
-from distlog.addresses import is_loopback
 from distlog.api.log.v1 import log_pb2
+from distlog.base.addresses import is_loopback
 from distlog.client import Client
-from distlog.server.limits import ServerLimits
-from distlog.server.listen import Listener, socket_address
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.listen import Listener, socket_address
 from tests.server.fake_replicated_log import FakeReplicatedLog
 from tests.server.serving import Serving, refusal, serve
 from tests.server.test_consume_stream import fill, settled, tail
@@ -68,7 +68,7 @@ def test_a_node_listens_where_a_claimed_address_cannot_be_shared(
     async def claim(host: str, port: int) -> socket.socket:
         return socket.create_server((host, port))
 
-    monkeypatch.setattr("distlog.server.listen.claim_address", claim)
+    monkeypatch.setattr("distlog.server.grpc.listen.claim_address", claim)
 
     async def body(server: Serving) -> None:
         assert (await server.log.Produce(PRODUCE)).offset == 0
@@ -88,8 +88,8 @@ def test_a_node_with_low_limits_has_fewer_grpc_servers(
 
 
 def test_a_node_warns_when_one_of_its_grpc_servers_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("distlog.server.limits.SERVER_CONNECTION_COUNT_MIN", 1)
-    monkeypatch.setattr("distlog.server.connections.LOOK_INTERVAL_S", 0)
+    monkeypatch.setattr("distlog.server.common.limits.SERVER_CONNECTION_COUNT_MIN", 1)
+    monkeypatch.setattr("distlog.server.grpc.connections.LOOK_INTERVAL_S", 0)
     logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
     logger = logging.getLogger("distlog.server.connections")
     monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])
@@ -291,7 +291,7 @@ async def served(port: int) -> bool:
 def test_both_sides_say_that_a_node_has_as_many_connections_as_it_takes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("distlog.server.connections.LOOK_INTERVAL_S", 0)
+    monkeypatch.setattr("distlog.server.grpc.connections.LOOK_INTERVAL_S", 0)
     logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
     logger = logging.getLogger("distlog.server.connections")
     monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])

@@ -14,17 +14,17 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.login import login_metadata, told_login
+from distlog.base.runtime import ThreadWorker
 from distlog.client import Client, Record, Rule
-from distlog.client.connections import Connections
-from distlog.consensus.status import MemberStatus
+from distlog.client.transport.connections import Connections
+from distlog.cluster.replica.status import MemberStatus
 from distlog.errors import InvalidRequest, NotAuthenticated, NotAuthorized
-from distlog.runtime import ThreadWorker
 from distlog.security.authorizer import Authorizer
 from distlog.security.logins import ACCEPTED, REFUSED, Logins
 from distlog.security.policy import Permission, Policy
-from distlog.server.authorization import follow_policy
-from distlog.server.gate import Gate
-from distlog.server.listen import Listener
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
+from distlog.server.grpc.listen import Listener
 from tests.server.fake_replicated_log import FakeReplicatedLog
 from tests.server.secured import AUTHORITY, END, NOW, RecordedAudit, Secured
 from tests.server.serving import INCIDENT_BYTES, calls_are_over

@@ -14,7 +14,7 @@ import pytest
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import CODES, error_from_message
-from distlog.block import (
+from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     ATTRIBUTE_STRUCTURED,
     HEADER,
@@ -23,8 +23,8 @@ from distlog.block import (
     crc32c,
     kafka_timestamp_ms,
 )
-from distlog.kafka_batches.packing import packed
-from distlog.server.limits import ServerLimits
+from distlog.records.kafka.packing import packed
+from distlog.server.common.limits import ServerLimits
 from distlog.state.commands import ProducerStamp
 from distlog.state.results import AppendResult
 from tests.kafka_batches import ZSTD, kafka_batch

@@ -12,7 +12,7 @@ import pytest
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
-from distlog.server.limits import ServerLimits
+from distlog.server.common.limits import ServerLimits
 from distlog.state.commands import ProducerStamp
 from distlog.state.results import AppendResult
 from tests.server.serving import Serving, refusal, serve

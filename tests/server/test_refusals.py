@@ -7,7 +7,7 @@ import pytest
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import error_from_message
-from distlog.block import Block
+from distlog.records.block import Block
 from tests.server.serving import Serving, refusal, serve
 
 REFUSAL = errors.TopicNotFound(topic="green")

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from distlog.server import listen
-from distlog.server.limits import ServerLimits
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc import listen
 from tests.server.serving import Serving, serve
 
 

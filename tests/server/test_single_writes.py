@@ -8,7 +8,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata, told_size
-from distlog.server.limits import MIB, ServerLimits
+from distlog.server.common.limits import MIB, ServerLimits
 from tests.server.serving import Serving, serve
 
 LIMITS = ServerLimits(record_size_max=8 * MIB, writes_size_max=8 * MIB)

@@ -9,8 +9,8 @@ import pytest
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
-from distlog.consensus.status import KEEP_ALL, Retention, SegmentLimits
-from distlog.server.limits import ServerLimits
+from distlog.cluster.replica.status import KEEP_ALL, Retention, SegmentLimits
+from distlog.server.common.limits import ServerLimits
 from tests.server.fake_replicated_log import TIMESTAMP_MS
 from tests.server.serving import Serving, refusal, serve
 

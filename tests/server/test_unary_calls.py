@@ -12,10 +12,10 @@ import pytest
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
-from distlog.block import ATTRIBUTE_STRUCTURED
 from distlog.client import Client
-from distlog.consensus.status import MemberStatus
-from distlog.server.limits import MIB, ServerLimits
+from distlog.cluster.replica.status import MemberStatus
+from distlog.records.block import ATTRIBUTE_STRUCTURED
+from distlog.server.common.limits import MIB, ServerLimits
 from distlog.state.commands import ProducerStamp
 from tests.server.fake_replicated_log import TIMESTAMP_MS, FakeTopic
 from tests.server.serving import INCIDENT_BYTES, Serving, refusal, serve

@@ -10,9 +10,9 @@ import pytest
 
 from distlog import errors
 from distlog.errors import Overloaded
-from distlog.server.consume import READ_SIZE
-from distlog.server.limits import ServerLimits
-from distlog.server.unread import Unread
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.consume import READ_SIZE
+from distlog.server.grpc.read_budget import Unread
 from tests.server.serving import Serving, refusal, serve
 from tests.server.test_consume_stream import RECORD_COUNT, fill, read, settled, tail
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.server import write_room
-from distlog.server.limits import MIB, ServerLimits
-from distlog.server.write_room import RoomShare, StreamRoom, WriteRoom
+from distlog.server.common import write_budget as write_room
+from distlog.server.common.limits import MIB, ServerLimits
+from distlog.server.common.write_budget import RoomShare, StreamRoom, WriteRoom
 from tests.server.serving import Serving, serve
 from tests.server.test_produce_batch import answers, request, round_trips
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
-from distlog.block import Block
-from distlog.client.attempts import Deadline
-from distlog.client.identities import open_identity
-from distlog.client.producer import Producer
-from distlog.client.single_records import SingleRecords
+from distlog.client.producing.identities import open_identity
+from distlog.client.producing.producer import Producer
+from distlog.client.producing.single_records import SingleRecords
+from distlog.client.transport.attempts import Deadline
 from distlog.client.values import NewRecord
 from distlog.errors import DistlogError, OffsetOutOfRange, OutcomeUnknown
+from distlog.records.block import Block
 from tests.simulation.history import History
 from tests.simulation.simulated_calls import SimulatedRouting
 from tests.simulation.simulated_cluster import SimulatedCluster

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from distlog.errors import DistlogError
-from distlog.node import Node
+from distlog.node.node import Node
 from tests.simulation.clients import ATTEMPT_S
 from tests.simulation.member_faults import MemberFaults
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster

@@ -12,8 +12,8 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from distlog.consensus.group_coordinator import NewOffset
-from distlog.consensus.replicated_log import ReplicatedLog
+from distlog.cluster.replica.group_coordinator import NewOffset
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import (
     DistlogError,
     GroupGenerationOld,
@@ -22,9 +22,9 @@ from distlog.errors import (
     OutcomeUnknown,
     PartitionNotAssigned,
 )
-from distlog.groups.consumer_protocol import Partition
-from distlog.groups.cooperative import AttendAnswer, AttendRequest
-from distlog.partitions import log_name
+from distlog.records.partitions import log_name
+from distlog.state.groups.consumer_protocol import Partition
+from distlog.state.groups.cooperative import AttendAnswer, AttendRequest
 from tests.simulation.simulated_cluster import SimulatedCluster
 from tests.simulation.simulated_machine import PowerCut
 

@@ -16,10 +16,10 @@ from typing import Any
 
 from aiokafka.record.default_records import DefaultRecordBatch
 
-from distlog.block import Block
-from distlog.consensus.proposals import PASSING
-from distlog.consensus.replicated_log import ReplicatedLog
+from distlog.cluster.replica.proposals import PASSING
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, OutcomeUnknown
+from distlog.records.block import Block
 from distlog.state.commands import ProducerStamp
 from distlog.state.kafka_producers import BATCH_COUNT
 from distlog.state.results import AppendResult

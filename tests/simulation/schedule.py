@@ -14,10 +14,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-from distlog.consensus.replicated_log import ReplicatedLogSettings
+from distlog.cluster.raft import voter
+from distlog.cluster.raft.rules import complete_rules
+from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.errors import DistlogError
-from distlog.raft import voter
-from distlog.raft.rules import complete_rules
 from distlog.storage.comparison import compare_logs
 from distlog.storage.log import StoredBatch
 from distlog.storage.survey import survey_log

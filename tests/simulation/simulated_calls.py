@@ -23,15 +23,15 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import DETAILS_KEY
-from distlog.client.attempts import Deadline
-from distlog.client.routing import Routing
-from distlog.consensus.replicated_log import ReplicatedLog
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.routing import Routing
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.security.authorizer import Authorizer
-from distlog.server.calls import Calls, OpenStreams
-from distlog.server.gate import Gate, NoAudit
-from distlog.server.limits import ServerLimits
-from distlog.server.log_service import LogService
-from distlog.server.write_room import WriteRoom
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.common.limits import ServerLimits
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.grpc.calls import Calls, OpenStreams
+from distlog.server.grpc.log_service import LogService
 from tests.simulation.simulated_network import Address, SimulatedHost, SimulatedNetwork
 
 SERVICE = log_pb2.DESCRIPTOR.services_by_name["Log"]

@@ -12,13 +12,13 @@ from collections.abc import Callable, Collection, Sequence
 from random import Random
 from typing import Any
 
-from distlog.catch_up.scrub import ScrubSettings
-from distlog.consensus.replicated_log import ReplicatedLogSettings
-from distlog.discovery.backend import Backend
-from distlog.journal.durability import Durability
-from distlog.node_settings import DiscoverySettings
-from distlog.raft.rules import complete_rules
+from distlog.cluster.discovery.backend import Backend
+from distlog.cluster.raft.rules import complete_rules
+from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.snapshot.scrub import ScrubSettings
+from distlog.node.settings import DiscoverySettings
 from distlog.state.configuration import Configuration
+from distlog.storage.journal.durability import Durability
 from tests.releases.released import RELEASES
 from tests.simulation.simulated_machine import Machine, PowerCut
 from tests.simulation.simulated_network import SimulatedNetwork

@@ -7,14 +7,14 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from distlog.consensus.group import RaftGroupSettings
-from distlog.consensus.replicated_log import ReplicatedLog
-from distlog.discovery.view import NodeDescription
+from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.raft.rules import complete_rules
+from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DiskFailed, DistlogError, OutcomeUnknown, StorageFull, Unreachable
-from distlog.node import Node
-from distlog.node_settings import MemberIdentity, NodePorts, NodeSettings
-from distlog.raft.pysyncobj_adapter import RaftSettings
-from distlog.raft.rules import complete_rules
+from distlog.node.node import Node
+from distlog.node.settings import MemberIdentity, NodePorts, NodeSettings
 from tests.releases.released import Release
 from tests.simulation.simulated_calls import SimulatedServer
 from tests.simulation.simulated_process import Process

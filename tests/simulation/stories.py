@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from distlog.block import Block
-from distlog.consensus.replicated_log import ReplicatedLog
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.records.block import Block
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster
 from tests.simulation.virtual_loop import VirtualLoop
 

@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from distlog.raft.rules import Rules, complete_rules
+from distlog.cluster.raft.rules import Rules, complete_rules
 from tests.consensus.missing_rules import MISSING, without
 from tests.simulation.ablation import DIRECTED, directed
 from tests.simulation.schedule import simulate

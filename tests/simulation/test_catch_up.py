@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from distlog.catch_up.copying import Copied, Progress
-from distlog.consensus.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.snapshot.transfer import Copied, Progress
 from distlog.errors import DiskFailed, NoLeader, Overloaded
 from distlog.state.checkpoint import read_checkpoint
 from distlog.storage.segment_files import SegmentLimits

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from distlog.block import Block
-from distlog.journal.journal import Journal
+from distlog.records.block import Block
 from distlog.state.configuration import Configuration
+from distlog.storage.journal.journal import Journal
 from distlog.storage.log import Log, StoredBatch
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.history import History

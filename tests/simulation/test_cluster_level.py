@@ -8,9 +8,9 @@ from contextlib import suppress
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus.group import Group
+from distlog.cluster.replica.replica import Group
 from distlog.errors import LeadershipNotTransferred, OutcomeUnknown, UpgradeNeeded
+from distlog.records.block import Block
 from distlog.security.policy import Permission, Policy
 from distlog.state.checkpoint import read_checkpoint
 from distlog.state.commands import Append, Command, RaiseLevel, decode_entry

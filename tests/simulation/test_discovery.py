@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import pytest
 
-from distlog.discovery.backend import Backend
-from distlog.discovery.view import Liveness
-from distlog.node_settings import DiscoverySettings
-from distlog.peer.limits import Channel
+from distlog.cluster.discovery.backend import Backend
+from distlog.cluster.discovery.view import Liveness
+from distlog.cluster.transport.limits import Channel
+from distlog.node.settings import DiscoverySettings
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster
 from tests.simulation.simulated_machine import CLIENT_PORT
 from tests.simulation.stories import block, led, log_of, simulated

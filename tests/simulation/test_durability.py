@@ -11,9 +11,9 @@ from functools import cache
 
 import pytest
 
-from distlog.journal.durability import Durability
-from distlog.journal.sync import FLUSH_INTERVAL_S
-from distlog.raft.pysyncobj_adapter import Library
+from distlog.cluster.raft.pysyncobj_adapter import Library
+from distlog.storage.journal.durability import Durability
+from distlog.storage.journal.sync import FLUSH_INTERVAL_S
 from tests.simulation.campaign import describe
 from tests.simulation.schedule import Run, simulate
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster

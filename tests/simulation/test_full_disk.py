@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import tests.simulation.simulated_machine
-from distlog.consensus.replicated_log import ReplicatedLog
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import NoLeader, NotLeader, StorageFull
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster

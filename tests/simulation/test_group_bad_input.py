@@ -8,12 +8,12 @@ from itertools import accumulate
 
 import pytest
 
-from distlog.consensus.group_coordinator import NewOffset
-from distlog.consensus.replicated_log import ReplicatedLogSettings
+from distlog.cluster.replica.group_coordinator import NewOffset
+from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.errors import GroupMemberUnknown, GroupNotFound, InvalidRequest, RecordTooLarge
-from distlog.groups.classic import GroupProblem, JoinRequest
-from distlog.groups.consumer_protocol import Partition
 from distlog.state.commands import CreateTopic, ForgetOffsets
+from distlog.state.groups.classic import GroupProblem, JoinRequest
+from distlog.state.groups.consumer_protocol import Partition
 from distlog.state.topics import Topic
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.simulated_cluster import SimulatedCluster

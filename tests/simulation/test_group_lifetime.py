@@ -9,13 +9,13 @@ from dataclasses import replace
 
 import pytest
 
-from distlog.consensus import group_coordinator, group_lifetime
-from distlog.consensus.group_coordinator import NewOffset
-from distlog.consensus.replicated_log import ReplicatedLog
+from distlog.cluster.replica import group_coordinator, group_lifetime
+from distlog.cluster.replica.group_coordinator import NewOffset
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, Overloaded, UpgradeNeeded
-from distlog.groups.classic import GroupProblem, JoinRequest
-from distlog.groups.limits import DAY_MS, STORED
-from distlog.groups.stored import DeletionCause
+from distlog.state.groups.classic import GroupProblem, JoinRequest
+from distlog.state.groups.limits import DAY_MS, STORED
+from distlog.state.groups.stored import DeletionCause
 from tests.simulation.faults import Faults
 from tests.simulation.group_members import LOST
 from tests.simulation.simulated_cluster import SimulatedCluster

@@ -8,14 +8,14 @@ from dataclasses import replace
 
 import pytest
 
-from distlog.consensus import group_coordinator
-from distlog.consensus.group_coordinator import NewOffset
+from distlog.cluster.replica import group_coordinator
+from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.errors import DistlogError, GroupMemberUnknown, GroupNotEmpty, NoLeader, NotLeader
-from distlog.groups.classic import ClassicGroup, GroupProblem, JoinAnswer, JoinRequest
-from distlog.groups.consumer_protocol import Partition
-from distlog.groups.cooperative import AttendAnswer, AttendRequest, CooperativeGroup
-from distlog.groups.stored import GroupTable, StoredGroup
-from distlog.partitions import log_name
+from distlog.records.partitions import log_name
+from distlog.state.groups.classic import ClassicGroup, GroupProblem, JoinAnswer, JoinRequest
+from distlog.state.groups.consumer_protocol import Partition
+from distlog.state.groups.cooperative import AttendAnswer, AttendRequest, CooperativeGroup
+from distlog.state.groups.stored import GroupTable, StoredGroup
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation import group_members
 from tests.simulation.faults import Faults

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from distlog.errors import DiskFailed
-from distlog.journal.sync import (
+from distlog.storage.journal.sync import (
     FLUSH_INTERVAL_S,
     FLUSH_SIZE,
     SPACE_RETRY_DELAY_S,

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from distlog.consensus.proposals import Proposals, RefusedBatches, Waiter
+from distlog.cluster.replica.proposals import Proposals, RefusedBatches, Waiter
 from distlog.state.commands import Append, Command
 from distlog.state.kafka_producers import KafkaProducerTable
 from distlog.storage.segment_files import SegmentLimits

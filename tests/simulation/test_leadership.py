@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from distlog.cluster.raft.rules import complete_rules
 from distlog.errors import (
     LeadershipNotTransferred,
     NoLeader,
@@ -16,7 +17,6 @@ from distlog.errors import (
     OutcomeUnknown,
     ShuttingDown,
 )
-from distlog.raft.rules import complete_rules
 from tests.consensus.missing_rules import without
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster
 from tests.simulation.stories import THREE, block, followers, led, log_of, records_of, simulated

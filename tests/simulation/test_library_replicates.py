@@ -5,10 +5,10 @@ import sys
 import pysyncobj.syncobj
 import pytest
 
-from distlog.journal.journal import Journal
-from distlog.raft.messages import AppendEntries
-from distlog.raft.rules import PersistenceGate
+from distlog.cluster.raft.messages import AppendEntries
+from distlog.cluster.raft.rules import PersistenceGate
 from distlog.state.machine import StateMachine
+from distlog.storage.journal.journal import Journal
 from tests.simulation.schedule import simulate
 
 

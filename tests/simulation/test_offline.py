@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from distlog.catch_up.offline import force_new_cluster, rejoin
-from distlog.consensus.checkpoints import recover
+from distlog.cluster.replica.checkpoints import recover
+from distlog.cluster.snapshot.offline import force_new_cluster, rejoin
 from distlog.errors import (
     CorruptBatch,
     CorruptCheckpoint,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from distlog.consensus.replicated_log import ReplicatedLog
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Action, Permission, Policy, RoleMembership
-from distlog.server.authorization import follow_policy
+from distlog.server.common.authorization import follow_policy
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster
 from tests.simulation.stories import led
 from tests.simulation.test_catch_up import left_behind, simulated

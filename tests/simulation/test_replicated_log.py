@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus.replicated_log import ReplicatedLog, ReplicatedLogSettings
-from distlog.consensus.status import Consistency
+from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.replica.status import Consistency
 from distlog.errors import (
     DistlogError,
     NoLeader,
@@ -22,6 +21,7 @@ from distlog.errors import (
     ShuttingDown,
     TopicNotFound,
 )
+from distlog.records.block import Block
 from distlog.state.commands import ProducerStamp
 from distlog.state.machine import StateMachine
 from distlog.state.topics import Topic

@@ -9,9 +9,8 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
-from distlog.consensus.replicated_log import ReplicatedLog, ReplicatedLogSettings
-from distlog.consensus.status import Consistency, OffsetAtTime
+from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.replica.status import Consistency, OffsetAtTime
 from distlog.errors import (
     DistlogError,
     NoLeader,
@@ -20,6 +19,7 @@ from distlog.errors import (
     StorageFull,
     TopicNotFound,
 )
+from distlog.records.block import Block
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SUFFIXES, SegmentLimits
 from tests.simulation.clients import UNANSWERED

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from distlog.catch_up.scrub import ScrubSettings
-from distlog.consensus.replicated_log import ReplicatedLog
-from distlog.consensus.status import Consistency, ScrubStatus
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.status import Consistency, ScrubStatus
+from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.errors import CorruptBatch
 from distlog.storage.segment_files import SUFFIXES
 from tests.simulation import test_catch_up

@@ -11,7 +11,7 @@ import pytest
 from distlog.errors import NoLeader
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Action, Permission
-from distlog.server.authorization import follow_policy
+from distlog.server.common.authorization import follow_policy
 from tests.server.fake_users import user_with
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster
 from tests.simulation.stories import followers, led, log_of, simulated

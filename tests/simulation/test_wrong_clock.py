@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from distlog.consensus import leader_clock
-from distlog.consensus.replicated_log import ReplicatedLog, ReplicatedLogSettings
-from distlog.groups.stored import CommittedOffset
+from distlog.cluster.replica import leader_clock
+from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
 from distlog.state.commands import CommitOffsets, ProducerStamp
+from distlog.state.groups.stored import CommittedOffset
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster

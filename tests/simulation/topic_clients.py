@@ -6,9 +6,9 @@ import asyncio
 from dataclasses import dataclass, field
 from random import Random
 
-from distlog.block import Block
 from distlog.errors import DistlogError, InvalidRequest, TopicExists, TopicNotFound
-from distlog.partitions import log_name
+from distlog.records.block import Block
+from distlog.records.partitions import log_name
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.clients import ATTEMPT_S, UNANSWERED
 from tests.simulation.simulated_cluster import Machine, SimulatedCluster

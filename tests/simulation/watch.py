@@ -15,12 +15,12 @@ import zlib
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
-from distlog.journal.durability import Durability
-from distlog.journal.journal import Journal
 from distlog.state.commands import NO_OP
+from distlog.storage.journal.durability import Durability
+from distlog.storage.journal.journal import Journal
 
 if TYPE_CHECKING:
-    from distlog.consensus.group import Group
+    from distlog.cluster.replica.replica import Group
     from distlog.state.configuration import Configuration
     from tests.simulation.simulated_machine import Machine
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from distlog.storage.disk import Disk, RealDisk
+from distlog.base.disk import Disk, RealDisk
 from tests.storage.simulated_disk import SimulatedDisk
 
 

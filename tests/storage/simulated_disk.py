@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from random import Random
 
+from distlog.base.disk import Octets
 from distlog.errors import DataDirectoryInUse, DescriptorsExhausted, DiskFailed, StorageFull
-from distlog.storage.disk import Octets
 from tests.storage.simulated_medium import (
     ChosenSurvival,
     MediumDirectory,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from distlog.base.disk import Octets
 from distlog.errors import StorageFull
-from distlog.storage.disk import Octets
 from tests.storage.simulated_disk import SimulatedDisk, SimulatedFile
 from tests.storage.simulated_medium import PAGE_SIZE, MediumFile
 

@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from distlog.base.disk import RealDisk
 from distlog.errors import (
     DataDirectoryInUse,
     DataDirectoryUnusable,
@@ -18,7 +19,6 @@ from distlog.errors import (
     StorageFull,
 )
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.disk import RealDisk
 from tests.storage.simulated_disk import SimulatedDisk
 
 VOTERS = {"n1": "11" * 16, "n2": "22" * 16}

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.disk import Disk, RealDisk, ReservedDisk
+from distlog.base.reserve import SpareDescriptors
 from distlog.errors import DescriptorsExhausted
-from distlog.storage.disk import Disk, RealDisk, ReservedDisk
+from distlog.records.block import Block
 from distlog.storage.log import Log
-from distlog.storage.reserve import SpareDescriptors
 from distlog.storage.segment import SegmentCache
 from distlog.storage.segment_files import SegmentLimits
 from tests.storage.simulated_disk import SimulatedDisk

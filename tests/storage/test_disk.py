@@ -11,8 +11,8 @@ from threading import Barrier
 
 import pytest
 
+from distlog.base.disk import PARTS_MAX, Disk, RealDisk
 from distlog.errors import DataDirectoryInUse, DiskFailed, StorageFull
-from distlog.storage.disk import PARTS_MAX, Disk, RealDisk
 from tests.storage.simulated_disk import SimulatedDisk
 from tests.storage.simulated_medium import PAGE_SIZE
 

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
+from distlog.records.block import Block
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.invariants import Invariant
 from distlog.storage.log import Log, SegmentLimits

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import numpy as np
 import pytest
 
-from distlog.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, RECORD_COUNT_MAX, Block, crc32c
+from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, RECORD_COUNT_MAX, Block, crc32c
 from distlog.storage.batch_table import AHEAD_MAX_S, BatchRow, decode_row
 from distlog.storage.comparison import compare_logs
 from distlog.storage.invariants import Invariant

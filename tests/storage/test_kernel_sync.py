@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from distlog.base import kernel_sync
+from distlog.base.disk import RealDisk
+from distlog.base.kernel_sync import IN_FLIGHT_MAX, KernelSync
 from distlog.errors import DiskFailed
-from distlog.storage import kernel_sync
-from distlog.storage.disk import RealDisk
-from distlog.storage.kernel_sync import IN_FLIGHT_MAX, KernelSync
 from tests.storage.simulated_disk import SimulatedDisk
 
 

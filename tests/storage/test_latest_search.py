@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.block import Block
+from distlog.records.block import Block
 from distlog.storage import read_plan
 from distlog.storage.log import FoundRecord, Log, SegmentLimits
 from tests.kafka_batches import kafka_batch

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.disk import Disk, RealDisk
 from distlog.errors import CorruptBatch, DataDirectoryUnusable, OffsetOutOfRange, StorageFull
-from distlog.storage.disk import Disk, RealDisk
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits, remove_log
 from distlog.storage.log_mark import LogMark
 from distlog.storage.segment import BATCHES_MAX, SegmentCache

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
 from distlog.errors import DataDirectoryUnusable, DiskFailed
+from distlog.records.block import Block
 from distlog.storage.log import Log, LogMark, SegmentLimits
 from tests.storage.simulated_disk import Hook, SimulatedDisk
 

@@ -19,8 +19,8 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from distlog.block import PREFIX_SIZE, Block
 from distlog.errors import OffsetOutOfRange
+from distlog.records.block import PREFIX_SIZE, Block
 from distlog.storage.log import Log, LogMark, ReadPlan, SegmentLimits
 from distlog.storage.stored_batch import StoredBatch
 from distlog.storage.survey import survey_log

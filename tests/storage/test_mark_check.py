@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.block import Block
+from distlog.records.block import Block
 from distlog.storage.invariants import Invariant
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.log_mark import EMPTY_MARK, LogMark, MarkFile

@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.disk import RealDisk
 from distlog.errors import DescriptorsExhausted
-from distlog.storage.disk import RealDisk
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.mapped_file import MAP_AFTER
 from distlog.storage.segment import WRITTEN_MAX, SegmentCache

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
 from distlog.errors import CorruptBatch
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.segment_files import segment_path
 from tests.storage.simulated_disk import SimulatedDisk

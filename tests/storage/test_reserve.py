@@ -9,9 +9,9 @@ from threading import Thread
 
 import pytest
 
+from distlog.base.disk import BLOCK_SIZE, RealDisk, ReservedDisk
+from distlog.base.reserve import Reserve
 from distlog.errors import DiskFailed, StorageFull
-from distlog.storage.disk import BLOCK_SIZE, RealDisk, ReservedDisk
-from distlog.storage.reserve import Reserve
 from tests.storage.simulated_disk import SimulatedDisk
 from tests.storage.sparse_disk import SparseDisk
 

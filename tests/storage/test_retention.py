@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.block import Block
+from distlog.base.disk import Disk
 from distlog.errors import OffsetOutOfRange
-from distlog.storage.disk import Disk
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import TABLE, segment_path

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.disk import RealDisk
 from distlog.errors import CorruptBatch, OffsetOutOfRange
-from distlog.storage.disk import RealDisk
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from tests.storage.simulated_disk import SimulatedDisk
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.disk import RealDisk
 from distlog.errors import CorruptBatch, DataDirectoryUnusable, RecordTooLarge
-from distlog.storage.disk import RealDisk
+from distlog.records.block import Block
 from distlog.storage.log import Log, LogMark, SegmentLimits
 from distlog.storage.seed import import_seed, open_seed
 from distlog.storage.survey import survey_log

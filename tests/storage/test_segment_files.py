@@ -7,10 +7,10 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from distlog.block import Block, crc32c, frame_positions
+from distlog.base.disk import Disk
 from distlog.errors import CorruptBatch, CorruptIndex, OffsetOutOfRange, StorageFull
+from distlog.records.block import Block, crc32c, frame_positions
 from distlog.storage.batch_table import ROW_SIZE, BatchRow, BatchTable, decode_row
-from distlog.storage.disk import Disk
 from distlog.storage.index import Index, frame_offsets
 from distlog.storage.mapped_file import RESERVE_SIZE_MIN, MappedFile
 from distlog.storage.segment import Segment, SegmentCache, SegmentFiles

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from distlog.block import Block
 from distlog.errors import DataDirectoryUnusable
+from distlog.records.block import Block
 from distlog.storage.comparison import compare_logs
 from distlog.storage.log import Log, LogMark, SegmentLimits
 from distlog.storage.segment_files import segment_path

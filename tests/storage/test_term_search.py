@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.block import Block
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from tests.storage.simulated_disk import SimulatedDisk
 

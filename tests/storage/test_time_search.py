@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.block import Block
+from distlog.base.disk import Disk
 from distlog.errors import CorruptBatch
-from distlog.storage.disk import Disk
+from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.segment_files import STORE, TABLE, segment_path
 from tests.kafka_batches import kafka_batch

@@ -7,8 +7,8 @@ import contextlib
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.block import Block
 from distlog.errors import CorruptBatch
+from distlog.records.block import Block
 from distlog.storage.log import Log, LogMark
 from distlog.storage.segment import VerifiedRecords
 from distlog.storage.segment_files import INDEX, STORE, TABLE, SegmentLimits

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from distlog.tracing.spans import NO_ATTRIBUTES, Attributes, Metadata, Parent, Span, SpanKind
+from distlog.base.tracing.spans import NO_ATTRIBUTES, Attributes, Metadata, Parent, Span, SpanKind
 
 
 class FakeSpan:

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
-from distlog.tracing.recording import RecordingTracer, tracer_of
-from distlog.tracing.spans import CONTEXT_SIZE, NO_TRACER, Span, SpanKind
+from distlog.base.tracing.recording import RecordingTracer, tracer_of
+from distlog.base.tracing.spans import CONTEXT_SIZE, NO_TRACER, Span, SpanKind
 from tests.tracing.test_one_trace import HOSTILE, SAMPLED, SPAN_ID, TRACE_ID
 
 TRACER = tracer_of(TracerProvider(shutdown_on_exit=False))

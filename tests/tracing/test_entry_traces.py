@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from distlog.raft.entry_traces import (
+from distlog.cluster.raft.entry_traces import (
     DISCONNECTED,
     ENTRY_COUNT_MAX,
     LET_GO,
@@ -12,7 +12,7 @@ from distlog.raft.entry_traces import (
     ROLE_CHANGED,
     EntryTraces,
 )
-from distlog.raft.messages import TRACE_COUNT_MAX, AppendEntries, AppendReply
+from distlog.cluster.raft.messages import TRACE_COUNT_MAX, AppendEntries, AppendReply
 from tests.tracing.fake_spans import FakeSpan, FakeTracer
 
 TERM = 3

@@ -10,9 +10,9 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 from opentelemetry.trace import Tracer
 
-from distlog.runtime import ThreadWorker
-from distlog.tracing.export import ExportQueue
-from distlog.tracing.process import OTLP, SpanCounts, TracingSettings
+from distlog.base.runtime import ThreadWorker
+from distlog.base.tracing.export import ExportQueue
+from distlog.base.tracing.process import OTLP, SpanCounts, TracingSettings
 from tests.processes.process_cluster import until
 
 SOON_S = 0.001

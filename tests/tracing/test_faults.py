@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from distlog.block import Block
+from distlog.base.tracing.spans import SERVED
+from distlog.cluster.raft.entry_traces import DISCONNECTED
 from distlog.errors import OutcomeUnknown
-from distlog.raft.entry_traces import DISCONNECTED
+from distlog.records.block import Block
 from distlog.state.results import AppendResult
-from distlog.tracing.spans import SERVED
 from tests.consensus.nodes import NodeCluster, on_virtual_time
 from tests.tracing.fake_spans import FakeSpan, FakeTracer
 

@@ -13,9 +13,9 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON, Sampler
 
+from distlog.base.tracing.recording import tracer_of
+from distlog.base.tracing.spans import SpanKind
 from distlog.client import Client
-from distlog.tracing.recording import tracer_of
-from distlog.tracing.spans import SpanKind
 from tests.client.fake_cluster import FakeCluster
 from tests.client.running import run
 

@@ -15,9 +15,9 @@ import pytest
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased, Sampler
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.block import Block
-from distlog.logs import JsonFormatter
-from distlog.raft.entry_traces import PER_ENTRY_MAX
+from distlog.cluster.raft.entry_traces import PER_ENTRY_MAX
+from distlog.node.logs import JsonFormatter
+from distlog.records.block import Block
 from tests.processes.process_cluster import NODE_IDS
 from tests.tracing.traced_nodes import CLIENT, Spanned, Traced, traced_nodes, traces_of, tree_of
 

@@ -11,10 +11,10 @@ import sys
 import pytest
 from opentelemetry.sdk.resources import Resource
 
-from distlog.logs import JsonFormatter, TextFormatter
-from distlog.runtime import ThreadWorker
-from distlog.tracing.process import ProcessTracing
-from distlog.tracing.spans import NO_TRACER, SERVED
+from distlog.base.runtime import ThreadWorker
+from distlog.base.tracing.process import ProcessTracing
+from distlog.base.tracing.spans import NO_TRACER, SERVED
+from distlog.node.logs import JsonFormatter, TextFormatter
 from tests.tracing.fake_spans import FakeSpan, FakeTracer
 
 OTLP = {"OTEL_TRACES_EXPORTER": "otlp"}
@@ -88,7 +88,7 @@ def test_variables_that_only_the_sdk_refuses_are_named_in_the_warning(
     def refuse(**_settings: object) -> None:
         raise ValueError("OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT must be a number")
 
-    monkeypatch.setattr("distlog.tracing.export.TracerProvider", refuse)
+    monkeypatch.setattr("distlog.base.tracing.export.TracerProvider", refuse)
     tracing = tracing_of(OTLP)
     assert tracing.counts is None
     (line,) = warnings(caplog)
@@ -99,7 +99,7 @@ def test_variables_that_only_the_sdk_refuses_are_named_in_the_warning(
 def test_who_records_is_the_node_unless_the_variables_say_it_in_other_words(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    from distlog.tracing.export import resource_of
+    from distlog.base.tracing.export import resource_of
 
     def shown(resource: Resource) -> list[object]:
         names = ("service.name", "service.instance.id", "region")

@@ -16,12 +16,12 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON, ParentBased, Sampler
 from opentelemetry.trace import format_trace_id
 
+from distlog.base.tracing.recording import tracer_of
 from distlog.client import Client
-from distlog.node import Node
-from distlog.node_settings import NodeSettings
-from distlog.real_node import real_ports
-from distlog.server.listen import Listener
-from distlog.tracing.recording import tracer_of
+from distlog.node.node import Node
+from distlog.node.real import real_ports
+from distlog.node.settings import NodeSettings
+from distlog.server.grpc.listen import Listener
 from tests.processes.process_cluster import NODE_IDS, free_ports, random_host, until
 
 CLIENT = "client"

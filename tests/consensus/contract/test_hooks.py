@@ -16,10 +16,10 @@ from pysyncobj.config import FAIL_REASON
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from distlog.raft.pysyncobj_adapter import ROLES
+from distlog.cluster.raft.pysyncobj_adapter import ROLES
 from tests.consensus.contract.bare_library import Cluster, KeptJournal, Voter, bare_cluster
 
-LIBRARY = Path(__file__).parents[3] / "distlog" / "raft" / "pysyncobj_adapter.py"
+LIBRARY = Path(__file__).parents[3] / "distlog" / "cluster" / "raft" / "pysyncobj_adapter.py"
 # The type byte of a command that the library passes on as it is, and of its own no-op.
 OPAQUE, NO_OP = b"\x64", b"\x01"
 

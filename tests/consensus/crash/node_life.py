@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from random import Random
 from typing import NamedTuple
 
-from distlog.consensus.checkpoints import Recovered, recover
+from distlog.base.reserve import Reserve
+from distlog.cluster.replica.checkpoints import Recovered, recover
 from distlog.errors import DistlogError
-from distlog.journal.journal import Journal, JournalEntry
 from distlog.state.checkpoint import write_checkpoint
 from distlog.state.commands import (
     Append,
@@ -22,7 +22,7 @@ from distlog.state.commands import (
 from distlog.state.configuration import Configuration
 from distlog.state.machine import NO_OP, StateMachine
 from distlog.storage.data_directory import DataDirectory
-from distlog.storage.reserve import Reserve
+from distlog.storage.journal.journal import Journal, JournalEntry
 from distlog.storage.segment_files import SegmentLimits
 from tests.consensus.entries import append
 from tests.consensus.journal_history import History

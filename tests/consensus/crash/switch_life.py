@@ -10,17 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from distlog.block import Block
-from distlog.catch_up.switch import open_state, put_in_place
-from distlog.consensus.checkpoints import Recovered
+from distlog.base.disk import Disk
+from distlog.cluster.replica.checkpoints import Recovered
+from distlog.cluster.snapshot.install import open_state, put_in_place
 from distlog.errors import DistlogError
-from distlog.journal.journal import JournalEntry
+from distlog.records.block import Block
 from distlog.state.checkpoint import CheckpointImage, read_checkpoint, write_checkpoint
 from distlog.state.commands import Append, Command, CreateTopic, TrimTopic, encode_entry
 from distlog.state.configuration import Configuration
 from distlog.state.machine import NO_OP
-from distlog.storage.disk import Disk
 from distlog.storage.incoming import Incoming, SegmentPart
+from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.listing import SegmentListing, list_log
 from distlog.storage.segment_files import SUFFIXES, TABLE, SegmentLimits, segment_path
 from tests.consensus.crash.node_life import TopicState, state_of

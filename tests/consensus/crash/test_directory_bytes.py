@@ -14,10 +14,10 @@ from distlog.errors import (
     DataDirectoryUnusable,
     FormatUnsupported,
 )
-from distlog.journal.recovery import read_operations
 from distlog.state.checkpoint import read_checkpoint, write_checkpoint
 from distlog.state.commands import CreateTopic, OpenProducer
 from distlog.storage.data_directory import DataDirectory
+from distlog.storage.journal.recovery import read_operations
 from tests.consensus import states
 from tests.consensus.crash.node_life import PATH, SMALL, Life, Opened, open_node, state_of
 from tests.consensus.entries import append

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from distlog.errors import CorruptJournal
-from distlog.journal.format import Operation, file_path, operation_size
-from distlog.journal.journal import Journal
-from distlog.journal.recovery import read_operations
+from distlog.storage.journal.format import Operation, file_path, operation_size
+from distlog.storage.journal.journal import Journal
+from distlog.storage.journal.recovery import read_operations
 from tests.consensus.journal_history import DIRECTORY, History, state
 from tests.crash_tally import CrashTally
 from tests.storage.crash.damage import content, cut, files_of, flipped, torn

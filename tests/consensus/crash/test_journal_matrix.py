@@ -6,8 +6,8 @@ from functools import partial
 from random import Random
 
 from distlog.errors import DiskFailed, DistlogError
-from distlog.journal.durability import Durability
-from distlog.journal.journal import Journal
+from distlog.storage.journal.durability import Durability
+from distlog.storage.journal.journal import Journal
 from tests.consensus.crash.crashes import (
     crash_twice,
     cut_everywhere,

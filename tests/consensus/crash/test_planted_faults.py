@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from distlog.base.disk import Disk, DiskFile
 from distlog.errors import DiskFailed
-from distlog.journal.journal import Journal, JournalWriter, Write
-from distlog.storage.disk import Disk, DiskFile
+from distlog.storage.journal.journal import Journal, JournalWriter, Write
 from tests.consensus.crash.crashes import fail_every_sync
 from tests.consensus.crash.node_life import Life as NodeLife
 from tests.consensus.crash.test_directory_matrix import cut_node

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from distlog.errors import DiskFailed
-from distlog.journal.journal import Journal
 from distlog.state.checkpoint import write_checkpoint
 from distlog.state.commands import DeleteTopic
+from distlog.storage.journal.journal import Journal
 from tests.consensus.crash.node_life import Life, Opened, open_node
 from tests.consensus.journal_history import DIRECTORY, History, state, sync
 from tests.storage.crash.damage import PowerCut

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from distlog.catch_up import switch
-from distlog.consensus import checkpoints as recovery
+from distlog.cluster.replica import checkpoints as recovery
+from distlog.cluster.snapshot import install as switch
 from distlog.errors import CorruptBatch, CorruptJournal, DiskFailed
-from distlog.journal.journal import Journal
 from distlog.storage.incoming import Incoming
+from distlog.storage.journal.journal import Journal
 from tests.consensus.crash.crashes import crash_twice, cut_everywhere, kill_everywhere
 from tests.consensus.crash.switch_life import SwitchLife
 from tests.crash_tally import CrashTally

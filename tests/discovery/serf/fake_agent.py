@@ -8,8 +8,8 @@ from typing import Any, Self
 
 import msgpack
 
-from distlog.discovery.serf.client import AgentAddress, SerfClient
-from distlog.runtime import TcpNetwork
+from distlog.base.runtime import TcpNetwork
+from distlog.cluster.discovery.serf.client import AgentAddress, SerfClient
 
 HOST = "127.0.0.1"
 MEMBER = {

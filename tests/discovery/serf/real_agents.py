@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from distlog.discovery.serf.client import AgentAddress, SerfClient
-from distlog.discovery.serf.errors import AgentUnreachable
-from distlog.runtime import TcpNetwork
+from distlog.base.runtime import TcpNetwork
+from distlog.cluster.discovery.serf.client import AgentAddress, SerfClient
+from distlog.cluster.discovery.serf.errors import AgentUnreachable
 from tests.processes.process_cluster import free_ports, random_host
 
 PROGRAM = "serf"

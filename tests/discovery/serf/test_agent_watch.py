@@ -12,8 +12,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from distlog.discovery.serf.agent import AgentSettings, ManagedAgent
-from distlog.discovery.serf.errors import AgentFailed, AgentProgramUnusable
+from distlog.cluster.discovery.serf.agent import AgentSettings, ManagedAgent
+from distlog.cluster.discovery.serf.errors import AgentFailed, AgentProgramUnusable
 from tests.discovery.serf.fake_agent import header
 from tests.discovery.worlds import pass_time
 from tests.simulation.virtual_loop import VirtualClock, VirtualLoop

@@ -7,22 +7,22 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from distlog.discovery.serf.client import (
+from distlog.base.runtime import TcpNetwork
+from distlog.cluster.discovery.serf.client import (
     IN_FLIGHT_COUNT_MAX,
     WAITING_COUNT_MAX,
     AgentAddress,
     SerfClient,
 )
-from distlog.discovery.serf.errors import (
+from distlog.cluster.discovery.serf.errors import (
     AgentAnswerInvalid,
     AgentNotAuthenticated,
     AgentRefused,
     AgentSilent,
     AgentUnreachable,
 )
-from distlog.discovery.serf.values import AgentLogLine, DroppedRecords, QueryAcknowledged
+from distlog.cluster.discovery.serf.values import AgentLogLine, DroppedRecords, QueryAcknowledged
 from distlog.errors import InvalidRequest, Overloaded
-from distlog.runtime import TcpNetwork
 from tests.discovery.serf.fake_agent import HOST, MEMBER, FakeAgent, header, packed
 
 MEMBERS = packed({"Members": [MEMBER]})
@@ -61,7 +61,7 @@ def test_answers_are_matched_by_number_in_whatever_order_they_come() -> None:
 def test_a_late_answer_is_never_taken_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(agent: FakeAgent) -> None:
         client = await agent.client()
-        monkeypatch.setattr("distlog.discovery.serf.client.SLOW_TIMEOUT_S", 0.05)
+        monkeypatch.setattr("distlog.cluster.discovery.serf.client.SLOW_TIMEOUT_S", 0.05)
         with pytest.raises(AgentSilent, match="did not answer list-keys"):
             await client.list_keys()
         late = await agent.until_asked("list-keys")

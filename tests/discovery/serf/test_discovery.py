@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from distlog.discovery.serf.agent import ExternalAgent
-from distlog.discovery.serf.discovery import SerfDiscovery, SerfSettings
-from distlog.discovery.serf.tags import TaggedNode, tags_of
-from distlog.discovery.view import Liveness
-from distlog.runtime import SystemClock, TcpNetwork
+from distlog.base.runtime import SystemClock, TcpNetwork
+from distlog.cluster.discovery.serf.agent import ExternalAgent
+from distlog.cluster.discovery.serf.discovery import SerfDiscovery, SerfSettings
+from distlog.cluster.discovery.serf.tags import TaggedNode, tags_of
+from distlog.cluster.discovery.view import Liveness
 from tests.discovery.serf.fake_agent import FakeAgent, header, packed
 from tests.discovery.serf.real_agents import until
 from tests.discovery.worlds import description_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from distlog.discovery.serf import errors
+from distlog.cluster.discovery.serf import errors
 from distlog.errors import DistlogError, all_errors
 
 OWN = [

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from distlog.discovery.serf.agent import ExternalAgent
-from distlog.discovery.serf.client import AgentAddress
-from distlog.discovery.serf.discovery import SerfDiscovery
-from distlog.discovery.serf.errors import AgentAnswerInvalid, AgentNotAuthenticated
-from distlog.discovery.view import Liveness, NodeDescription
-from distlog.runtime import SystemClock, TcpNetwork
+from distlog.base.runtime import SystemClock, TcpNetwork
+from distlog.cluster.discovery.serf.agent import ExternalAgent
+from distlog.cluster.discovery.serf.client import AgentAddress
+from distlog.cluster.discovery.serf.discovery import SerfDiscovery
+from distlog.cluster.discovery.serf.errors import AgentAnswerInvalid, AgentNotAuthenticated
+from distlog.cluster.discovery.view import Liveness, NodeDescription
 from tests.discovery.serf.fake_agent import FakeAgent, packed
 from tests.discovery.serf.real_agents import RealAgent, needs_serf, real_agent, until
 from tests.discovery.worlds import description_of, moved

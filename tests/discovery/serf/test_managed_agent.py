@@ -18,12 +18,12 @@ from pathlib import Path
 
 import pytest
 
-from distlog.discovery.serf.agent import RPC_HOST
-from distlog.discovery.serf.client import SerfClient
-from distlog.discovery.serf.discovery import SerfSettings
-from distlog.discovery.serf.errors import AgentFailed
-from distlog.discovery.serf.values import AgentMember
-from distlog.discovery.view import Liveness
+from distlog.cluster.discovery.serf.agent import RPC_HOST
+from distlog.cluster.discovery.serf.client import SerfClient
+from distlog.cluster.discovery.serf.discovery import SerfSettings
+from distlog.cluster.discovery.serf.errors import AgentFailed
+from distlog.cluster.discovery.serf.values import AgentMember
+from distlog.cluster.discovery.view import Liveness
 from tests.discovery.serf.real_agents import HOST, free_port, needs_serf, real_agent, until
 from tests.discovery.serf.world import SerfNode
 from tests.discovery.worlds import description_of, moved

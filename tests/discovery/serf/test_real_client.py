@@ -10,14 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from distlog.discovery.serf.client import AgentAddress, SerfClient
-from distlog.discovery.serf.errors import (
+from distlog.base.runtime import TcpNetwork
+from distlog.cluster.discovery.serf.client import AgentAddress, SerfClient
+from distlog.cluster.discovery.serf.errors import (
     AgentAnswerInvalid,
     AgentNotAuthenticated,
     AgentRefused,
     AgentUnreachable,
 )
-from distlog.discovery.serf.values import (
+from distlog.cluster.discovery.serf.values import (
     AgentLogLine,
     AgentStatus,
     MemberEvent,
@@ -26,7 +27,6 @@ from distlog.discovery.serf.values import (
     QueryReceived,
     UserEvent,
 )
-from distlog.runtime import TcpNetwork
 from tests.discovery.serf.real_agents import RealAgent, needs_serf, real_agent, until
 
 pytestmark = needs_serf

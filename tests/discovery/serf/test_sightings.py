@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from distlog.discovery.serf.sightings import sightings_of
-from distlog.discovery.serf.tags import NodeState, TaggedNode, tags_of
-from distlog.discovery.serf.values import AgentMember, AgentStatus
-from distlog.discovery.view import Liveness
+from distlog.cluster.discovery.serf.sightings import sightings_of
+from distlog.cluster.discovery.serf.tags import NodeState, TaggedNode, tags_of
+from distlog.cluster.discovery.serf.values import AgentMember, AgentStatus
+from distlog.cluster.discovery.view import Liveness
 from tests.discovery.worlds import description_of
 
 OWN = TaggedNode(description_of("n1"), 10)

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.discovery.serf.client import SerfClient
-from distlog.discovery.serf.errors import AgentRefused
-from distlog.discovery.serf.tags import (
+from distlog.cluster.discovery.serf.client import SerfClient
+from distlog.cluster.discovery.serf.errors import AgentRefused
+from distlog.cluster.discovery.serf.tags import (
     TAGS_SIZE_MAX,
     NodeState,
     TaggedNode,
@@ -21,7 +21,7 @@ from distlog.discovery.serf.tags import (
     tags_of,
     tags_size,
 )
-from distlog.discovery.view import NodeDescription
+from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import InvalidRequest
 from tests.discovery.serf.real_agents import needs_serf, real_agent
 

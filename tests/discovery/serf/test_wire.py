@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.discovery.serf.values import (
+from distlog.cluster.discovery.serf.values import (
     AgentMember,
     AgentStatus,
     MemberEvent,
@@ -21,7 +21,7 @@ from distlog.discovery.serf.values import (
     record_of,
     stats_of,
 )
-from distlog.discovery.serf.wire import (
+from distlog.cluster.discovery.serf.wire import (
     ANSWER_SIZE_MAX,
     ELEMENT_COUNT_MAX,
     REQUEST_SIZE_MAX,

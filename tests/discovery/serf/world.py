@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
 
-from distlog.discovery.serf.agent import AgentSettings, ManagedAgent
-from distlog.discovery.serf.discovery import DEFAULT_SETTINGS, SerfDiscovery, SerfSettings
-from distlog.discovery.view import Discovery, NodeDescription
-from distlog.programs import SystemPrograms
-from distlog.runtime import SystemClock, TcpNetwork
+from distlog.base.programs import SystemPrograms
+from distlog.base.runtime import SystemClock, TcpNetwork
+from distlog.cluster.discovery.serf.agent import AgentSettings, ManagedAgent
+from distlog.cluster.discovery.serf.discovery import DEFAULT_SETTINGS, SerfDiscovery, SerfSettings
+from distlog.cluster.discovery.view import Discovery, NodeDescription
 from tests.discovery.serf.real_agents import HOST, PROGRAM, free_port, until
 from tests.discovery.worlds import Powers, World, description_of
 

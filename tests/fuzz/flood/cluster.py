@@ -14,21 +14,21 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.login import login_metadata
-from distlog.block import Block
-from distlog.consensus.group_coordinator import NewOffset
-from distlog.consensus.status import SegmentLimits
-from distlog.embedded.channel import CallContext, Route
+from distlog.cluster.replica.group_coordinator import NewOffset
+from distlog.cluster.replica.status import SegmentLimits
 from distlog.errors import GroupNotFound, TopicExists
-from distlog.kafka.listen import KafkaListener
-from distlog.logs import LogMemory
-from distlog.monitoring.monitor import Monitor
+from distlog.node.embedded.channel import CallContext, Route
+from distlog.node.logs import LogMemory
+from distlog.node.monitoring.monitor import Monitor
+from distlog.records.block import Block
 from distlog.security.audit import AuditLog
 from distlog.security.logins import Logins
 from distlog.security.passwords import Mechanism, credential_of, salted
 from distlog.security.policy import Permission
 from distlog.security.users import StoredUser
-from distlog.server.authorization import Authorization, AuthorizationSettings
-from distlog.server.services import Services
+from distlog.server.common.authorization import Authorization, AuthorizationSettings
+from distlog.server.grpc.services import Services
+from distlog.server.kafka.listen import KafkaListener
 from tests.fuzz.flood.draw import IDLE_GROUP, WIDE_TOPIC, Draw, Member
 from tests.fuzz.flood.grpc_requests import METHODS, grpc_messages
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, kafka_frame, versions_of

@@ -10,10 +10,10 @@ from typing import Any
 
 from google.protobuf.message_factory import GetMessageClass
 
-from distlog.block import Block
-from distlog.groups.limits import SESSIONS
-from distlog.server.limits import ServerLimits
-from distlog.server.services import CLUSTER, GROUPS, HEALTH, LOG, REFLECTION
+from distlog.records.block import Block
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.services import CLUSTER, GROUPS, HEALTH, LOG, REFLECTION
+from distlog.state.groups.limits import SESSIONS
 from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, Draw
 
 Fields = dict[str, Any]

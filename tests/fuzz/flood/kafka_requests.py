@@ -10,8 +10,8 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-from distlog.kafka.apis import APIS, PRODUCE
-from distlog.kafka.limits import KafkaLimits
+from distlog.server.kafka.apis import APIS, PRODUCE
+from distlog.server.kafka.limits import KafkaLimits
 from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, WIDE_TOPIC, Draw, Names
 from tests.kafka.protocol import request
 from tests.kafka_batches import GZIP, LZ4, NONE, SNAPPY, ZSTD, kafka_batch

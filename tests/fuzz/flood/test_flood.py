@@ -16,11 +16,11 @@ from types import FunctionType, ModuleType
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.consensus.status import SegmentLimits
-from distlog.groups.limits import STORED
-from distlog.kafka.apis import APIS
-from distlog.kafka.error_codes import Code
-from distlog.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.replica.status import SegmentLimits
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.error_codes import Code
+from distlog.state.groups.limits import STORED
 from tests.fuzz.flood.cluster import ADMIN, GUEST, Client, ServedCluster
 from tests.fuzz.flood.draw import PADDING, TEXT_SIZE_MAX, Draw, Names
 from tests.fuzz.flood.grpc_requests import GRPC, METHODS

@@ -9,7 +9,7 @@ from random import Random
 
 import google_crc32c
 
-from distlog.catch_up.switch import decode_switch
+from distlog.cluster.snapshot.install import decode_switch
 from distlog.errors import (
     CorruptBatch,
     CorruptCheckpoint,
@@ -20,7 +20,11 @@ from distlog.errors import (
     OffsetOutOfRange,
     RecordTooLarge,
 )
-from distlog.journal.format import (
+from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
+from distlog.state.producers import ProducerTable
+from distlog.storage.batch_table import ROW_SIZE, decode_row
+from distlog.storage.data_directory import DataDirectory
+from distlog.storage.journal.format import (
     HEADER,
     decode_operation,
     decode_vote,
@@ -28,12 +32,8 @@ from distlog.journal.format import (
     operation_size,
     padding,
 )
-from distlog.journal.journal import Journal
-from distlog.journal.recovery import read_operations
-from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
-from distlog.state.producers import ProducerTable
-from distlog.storage.batch_table import ROW_SIZE, decode_row
-from distlog.storage.data_directory import DataDirectory
+from distlog.storage.journal.journal import Journal
+from distlog.storage.journal.recovery import read_operations
 from distlog.storage.log import Log
 from distlog.storage.seed import open_seed
 from distlog.storage.segment_files import SegmentLimits

@@ -6,12 +6,12 @@ from datetime import timedelta
 from random import Random
 from typing import Any, cast
 
-from distlog.kafka.apis import APIS, PRODUCE
-from distlog.kafka.connection import Request
-from distlog.kafka.encoding import MalformedRequest
-from distlog.kafka.limits import KafkaLimits
-from distlog.kafka.produce import Produce
-from distlog.kafka.reading import read_body
+from distlog.server.kafka.apis import APIS, PRODUCE
+from distlog.server.kafka.connection import Request
+from distlog.server.kafka.encoding import MalformedRequest
+from distlog.server.kafka.limits import KafkaLimits
+from distlog.server.kafka.produce import Produce
+from distlog.server.kafka.reading import read_body
 from tests.fuzz.parsers.parser import NUMBERS, Parser
 from tests.kafka.protocol import fetch_values, produce_values, request
 from tests.kafka_batches import kafka_batch

@@ -14,39 +14,39 @@ from google.protobuf.message_factory import GetMessageClass
 from opentelemetry.sdk.trace import TracerProvider
 
 from distlog import errors
-from distlog.addresses import host_and_port
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import error_from_status, status_of
-from distlog.block import Block
-from distlog.catch_up import messages as catch_up
-from distlog.discovery.gossip_table import MalformedGossip, check_readable, decode_rows
-from distlog.discovery.serf.tags import TaggedNode, node_of, tags_of
-from distlog.discovery.serf.values import (
+from distlog.base.addresses import host_and_port
+from distlog.base.tracing.recording import tracer_of
+from distlog.base.tracing.spans import SpanKind
+from distlog.cluster.discovery.gossip_table import MalformedGossip, check_readable, decode_rows
+from distlog.cluster.discovery.serf.tags import TaggedNode, node_of, tags_of
+from distlog.cluster.discovery.serf.values import (
     coordinate_of,
     key_answer_of,
     members_of,
     record_of,
     stats_of,
 )
-from distlog.discovery.serf.wire import AnswerDecoder, AnswerMalformed
-from distlog.discovery.view import NodeDescription
+from distlog.cluster.discovery.serf.wire import AnswerDecoder, AnswerMalformed
+from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.raft import messages
+from distlog.cluster.snapshot import messages as catch_up
+from distlog.cluster.transport.connection import FrameDecoder, MalformedFrame
+from distlog.cluster.transport.handshake import MalformedMessage, UnsupportedVersion, decode_message
+from distlog.cluster.transport.limits import PeerLimits
 from distlog.errors import EntryCorrupt, EntryUnknown, InvalidRequest, PeerRefused
-from distlog.peer.connection import FrameDecoder, MalformedFrame
-from distlog.peer.handshake import MalformedMessage, UnsupportedVersion, decode_message
-from distlog.peer.limits import PeerLimits
-from distlog.raft import messages
-from distlog.server.consume import structured_response
-from distlog.server.produce import parse_request
-from distlog.server.requests import check_topic, parse
+from distlog.records.block import Block
+from distlog.server.grpc.consume import structured_response
+from distlog.server.grpc.produce import parse_request
+from distlog.server.grpc.requests import check_topic, parse
 from distlog.state.commands import decode_entry
 from distlog.state.configuration import (
     Configuration,
     decode_configuration_entry,
     encode_configuration_entry,
 )
-from distlog.tracing.recording import tracer_of
-from distlog.tracing.spans import SpanKind
 from tests.fuzz.mutations import ROWS, reframed
 from tests.fuzz.parsers.files import GOLDEN, crc
 from tests.fuzz.parsers.parser import (

@@ -5,8 +5,8 @@ from __future__ import annotations
 import struct
 from random import Random
 
-from distlog.block import Block
-from distlog.kafka_batches import BatchRefused, check_batch, records_of
+from distlog.records.block import Block
+from distlog.records.kafka import BatchRefused, check_batch, records_of
 from tests.fuzz.parsers.parser import Parser, changed_bytes
 from tests.kafka_codec.batches import ENCODERS, Given, encoded, sealed
 from tests.kafka_codec.readers import READERS, seen, stored

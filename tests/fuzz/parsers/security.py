@@ -13,18 +13,18 @@ from typing import Any
 
 import h11
 
-from distlog.cli.acl import read_rules
+from distlog.base.runtime import SystemClock
+from distlog.cli.admin.acl import read_rules
 from distlog.errors import ConfigurationInvalid, EntryCorrupt, EntryUnknown
-from distlog.monitoring.http import HttpLimits, HttpServer, _HttpConnection, text_page
-from distlog.runtime import SystemClock
 from distlog.security.certificates import CLIENT, SERVER, TlsPaths, names_in, read_identity
-from distlog.security.deciding import MODEL
+from distlog.security.enforcer import MODEL
 from distlog.security.files import FileContent, FileStamp
 from distlog.security.issue import Authority
 from distlog.security.peer_name import peer_name_problem
 from distlog.security.policy import Action, Permission, Policy, RoleMembership, Rule
 from distlog.security.policy_file import PolicyFile
 from distlog.security.subject import is_subject, subject_of
+from distlog.server.http.listener import HttpLimits, HttpServer, _HttpConnection, text_page
 from distlog.state.access import decode_change, encode_change
 from distlog.state.commands import ChangePolicy, decode_entry
 from distlog.state.machine import check_change

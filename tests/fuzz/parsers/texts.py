@@ -9,12 +9,13 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from distlog.addresses import host_and_port
-from distlog.cli import arguments, topic, units
-from distlog.config.key_files import read_gossip_key, read_secret
-from distlog.config.load import load
-from distlog.config.table import SETTINGS
+from distlog.base.addresses import host_and_port
+from distlog.cli.admin import topic
+from distlog.cli.console import arguments, units
 from distlog.errors import ConfigurationInvalid
+from distlog.node.config.load import load
+from distlog.node.config.table import SETTINGS
+from distlog.security.key_files import read_gossip_key, read_secret
 from tests.fuzz.parsers.parser import Parser, any_value, changed_bytes, text_field
 
 # Of each kind of setting, something that it takes.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from distlog.storage.disk import Disk, DiskFile, Octets
+from distlog.base.disk import Disk, DiskFile, Octets
 from tests.storage.simulated_disk import SimulatedDisk
 
 Matches = Callable[[str], bool]

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from typing import NamedTuple
 
-from distlog.block import ATTRIBUTE_KAFKA, PREFIX, Block, kafka_offset_count
+from distlog.base.disk import Disk
 from distlog.errors import DistlogError
-from distlog.storage.disk import Disk
+from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX, Block, kafka_offset_count
 from distlog.storage.log import Log, LogMark, SegmentLimits
 from distlog.storage.segment_files import TABLE
 from tests.kafka_batches import kafka_block

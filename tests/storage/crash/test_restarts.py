@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from distlog.block import Block
 from distlog.errors import DataDirectoryUnusable, DiskFailed
+from distlog.records.block import Block
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.segment_files import TABLE, segment_path

@@ -1,0 +1,8 @@
+"""Small tools that every other package may use, and the interfaces to the machine.
+
+    runtime, disk, programs   clock, threads, network, files and child processes, each with its real implementation
+    reserve, kernel_sync      disk space for emergencies; syncs that need no thread
+    tracing, histogram        spans and distributions
+
+All other code reaches the machine through these interfaces, so the simulation can replace them.
+"""

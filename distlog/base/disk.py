@@ -1,0 +1,575 @@
+"""The only module that opens, maps, reserves, syncs, renames or removes files.
+
+`Disk` is the port.  `RealDisk` is the machine's file system, and `ReservedDisk` repeats operations that found no space or no file
+descriptor, with what the node keeps for them.  Everything that stores bytes takes a `Disk`, so tests and the simulation run the
+product's own code on a disk that loses unsynced data.  Paths are strings, absolute or relative to the process, joined with "/".
+
+Every call may raise StorageFull when there is no space, DescriptorsExhausted when the process may open no more files (both leave
+existing files unchanged), and DiskFailed for any other refusal of the operating system.  A failed `sync` raises DiskFailed and must
+stop the process: afterwards the page cache no longer says what the disk holds.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import mmap
+import os
+import resource
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from distlog.errors import (
+    DataDirectoryInUse,
+    DescriptorsExhausted,
+    DiskFailed,
+    DistlogError,
+    StorageFull,
+)
+
+if TYPE_CHECKING:
+    from distlog.base.reserve import Reserve, SpareDescriptors
+
+Octets = bytes | bytearray | memoryview
+Result = TypeVar("Result")
+# The most buffers that one pwritev takes (IOV_MAX on Linux).
+PARTS_MAX = 1024
+# What to do about a failing disk.  The text follows the message of the system.
+REMEDIES = {
+    errno.EIO: "the disk below fails; see dmesg, replace or repair it and check the file system",
+    errno.EROFS: "see dmesg for why; check the file system and remount it to be written",
+}
+SYNC_REMEDY = "what was written may be lost; see dmesg, and check the disk and its file system"
+# File systems report various errors for a failing disk, even a lack of memory.
+WRITE_REMEDY = "see dmesg, and check the disk and its file system"
+WRITING = ("write", "reserve", "truncate")
+# File systems allocate space in blocks of this size.
+BLOCK_SIZE = 4096
+# A new name may need this much: the directory grows by a block.
+NAME_SIZE = BLOCK_SIZE
+# How file systems say that they do not have a call.
+UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
+# Bytes that `rewrite` copies at once.
+CHUNK_SIZE = 1 << 20
+
+
+class DiskMap(Protocol):
+    """A shared memory map of a file: writes to it change the file."""
+
+    def view(self) -> memoryview:
+        """Return the mapped bytes, writable if the map is.  Release every view before `close`."""
+
+    def close(self) -> None:
+        """End the map.  Written bytes are durable only after the file's `sync`."""
+
+
+class DiskFile(Protocol):
+    """An open file."""
+
+    path: str
+
+    def size(self) -> int:
+        """Return the file's size in bytes."""
+
+    def read_at(self, position: int, size: int) -> bytes:
+        """Return up to `size` bytes from `position`; fewer only at the end of the file."""
+
+    def read_into(self, position: int, buffer: memoryview) -> int:
+        """Fill `buffer` from `position`.  Return the number of bytes, which is smaller only at the end of the file."""
+
+    def write_at(self, position: int, parts: Sequence[Octets]) -> None:
+        """Write all of `parts`, one after the other, from `position`; the file grows as needed."""
+
+    def reserve(self, size: int, wanted: int = 0) -> int:
+        """Allocate the bytes [0, size), and [0, wanted) if there is enough space.  A smaller file grows with zeros.
+
+        Returns the file's size, at least `size`.  Raises StorageFull, and then the file is unchanged.
+        """
+
+    def allocated(self) -> int:
+        """Return the bytes that the file system has allocated: fewer than the size if the file has holes."""
+
+    def truncate(self, size: int) -> None:
+        """Set the file's size.  New bytes are zeros."""
+
+    def sync(self) -> None:
+        """Make the file's bytes and size durable (fdatasync).  Blocks: call it in a worker when an event loop runs."""
+
+    def descriptor(self) -> int | None:
+        """Return the file descriptor, for a sync without a thread; None if `sync` is the only way."""
+
+    def map(self, size: int, *, writable: bool) -> DiskMap:
+        """Map bytes [0, size), which must exist."""
+
+    def close(self) -> None:
+        """Close.  Maps stay valid."""
+
+
+class DiskLock(Protocol):
+    """An exclusive lock on a file, which ends with `release` or with the process."""
+
+    def release(self) -> None:
+        """Release the lock."""
+
+
+class Disk(Protocol):
+    """A file system."""
+
+    def open(self, path: str, *, create: bool = False, writable: bool = True) -> DiskFile:
+        """Open a file.  With `create` the file must not exist yet, and its name is durable after `sync_directory`."""
+
+    def exists(self, path: str) -> bool:
+        """Tell whether a file or directory has this name."""
+
+    def is_directory(self, path: str) -> bool:
+        """Tell whether `path` is a directory."""
+
+    def list_directory(self, path: str) -> list[str]:
+        """Return the names in a directory, sorted."""
+
+    def make_directory(self, path: str, *, durable: bool = True) -> None:
+        """Create a directory and its missing parents, and make them durable.
+
+        durable: if False, the directory itself is durable only after `sync_directory` of its parent.
+        """
+
+    def rename(self, old: str, new: str) -> None:
+        """Rename a file, replacing any file with the new name.  Durable after `sync_directory` of both parents."""
+
+    def link(self, path: str, new: str) -> None:
+        """Give a file a second name, which must not exist yet.  Durable after `sync_directory` of its parent."""
+
+    def remove(self, path: str) -> None:
+        """Remove a file or an empty directory.  Durable after `sync_directory` of the parent."""
+
+    def sync_directory(self, path: str) -> None:
+        """Make the names in a directory durable.  Blocks."""
+
+    def drop_cache(self, path: str) -> None:
+        """Drop a durable file from the page cache, because it will not be read soon.  Only a hint."""
+
+    def lock(self, path: str) -> DiskLock:
+        """Take the exclusive lock on a file, which is created if missing.  Raises DataDirectoryInUse if another process has it."""
+
+    def free_space(self, path: str) -> int:
+        """Return the bytes that this process may still write to the file system of `path`."""
+
+    def open_max(self) -> int:
+        """Return how many descriptors this process may have, for files, maps and connections together."""
+
+
+class RealDisk:
+    """The machine's file system."""
+
+    def open(self, path: str, *, create: bool = False, writable: bool = True) -> RealFile:
+        flags = (os.O_RDWR if writable or create else os.O_RDONLY) | os.O_CLOEXEC
+        if create:
+            flags |= os.O_CREAT | os.O_EXCL
+        try:
+            return RealFile(path, os.open(path, flags, 0o640))
+        except OSError as error:
+            raise _refusal("open", path, error) from error
+
+    def exists(self, path: str) -> bool:
+        return os.path.lexists(path)
+
+    def is_directory(self, path: str) -> bool:
+        return os.path.isdir(path)
+
+    def list_directory(self, path: str) -> list[str]:
+        try:
+            return sorted(os.listdir(path))
+        except OSError as error:
+            raise _refusal("list", path, error) from error
+
+    def make_directory(self, path: str, *, durable: bool = True) -> None:
+        if os.path.isdir(path):
+            return
+        parent = os.path.dirname(path.rstrip("/")) or "."
+        self.make_directory(parent)
+        try:
+            os.mkdir(path, 0o750)
+        except OSError as error:
+            # Another node that starts at this moment may have created the same parent, perhaps without a sync yet.
+            if not os.path.isdir(path):
+                raise _refusal("make directory", path, error) from error
+        if durable:
+            self.sync_directory(parent)
+
+    def rename(self, old: str, new: str) -> None:
+        try:
+            os.replace(old, new)
+        except OSError as error:
+            raise _refusal("rename", old, error) from error
+
+    def link(self, path: str, new: str) -> None:
+        try:
+            os.link(path, new)
+        except OSError as error:
+            raise _refusal("link", path, error) from error
+
+    def remove(self, path: str) -> None:
+        try:
+            if os.path.isdir(path):
+                os.rmdir(path)
+            else:
+                os.unlink(path)
+        except OSError as error:
+            raise _refusal("remove", path, error) from error
+
+    def sync_directory(self, path: str) -> None:
+        try:
+            descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        except OSError as error:
+            raise _refusal("sync directory", path, error) from error
+        try:
+            _sync_fully(descriptor)
+        except OSError as error:
+            raise _failure("sync directory", path, error) from error
+        finally:
+            os.close(descriptor)
+
+    def drop_cache(self, path: str) -> None:
+        if hasattr(os, "posix_fadvise"):
+            file = self.open(path, writable=False)
+            try:
+                os.posix_fadvise(file.descriptor(), 0, 0, os.POSIX_FADV_DONTNEED)
+            finally:
+                file.close()
+
+    def lock(self, path: str) -> RealLock:
+        try:
+            try:
+                descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
+            except OSError as error:
+                if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
+                    raise
+                # An inspecting process may have no permission to write.  On a local file system flock needs none.
+                descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        except OSError as error:
+            raise _refusal("lock", path, error) from error
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            os.close(descriptor)
+            if isinstance(error, BlockingIOError):
+                raise DataDirectoryInUse(path=path) from error
+            raise _refusal("lock", path, error) from error
+        return RealLock(descriptor)
+
+    def free_space(self, path: str) -> int:
+        try:
+            status = os.statvfs(path)
+        except OSError as error:
+            raise _refusal("measure", path, error) from error
+        return status.f_bavail * status.f_frsize
+
+    def open_max(self) -> int:
+        return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+class RealFile:
+    """A file descriptor."""
+
+    def __init__(self, path: str, descriptor: int) -> None:
+        self.path = path
+        self._descriptor = descriptor
+
+    def size(self) -> int:
+        try:
+            return os.fstat(self._descriptor).st_size
+        except OSError as error:
+            raise _refusal("measure", self.path, error) from error
+
+    def read_at(self, position: int, size: int) -> bytes:
+        try:
+            data = os.pread(self._descriptor, size, position)
+            if len(data) == size or not data:
+                return data
+            # A short read is the end of the file, or the 2 GiB that Linux reads at most at once.
+            parts = [data]
+            done = len(data)
+            while done < size and (
+                data := os.pread(self._descriptor, size - done, position + done)
+            ):
+                parts.append(data)
+                done += len(data)
+            return b"".join(parts)
+        except OSError as error:
+            raise _refusal("read", self.path, error) from error
+
+    def read_into(self, position: int, buffer: memoryview) -> int:
+        try:
+            done = os.preadv(self._descriptor, [buffer], position)
+            while 0 < done < len(buffer):
+                more = os.preadv(self._descriptor, [buffer[done:]], position + done)
+                if not more:
+                    break
+                done += more
+        except OSError as error:
+            raise _refusal("read", self.path, error) from error
+        return done
+
+    def write_at(self, position: int, parts: Sequence[Octets]) -> None:
+        try:
+            if len(parts) == 1:
+                # Most writes have one part and need no list.
+                written = os.pwrite(self._descriptor, parts[0], position)
+                if written < len(parts[0]):
+                    self._write_rest(position + written, bytes(parts[0][written:]))
+                return
+            for first in range(0, len(parts), PARTS_MAX):
+                some = parts[first : first + PARTS_MAX]
+                size = sum(map(len, some))
+                written = os.pwritev(self._descriptor, some, position)
+                if written < size:
+                    self._write_rest(position + written, b"".join(some)[written:])
+                position += size
+        except OSError as error:
+            raise _refusal("write", self.path, error) from error
+
+    def _write_rest(self, position: int, data: bytes) -> None:
+        # A signal, a nearly full disk or a very large write may cut a write short.  The next write tells which it was.
+        rest = memoryview(data)
+        while rest:
+            written = os.pwrite(self._descriptor, rest, position)
+            position += written
+            rest = rest[written:]
+
+    def reserve(self, size: int, wanted: int = 0) -> int:
+        before = self.size()
+        if wanted > size:
+            try:
+                self._allocate(before, wanted)
+                return max(before, wanted)
+            except StorageFull:
+                # A nearly full disk may still have `size` bytes.
+                pass
+        self._allocate(before, size)
+        return max(before, size)
+
+    def _allocate(self, before: int, size: int) -> None:
+        try:
+            if hasattr(os, "posix_fallocate"):
+                os.posix_fallocate(self._descriptor, 0, size)
+                return
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:
+                # A refused reservation may have grown the file by the remaining space.
+                self.truncate(before)
+                raise _refusal("reserve", self.path, error) from error
+        # macOS and some file systems cannot allocate, and not every C library writes zeros instead.  `Reserve` detects this.
+        self.truncate(max(before, size))
+
+    def allocated(self) -> int:
+        try:
+            return os.fstat(self._descriptor).st_blocks * 512
+        except OSError as error:
+            raise _refusal("measure", self.path, error) from error
+
+    def truncate(self, size: int) -> None:
+        try:
+            os.ftruncate(self._descriptor, size)
+        except OSError as error:
+            raise _refusal("truncate", self.path, error) from error
+
+    def sync(self) -> None:
+        try:
+            if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+                os.fdatasync(self._descriptor)
+            else:
+                _sync_fully(self._descriptor)
+        except OSError as error:
+            # A lack of space is a failure here too, since earlier writes may be lost.
+            raise sync_failure(self.path, error) from error
+
+    def descriptor(self) -> int:
+        return self._descriptor
+
+    def map(self, size: int, *, writable: bool) -> RealMap:
+        assert 0 < size <= self.size(), "bytes beyond the end of a file cannot be touched"
+        access = mmap.ACCESS_WRITE if writable else mmap.ACCESS_READ
+        try:
+            return RealMap(mmap.mmap(self._descriptor, size, access=access))
+        except OSError as error:
+            raise _refusal("map", self.path, error) from error
+
+    def close(self) -> None:
+        os.close(self._descriptor)
+
+
+class RealMap:
+    """A mapping of the operating system."""
+
+    def __init__(self, memory: mmap.mmap) -> None:
+        self._memory = memory
+
+    def view(self) -> memoryview:
+        return memoryview(self._memory)
+
+    def close(self) -> None:
+        self._memory.close()
+
+
+class RealLock:
+    """A flock, which the kernel also drops when the process dies."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+
+    def release(self) -> None:
+        # A forked process has the descriptor too, and would keep the lock.
+        fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+        os.close(self._descriptor)
+
+
+class ReservedDisk:
+    """A disk that keeps promises: it frees reserved space or a spare descriptor for an operation that was refused, and repeats it.
+
+    Any thread may use it.
+    """
+
+    def __init__(
+        self, disk: Disk, reserve: Reserve | None = None, spares: SpareDescriptors | None = None
+    ) -> None:
+        self._disk = disk
+        self.reserve = reserve
+        self._spares = spares
+        # These operations need neither space nor a descriptor.
+        self.exists, self.is_directory = disk.exists, disk.is_directory
+        self.remove, self.free_space, self.open_max = disk.remove, disk.free_space, disk.open_max
+
+    def with_room(self, operation: Callable[[], Result], size: int = 0) -> Result:
+        """Run an operation that needs `size` bytes and perhaps a descriptor; repeat it while the reserve can free something for it.
+
+        Raises StorageFull if the whole reserve could not pay for the operation, and DescriptorsExhausted if no spare is left.
+        """
+        needed, closed_idle = size, False
+        while True:
+            try:
+                return operation()
+            except StorageFull:
+                # An operation that cannot succeed must not use up the reserve: a large checkpoint, say, would take the space for applying.
+                reserve = self.reserve
+                if reserve is None or not size or not reserve.pays_for(needed):
+                    raise
+                if not reserve.give_up(size):
+                    raise
+                # The file system's bookkeeping, or another program, took some of it.
+                size *= 2
+            except DescriptorsExhausted:
+                if self._spares is None:
+                    raise
+                if not closed_idle:
+                    self._spares.close_idle()
+                    closed_idle = True
+                # Another thread may have taken the last descriptor, or a lowered limit has made it useless.
+                elif not self._spares.give_up():
+                    raise
+
+    def open(self, path: str, *, create: bool = False, writable: bool = True) -> DiskFile:
+        size = NAME_SIZE if create or writable else 0
+        file = self.with_room(lambda: self._disk.open(path, create=create, writable=writable), size)
+        return _ReservedFile(self, file)
+
+    def list_directory(self, path: str) -> list[str]:
+        return self.with_room(lambda: self._disk.list_directory(path))
+
+    def make_directory(self, path: str, *, durable: bool = True) -> None:
+        self.with_room(lambda: self._disk.make_directory(path, durable=durable), NAME_SIZE)
+
+    def rename(self, old: str, new: str) -> None:
+        self.with_room(lambda: self._disk.rename(old, new), NAME_SIZE)
+
+    def link(self, path: str, new: str) -> None:
+        self.with_room(lambda: self._disk.link(path, new), NAME_SIZE)
+
+    def sync_directory(self, path: str) -> None:
+        self.with_room(lambda: self._disk.sync_directory(path))
+
+    def drop_cache(self, path: str) -> None:
+        self.with_room(lambda: self._disk.drop_cache(path))
+
+    def lock(self, path: str) -> DiskLock:
+        return self.with_room(lambda: self._disk.lock(path))
+
+
+class _ReservedFile:
+    """An open file of a `ReservedDisk`."""
+
+    def __init__(self, disk: ReservedDisk, file: DiskFile) -> None:
+        self.path = file.path
+        self._disk = disk
+        self._file = file
+        # These operations need neither space nor a descriptor.
+        self.size, self.allocated, self.descriptor = file.size, file.allocated, file.descriptor
+        self.read_at, self.read_into = file.read_at, file.read_into
+        self.truncate, self.sync, self.close = file.truncate, file.sync, file.close
+
+    def write_at(self, position: int, parts: Sequence[Octets]) -> None:
+        try:
+            self._file.write_at(position, parts)
+        except StorageFull:
+            size = sum(map(len, parts))
+            self._disk.with_room(lambda: self._file.write_at(position, parts), size)
+
+    def reserve(self, size: int, wanted: int = 0) -> int:
+        reserve = self._disk.reserve
+        if reserve is not None and not reserve.is_whole:
+            # Freed reserve space is for what is needed, not for what would be convenient.
+            wanted = 0
+        needed = max(0, size - self._file.size())
+        return self._disk.with_room(lambda: self._file.reserve(size, wanted), needed)
+
+    def map(self, size: int, *, writable: bool) -> DiskMap:
+        # A map needs its own descriptor.
+        return self._disk.with_room(lambda: self._file.map(size, writable=writable))
+
+
+def _sync_fully(descriptor: int) -> None:
+    """Make a file or directory durable.  On macOS, fsync leaves the data in the drive's cache, and only F_FULLFSYNC flushes that."""
+    if hasattr(fcntl, "F_FULLFSYNC"):
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            # After a real failure, a second sync could succeed without writing anything.
+            if error.errno not in UNSUPPORTED:
+                raise
+    os.fsync(descriptor)
+
+
+def _refusal(operation: str, path: str, error: OSError) -> DistlogError:
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return StorageFull(path=path)
+    if error.errno in (errno.EMFILE, errno.ENFILE):
+        return DescriptorsExhausted(path=path)
+    return _failure(operation, path, error)
+
+
+def sync_failure(path: str, error: OSError) -> DiskFailed:
+    """Return the error of a failed sync of the file `path`.  It must stop the process."""
+    return _failure("sync", path, error)
+
+
+def _failure(operation: str, path: str, error: OSError) -> DiskFailed:
+    problem = error.strerror or str(error)
+    remedy = REMEDIES.get(error.errno or 0, "")
+    if not remedy and operation.startswith("sync"):
+        remedy = SYNC_REMEDY
+    elif not remedy and operation in WRITING:
+        remedy = WRITE_REMEDY
+    return DiskFailed(path, operation, f"{problem}: {remedy}" if remedy else problem)
+
+
+def rewrite(file: DiskFile, position: int, end: int) -> None:
+    """Write the bytes [position, end) of a file again, unchanged, so that the next sync really writes them.  Blocks; the caller syncs.
+
+    Bytes that a process finds after a restart may be in the page cache only.  If an earlier sync of them failed, the kernel considers
+    those pages clean, and another sync succeeds without writing them.  Writing them again makes them dirty.
+    """
+    end = min(end, file.size())
+    while position < end:
+        data = file.read_at(position, min(CHUNK_SIZE, end - position))
+        file.write_at(position, [data])
+        position += len(data)

@@ -1,0 +1,233 @@
+"""Reserves disk space and file descriptors, so that a node can apply the entries that it has acknowledged.
+
+Committed entries must be applied, and received entries must be journaled, even after something else has filled the disk or used up
+the descriptors.  A node therefore makes promises only while its reserve is whole, and no more of them than the reserve can pay for.
+`ReservedDisk` (disk.py) repeats an operation that was refused, after it has taken from here:
+
+- `Reserve` is the file `reserve`, which shrinks by the space that a write needs.
+- `SpareDescriptors` are descriptors on a file that exists anyway.  First the idle files of sealed segments are closed, then a spare.
+
+Some file systems allocate no space before a file is written; ZFS is one.  There the reserve stands for free space, for which other
+programs compete.  `Reserve` detects this and counts only the space that is free.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from queue import SimpleQueue
+
+from distlog.base.disk import BLOCK_SIZE, Disk, DiskFile
+from distlog.errors import DescriptorsExhausted, DiskFailed, DistlogError, StorageFull
+
+
+class Reserve:
+    """The file `reserve` of one data directory.  Its size is the state, and one thread at a time changes it.
+
+    With `spares` it reports them too: a node that may open no more files must promise as little as one whose disk is full.
+    """
+
+    def __init__(
+        self, disk: Disk, path: str, size: int, spares: SpareDescriptors | None = None
+    ) -> None:
+        """Open or create the reserve, and fill it up to `size` bytes if there is space.  Blocks.
+
+        A full disk is no error: the reserve is then not whole.
+        """
+        self.spares = spares
+        self._disk = disk
+        self.path = path
+        # Bytes of a whole reserve.
+        self.size = size
+        self._directory = path.rpartition("/")[0] or "."
+        # A lock: holds one item while no thread changes the file.
+        self._turns: SimpleQueue[None] = SimpleQueue()
+        self._turns.put(None)
+        # False if this file system allocates no space before a file is written.
+        self.is_allocated = True
+        # As `look` found it last: the bytes left, 0 when no files can be opened to use them; and whether that is all of them.
+        self.held = 0
+        self.is_whole = False
+        self._file = _open(disk, path)
+        if self._file.size() > size:
+            self._file.truncate(size)
+        self._fill_holes()
+        self.restore()
+
+    def _fill_holes(self) -> None:
+        """Allocate every block of the file: a copied data directory may have holes in place of zeros."""
+        held = self._file.size()
+        if not held:
+            return
+        try:
+            self._file.reserve(held)
+        except StorageFull:
+            self._file.truncate(0)
+        self._check_allocation()
+
+    def _check_allocation(self) -> None:
+        """Detect whether the file system has allocated the space that was just reserved."""
+        self.is_allocated = self._file.allocated() >= self._file.size() // 2
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        """Wait until no other thread changes the file.
+
+        Callers read the size and then set it.  An outdated size would bring back, as a hole, space that another thread has freed.
+        """
+        turn = self._turns.get()
+        try:
+            yield turn
+        finally:
+            self._turns.put(turn)
+
+    def look(self) -> None:
+        """Set `held` and `is_whole`.  Call it before a promise: an operator may have emptied the file."""
+        held = self._file.size() if self.is_allocated else self._left()
+        self.held = 0 if self.spares is not None and self.spares.is_used_up else held
+        self.is_whole = self.held >= self.size
+
+    def _left(self) -> int:
+        held = self._file.size()
+        return held if self.is_allocated else max(0, min(held, self._unclaimed()))
+
+    def _unclaimed(self) -> int:
+        """Return the free space that can stand for the reserve.
+
+        The reserve's size is subtracted once more, because ZFS reports written data as used only seconds later.
+        """
+        return self._disk.free_space(self._directory) - self.size
+
+    @property
+    def _lacks_descriptors(self) -> bool:
+        return self.spares is not None and self.spares.is_used_up
+
+    def refusal(self) -> DistlogError:
+        """Return the error for a caller that wants a promise while the reserve is not whole."""
+        if self._lacks_descriptors:
+            return DescriptorsExhausted(path=self._directory)
+        return StorageFull(path=self.path)
+
+    def pays_for(self, size: int) -> bool:
+        """Tell whether the disk would have `size` free bytes without the reserve."""
+        held = self._file.size() if self.is_allocated else 0
+        return held + self._disk.free_space(self._directory) >= size
+
+    def give_up(self, size: int) -> bool:
+        """Free `size` bytes of the disk, or all that is left; return False if nothing was left."""
+        with self._turn():
+            held = self._file.size()
+            if not held:
+                return False
+            self._file.truncate(max(0, held - _whole_blocks(size)))
+            self.look()
+            return True
+
+    def restore(self) -> bool:
+        """Refill the reserve as far as the free space allows, and tell whether it is whole.  Blocks."""
+        with self._turn():
+            self._refill()
+            self.look()
+            return self._left() >= self.size
+
+    def _refill(self) -> None:
+        held = self._file.size()
+        # The margin keeps a nearly full node from making promises and running out of space again every second.
+        margin = self.size // 4
+        if not self.is_allocated:
+            self._file.truncate(max(0, min(self.size, self._unclaimed() - margin)))
+            return
+        target = min(self.size, held + self._disk.free_space(self._directory) - margin)
+        if target > held:
+            # A partial reserve is useful too: it pays for trims and for applying committed entries.
+            with suppress(StorageFull):
+                self._file.reserve(target)
+                self._check_allocation()
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def _open(disk: Disk, path: str) -> DiskFile:
+    if disk.exists(path):
+        return disk.open(path)
+    try:
+        return disk.open(path, create=True)
+    except StorageFull as error:
+        # Without a reserve a node can never promise anything.
+        raise DiskFailed(
+            path=path, operation="create", problem="No space left on the device"
+        ) from error
+
+
+def _whole_blocks(size: int) -> int:
+    return -(-size // BLOCK_SIZE) * BLOCK_SIZE
+
+
+class SpareDescriptors:
+    """Open descriptors that a node can close to make room below its limit.
+
+    Any thread may call `give_up`; `refresh` belongs to the thread of the event loop.
+    """
+
+    def __init__(self, disk: Disk, path: str, count: int) -> None:
+        """Hold `count` descriptors on the file `path`, or as many as the limit allows."""
+        self._disk = disk
+        self._path = path
+        self.count = count
+        # Threads share the list without a lock: each step is one list operation, which the interpreter does not interrupt.  The last
+        # item goes first, since it has the highest number, and a lowered limit invalidates the highest numbers first.
+        self._spares: list[DiskFile] = []
+        # Closes idle files; the owner of such files sets it.
+        self.close_idle: Callable[[], None] = lambda: None
+        self._take_back()
+
+    @property
+    def held(self) -> int:
+        return len(self._spares)
+
+    @property
+    def is_whole(self) -> bool:
+        return len(self._spares) >= self.count
+
+    @property
+    def is_used_up(self) -> bool:
+        """Tell whether fewer are left than one step of the node may need.  The node must then promise nothing new."""
+        return 3 * len(self._spares) < 2 * self.count
+
+    def give_up(self) -> bool:
+        """Close one spare; return False if none is left."""
+        try:
+            spare = self._spares.pop()
+        except IndexError:
+            return False
+        spare.close()
+        return True
+
+    def refresh(self) -> bool:
+        """Reopen spares as far as the limit allows, and tell whether all are there.
+
+        This also detects a lowered limit before anything depends on it: the last spare is closed and reopened, and spares that cannot be
+        reopened are dropped.
+        """
+        while self.give_up() and not self._take():
+            continue
+        if not self.is_whole:
+            self.close_idle()
+            self._take_back()
+        return self.is_whole
+
+    def close(self) -> None:
+        while self.give_up():
+            continue
+
+    def _take_back(self) -> None:
+        while len(self._spares) < self.count and self._take():
+            continue
+
+    def _take(self) -> bool:
+        try:
+            self._spares.append(self._disk.open(self._path, writable=False))
+        except DescriptorsExhausted:
+            return False
+        return True

@@ -1,0 +1,266 @@
+"""The ports for time, threads and the network, which the simulation replaces.
+
+Nothing else in distlog reads a clock, starts a thread or opens a connection to a peer.  `SystemClock`, `ThreadWorker` and `TcpNetwork` are
+the real ones; the simulation has substitutes on virtual time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import threading
+import time
+from collections.abc import Callable, Sequence
+from queue import SimpleQueue
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+from distlog.base.addresses import is_wildcard
+from distlog.base.disk import DiskFile
+from distlog.base.kernel_sync import KernelSync
+
+Result = TypeVar("Result")
+
+
+class Clock(Protocol):
+    """The clock of a node."""
+
+    def monotonic(self) -> float:
+        """Return monotonic seconds from an arbitrary start."""
+
+    def wall_ms(self) -> int:
+        """Return milliseconds since the Unix epoch, which may jump."""
+
+
+class SystemClock:
+    """The clock of the machine."""
+
+    # Read a dozen times for each record.
+    monotonic = staticmethod(time.monotonic)
+
+    def wall_ms(self) -> int:
+        return time.time_ns() // 1_000_000
+
+
+class Worker(Protocol):
+    """Runs blocking calls outside the event loop, one at a time and in order."""
+
+    def submit(self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
+        """Run `function(*args)`; the future has its result or its exception."""
+
+    def sync(self, file: DiskFile) -> asyncio.Future[None]:
+        """Sync `file` after all earlier calls have completed, like `file.sync`.
+
+        Later calls may run at the same time.  The file must stay open until the future is done.
+        """
+
+    def close(self) -> None:
+        """Wait for all calls, then stop.  Submit nothing afterwards."""
+
+
+class ThreadWorker:
+    """A worker with its own thread.  The kernel syncs files without the thread where it can.
+
+    concurrent.futures takes twice as long to pass a call to the thread and back, and every append needs that.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        # Number of calls whose future is not done.
+        self._unsettled_count = 0
+        # Created with the first sync, then never changes.
+        self._kernel: _KernelSyncs | None = None
+        # A daemon thread, so that a disk that never answers cannot keep the process from ending.
+        self._thread = threading.Thread(target=self._work, name=name, daemon=True)
+        self._thread.start()
+
+    def submit(self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Result] = loop.create_future()
+        self._unsettled_count += 1
+        self._jobs.put(_Job(loop, future, function, args))
+        return future
+
+    def sync(self, file: DiskFile) -> asyncio.Future[None]:
+        if self._unsettled_count == 0:
+            # No earlier call is running.
+            if self._kernel is None:
+                self._kernel = _KernelSyncs(asyncio.get_running_loop())
+            future = self._kernel.begin(file)
+            if future is not None:
+                return future
+        return self.submit(file.sync)
+
+    def close(self) -> None:
+        self._jobs.put(None)
+        self._thread.join()
+        if self._kernel is not None:
+            self._kernel.close()
+
+    def _work(self) -> None:
+        while (job := self._jobs.get()) is not None:
+            result, error = None, None
+            try:
+                result = job.function(*job.args)
+            except BaseException as raised:
+                error = raised
+            # If the loop is closed, nobody waits for the result.
+            with contextlib.suppress(RuntimeError):
+                job.loop.call_soon_threadsafe(self._finish, job.future, result, error)
+
+    def _finish(
+        self, future: asyncio.Future[Any], result: Any, error: BaseException | None
+    ) -> None:
+        self._unsettled_count -= 1
+        _settle(future, result, error)
+
+
+class _KernelSyncs:
+    """The futures of syncs by the kernel, on one event loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._futures: dict[int, asyncio.Future[None]] = {}
+        self._kernel = KernelSync.open()
+        if self._kernel is not None:
+            loop.add_reader(self._kernel.descriptor, self._finish)
+
+    def begin(self, file: DiskFile) -> asyncio.Future[None] | None:
+        """Start a sync; return None if the kernel cannot do it."""
+        if self._kernel is None:
+            return None
+        number = self._kernel.begin(file)
+        if number is None:
+            return None
+        future = self._futures[number] = self._loop.create_future()
+        return future
+
+    def _finish(self) -> None:
+        assert self._kernel is not None
+        for number, failure in self._kernel.finished():
+            _settle(self._futures.pop(number), None, failure)
+
+    def close(self) -> None:
+        """Wait for the running syncs.  Blocks."""
+        if self._kernel is not None:
+            self._loop.remove_reader(self._kernel.descriptor)
+            self._kernel.close()
+
+
+class _Job(NamedTuple):
+    loop: asyncio.AbstractEventLoop
+    future: asyncio.Future[Any]
+    function: Callable[..., Any]
+    args: tuple[Any, ...]
+
+
+def _settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
+    if future.done():
+        return
+    if error is None:
+        future.set_result(result)
+    else:
+        future.set_exception(error)
+
+
+class Network(Protocol):
+    """Stream connections between nodes."""
+
+    async def listen(
+        self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> asyncio.AbstractServer:
+        """Accept connections on `host`:`port`.  Raises OSError if the address is unavailable."""
+
+    async def connect(
+        self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> None:
+        """Open a connection; the protocol's `connection_made` gets its transport.  Raises OSError."""
+
+    def objection(self, transport: asyncio.BaseTransport, node_id: str | None) -> str | None:
+        """Return why the other end of `transport` cannot be the node `node_id`, or any node if that is None; None: no objection."""
+
+
+class TcpNetwork:
+    """Plain TCP, which identifies nobody."""
+
+    async def listen(
+        self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> asyncio.AbstractServer:
+        loop = asyncio.get_running_loop()
+        if is_wildcard(host):
+            return await loop.create_server(protocol_factory, sock=socket_for_everybody(port))
+        # Listen on one address, like the port for clients.
+        name = "127.0.0.1" if host == "localhost" else host
+        return await loop.create_server(protocol_factory, name, port)
+
+    async def connect(
+        self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> None:
+        await asyncio.get_running_loop().create_connection(protocol_factory, host, port)
+
+    def objection(self, transport: asyncio.BaseTransport, node_id: str | None) -> str | None:
+        return None
+
+
+def socket_for_everybody(port: int) -> socket.socket:
+    """Return a socket bound to all addresses of the machine, IPv4 and IPv6, like gRPC.  Raises OSError.
+
+    A pod may have addresses of only one family, while its settings name the other.
+    """
+    is_dual = socket.has_dualstack_ipv6()
+    bound = socket.socket(socket.AF_INET6 if is_dual else socket.AF_INET)
+    try:
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if is_dual:
+            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        bound.bind(("", port))
+    except OSError:
+        bound.close()
+        raise
+    return bound
+
+
+async def claim_address(host: str, port: int) -> socket.socket:
+    """Return a socket at an unused address, on which further sockets of this process may listen.  Raises OSError.
+
+    Close it when they listen: then they keep other processes from using the address.
+    """
+    if is_wildcard(host):
+        claim = socket_for_everybody(port)
+    else:
+        claim = await _socket_at("127.0.0.1" if host == "localhost" else host, port)
+    try:
+        # The kernel allows only one listening socket without SO_REUSEPORT, so this fails if the address is in use.  Share it afterwards.
+        claim.listen()
+        claim.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    except OSError:
+        claim.close()
+        raise
+    return claim
+
+
+async def _socket_at(name: str, port: int) -> socket.socket:
+    """Return a socket bound to the first usable address of a name.  Raises OSError."""
+    problem = OSError(f"{name!r} has no address")
+    for address in await resolve(name):
+        bound = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+        try:
+            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            bound.bind((address, port))
+        except OSError as error:
+            bound.close()
+            problem = error
+        else:
+            return bound
+    raise problem
+
+
+async def resolve(name: str) -> Sequence[str]:
+    """Return the IPv4 and IPv6 addresses of a name.  Raises OSError."""
+    loop = asyncio.get_running_loop()
+    try:
+        found = await loop.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+    except UnicodeError:
+        # A part of the name is empty or too long.
+        raise OSError(f"{name!r} is not a host name") from None
+    return list(dict.fromkeys(str(place[0]) for *_, place in found))

@@ -1,0 +1,198 @@
+"""Manage the rules of a cluster: who may do what with which topic and consumer group."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+from distlog.cli.console.arguments import add_action
+from distlog.cli.console.connecting import ActionResult, tell
+from distlog.errors import ConfigurationInvalid
+from distlog.security.policy_rows import parse_rows
+
+if TYPE_CHECKING:
+    from distlog.client import Client, Rule
+
+EXAMPLES = (
+    "distlog acl add admin administer '*'     # the first rule; from now on, everything without a rule is denied",
+    "distlog acl add alice produce,consume 'orders-*'",
+    "distlog acl add alice consume group:workers     # a consumer group; group:work* for several",
+    "distlog acl add bob --role writers       # bob may do what the role writers may do",
+    "distlog acl list > policy.csv            # to restore it: distlog acl add --file policy.csv",
+)
+FILE_SIZE_MAX = 1 << 20
+NO_POLICY = "there are no rules: everybody may do everything"
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    actions = parser.add_subparsers(dest="command", required=True, metavar="ACTION")
+    add = add_action(
+        actions,
+        "add",
+        "add rules; existing ones stay as they are",
+        EXAMPLES[1],
+        EXAMPLES[2],
+    )
+    _add_rules(add)
+    remove = add_action(
+        actions, "remove", "remove rules", "distlog acl remove alice produce 'orders-*'"
+    )
+    _add_rules(remove)
+    remove.add_argument(
+        "--open",
+        action="store_true",
+        help="also remove the last rules; then everybody may do everything",
+    )
+    add_action(
+        actions,
+        "list",
+        "show the rules in the format of a policy file",
+        "distlog acl list > policy.csv",
+    )
+
+
+def _add_rules(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "subject",
+        nargs="?",
+        metavar="SUBJECT",
+        help="a user or the subject of a certificate, a role, or * for everybody",
+    )
+    parser.add_argument(
+        "action",
+        nargs="?",
+        metavar="ACTION,...",
+        help="produce, consume, describe, create, administer, or * for all of them",
+    )
+    parser.add_argument(
+        "topic",
+        nargs="?",
+        metavar="TOPIC",
+        help=(
+            "a topic, or a prefix followed by *; group:NAME for a consumer group; topic:* for all topics; cluster:* for the "
+            "cluster; * for everything"
+        ),
+    )
+    parser.add_argument("--role", metavar="ROLE", help="give SUBJECT this role, instead of a rule")
+    parser.add_argument(
+        "--file",
+        metavar="FILE",
+        help=(
+            "read the rules from this file, or - for standard input. Its lines are `p, SUBJECT, TOPIC, ACTION` and `g, SUBJECT, "
+            "ROLE`"
+        ),
+    )
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="change the rules even if you can then no longer change them yourself",
+    )
+
+
+def run(namespace: argparse.Namespace) -> int:
+    # Check the arguments before calling the cluster.
+    namespace.rules = [] if namespace.command == "list" else rules_of(namespace)
+    asyncio.run(act(namespace))
+    return 0
+
+
+async def act(namespace: argparse.Namespace) -> None:
+    """Change or list the rules, and print the result."""
+    await tell(namespace, ACTIONS[namespace.command])
+
+
+async def add_rules(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    change = await client.change_policy(add=namespace.rules, force=namespace.force)
+    fields = {"added": change.added_count, "rules": change.rule_count}
+    return fields, f"added {change.added_count}; {state(change.rule_count)}"
+
+
+async def remove_rules(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    change = await client.change_policy(
+        remove=namespace.rules, may_open=namespace.open, force=namespace.force
+    )
+    fields = {"removed": change.removed_count, "rules": change.rule_count}
+    return fields, f"removed {change.removed_count}; {state(change.rule_count)}"
+
+
+def state(rule_count: int) -> str:
+    if not rule_count:
+        return NO_POLICY
+    return f"the policy has {rule_count} rule{'s' * (rule_count > 1)}"
+
+
+async def list_rules(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    rules = await client.policy()
+    return {"rules": [rule_fields(rule) for rule in rules]}, "\n".join(
+        [rule_line(rule) for rule in rules] or [f"# {NO_POLICY}"]
+    )
+
+
+ACTIONS: dict[str, Callable[[Client, argparse.Namespace], Awaitable[ActionResult]]] = {
+    "add": add_rules,
+    "remove": remove_rules,
+    "list": list_rules,
+}
+
+
+def rules_of(namespace: argparse.Namespace) -> list[Rule]:
+    """Return the rules that the arguments name.  Raises ConfigurationInvalid if they name none, or in two ways."""
+    from distlog.client import Rule
+
+    command = f"distlog acl {namespace.command}"
+    subject, action, topic = namespace.subject, namespace.action, namespace.topic
+    if namespace.file is not None:
+        if subject or namespace.role:
+            raise ConfigurationInvalid(command, "name one rule, or a --file with rules")
+        return read_rules(namespace.file)
+    if namespace.role is not None:
+        if not subject or action:
+            raise ConfigurationInvalid(command, "give only SUBJECT --role ROLE")
+        return [Rule(subject, role=namespace.role)]
+    if not (subject and action and topic):
+        raise ConfigurationInvalid(
+            command, "give SUBJECT ACTION TOPIC, SUBJECT --role ROLE, or --file FILE"
+        )
+    return [Rule(subject, topic, each) for each in action.split(",")]
+
+
+def read_rules(path: str) -> list[Rule]:
+    """Return the rules of a policy file.  Raises ConfigurationInvalid, OSError."""
+    from distlog.client import Rule
+
+    if path == "-":
+        data = sys.stdin.buffer.read(FILE_SIZE_MAX + 1)
+    else:
+        with open(path, "rb") as file:
+            data = file.read(FILE_SIZE_MAX + 1)
+    if len(data) > FILE_SIZE_MAX:
+        raise ConfigurationInvalid("--file", f"{path} is larger than {FILE_SIZE_MAX} bytes")
+    rules = []
+    for _, (kind, subject, *values) in parse_rows(data, "--file", path):
+        rules.append(Rule(subject, *values) if kind == "p" else Rule(subject, role=values[0]))
+    if not rules:
+        raise ConfigurationInvalid("--file", f"{path} has no rules")
+    return rules
+
+
+def rule_line(rule: Rule) -> str:
+    """Return a rule as a line of a policy file."""
+    if rule.role:
+        values = ["g", rule.subject, rule.role]
+    else:
+        values = ["p", rule.subject, rule.topic, rule.action]
+    quoted = [
+        '"' + value.replace('"', '""') + '"' if any(each in value for each in ',"#') else value
+        for value in values
+    ]
+    return ", ".join(quoted)
+
+
+def rule_fields(rule: Rule) -> dict[str, str]:
+    """Return what `--json` prints of a rule."""
+    if rule.role:
+        return {"subject": rule.subject, "role": rule.role}
+    return {"subject": rule.subject, "topic": rule.topic, "action": rule.action}

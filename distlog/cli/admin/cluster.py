@@ -1,0 +1,489 @@
+"""Show the nodes of a cluster, wait for a leader, add or remove members, or transfer leadership."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import dataclasses
+import json
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from distlog.cli.admin import leave, members, wait
+from distlog.cli.console import watching
+from distlog.cli.console.arguments import (
+    add_server_argument,
+    add_timeout_argument,
+    count,
+    server_addresses,
+)
+from distlog.cli.console.connecting import connected
+from distlog.cli.console.terminal import UNKNOWN, cell, printable, table
+from distlog.cli.console.units import size_text, time_text
+from distlog.cli.offline import rejoin
+from distlog.errors import DistlogError, MemberNotAdded, NoLeader, NotAuthenticated, NotAuthorized
+
+if TYPE_CHECKING:
+    from distlog.client import Client, Member, NodeStatus, Server
+
+EXAMPLES = (
+    "distlog cluster status",
+    "distlog cluster status --watch",
+)
+TIMEOUT_S = 5.0
+CHANGE_TIMEOUT_S = 60.0
+PAUSE_S = 0.2
+MIB = 1 << 20
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
+    status = actions.add_parser(
+        "status",
+        examples=(
+            "distlog cluster status",
+            "distlog cluster status --watch",
+        ),
+        help="show the role and the progress of every node",
+        description="Show the role and the progress of every node. Fails if there is no leader.",
+    )
+    add_server_argument(status)
+    status.add_argument("--json", action="store_true", help="print JSON")
+    watching.add_arguments(status)
+    shown = actions.add_parser(
+        "members",
+        examples=("distlog cluster members",),
+        help="show the members, and the nodes that discovery sees",
+        description=members.__doc__,
+    )
+    members.add_arguments(shown)
+    waiting = actions.add_parser(
+        "wait",
+        examples=("distlog cluster wait --timeout 30",),
+        help="wait until the nodes agree on a leader",
+        description="Wait until the nodes agree on a leader, then print the next commands.",
+    )
+    add_server_argument(waiting)
+    wait.add_arguments(waiting)
+    _add_changes(actions)
+    rejoining = actions.add_parser(
+        "rejoin",
+        examples=("distlog cluster rejoin --data-dir data/n2",),
+        help="turn the data directory of a stopped node into that of a new member",
+        description=rejoin.__doc__,
+    )
+    rejoin.add_arguments(rejoining)
+
+
+def _add_changes(actions: Any) -> None:
+    """Add the actions that change the members or the leader."""
+    adding = actions.add_parser(
+        "add",
+        examples=("distlog cluster add n4 --peer 10.0.0.4:8401",),
+        help="add a node that waits to join",
+        description=(
+            "Add a node that waits to join (distlog serve --join), and wait until it votes. A node whose --join names a member "
+            "that it can reach needs no command."
+        ),
+    )
+    add_server_argument(adding)
+    adding.add_argument("node_id", metavar="NODE_ID", help="the node's id")
+    adding.add_argument(
+        "--peer", metavar="HOST:PORT", required=True, help="the address of the node for other nodes"
+    )
+    add_timeout_argument(adding, CHANGE_TIMEOUT_S)
+    removing = actions.add_parser(
+        "remove",
+        examples=("distlog cluster remove n2",),
+        help="remove a running or stopped node",
+        description=(
+            "Remove a running or stopped node from the cluster. Its data directory cannot be used again; the node can come back "
+            "with an empty one. A leader transfers leadership first."
+        ),
+    )
+    add_server_argument(removing)
+    removing.add_argument("node_id", metavar="NODE_ID", help="the node's id")
+    removing.add_argument(
+        "--force",
+        action="store_true",
+        help="remove it even if the running voters are then no majority, so that no write succeeds",
+    )
+    add_timeout_argument(removing, CHANGE_TIMEOUT_S)
+    leaving = actions.add_parser(
+        "leave",
+        examples=("distlog cluster leave --server 10.0.0.4:8400",),
+        help="remove a running node from the cluster, and stop it",
+        description=leave.__doc__,
+    )
+    leave.add_arguments(leaving)
+    target = actions.add_parser(
+        "target",
+        examples=("distlog cluster target 3",),
+        help="set the target number of voters",
+        description=(
+            "Set the target number of voters. Further members are learners, and one of them replaces a voter that has failed for "
+            "--dead-after-s. With 0, every new member votes. This command removes nobody."
+        ),
+    )
+    add_server_argument(target)
+    target.add_argument("voter_count", type=count, metavar="N", help="0 to 32")
+    transfer = actions.add_parser(
+        "transfer-leadership",
+        examples=("distlog cluster transfer-leadership --to n2",),
+        help="make another node the leader",
+        description="Make another node the leader. This takes a moment, and no write fails meanwhile.",
+    )
+    add_server_argument(transfer)
+    transfer.add_argument(
+        "--to",
+        metavar="NODE_ID",
+        default="",
+        help="the new leader (default: the follower that is least behind)",
+    )
+
+
+def run(namespace: argparse.Namespace) -> int:
+    if namespace.action == "rejoin":
+        return rejoin.run(namespace)
+    if namespace.action == "wait":
+        return wait.run(namespace)
+    if namespace.action == "members":
+        return members.run(namespace)
+    if namespace.action == "leave":
+        return leave.run(namespace)
+    if namespace.action == "target":
+        asyncio.run(set_target(namespace))
+        print(
+            f"the target is {namespace.voter_count} voters"
+            if namespace.voter_count
+            else "every new member votes"
+        )
+        return 0
+    if namespace.action == "transfer-leadership":
+        print(f"{asyncio.run(transfer_leadership(namespace))} leads now")
+        return 0
+    if namespace.action == "add":
+        asyncio.run(add_member(namespace))
+        print(f"{namespace.node_id} is a voter now")
+        return 0
+    if namespace.action == "remove":
+        asyncio.run(remove_member(namespace))
+        print(
+            f"{namespace.node_id} is no longer a member. Next: stop it, and remove its data directory"
+        )
+        return 0
+    if namespace.watch is not None:
+        return watching.run(namespace, lambda: view(namespace))
+    nodes = asyncio.run(look(namespace))
+    leader = next((node["node_id"] for node in nodes if node["role"] == "leader"), None)
+    if namespace.json:
+        print(json.dumps({"leader": leader, "nodes": nodes}, indent=2))
+    else:
+        print(asyncio.run(shown(namespace, nodes)))
+    return 0 if leader else 1
+
+
+async def view(namespace: argparse.Namespace) -> str:
+    """Return the nodes of the cluster as text.  Raises Unreachable if no node answers."""
+    return await shown(namespace, await look(namespace))
+
+
+async def shown(namespace: argparse.Namespace, nodes: list[dict[str, Any]]) -> str:
+    """Return these nodes as text; if there are none, what the nodes at `--server` wait for."""
+    if nodes:
+        return as_text(nodes)
+    return "\n".join(["there is no cluster yet:", *await why_none(namespace)])
+
+
+def as_text(nodes: list[dict[str, Any]]) -> str:
+    """Return the nodes as text."""
+    leading = next((node for node in nodes if node["role"] == "leader"), None)
+    tables = [
+        table(node_columns(nodes), [node_cells(node, nodes) for node in nodes]),
+        table(HEALTH_COLUMNS, [health_cells(node) for node in nodes]),
+    ]
+    if leading and leading["planned"]:
+        tables.append(table(PLAN_COLUMNS, plan_rows(leading["planned"])))
+    if problems := problem_rows(nodes):
+        tables.append(table(PROBLEM_COLUMNS, problems))
+    if group_count := max((node["groups"] or 0 for node in nodes), default=0):
+        tables.append(f"consumer groups: {group_count} (distlog group list)")
+    # At the end, because there may be many groups.
+    tables.append(table(topic_columns(nodes), topic_rows(nodes)))
+    return "\n\n".join(tables)
+
+
+async def transfer_leadership(namespace: argparse.Namespace) -> str:
+    """Return the id of the new leader.  Raises LeadershipNotTransferred, NoLeader or Unreachable."""
+    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+        return await client.transfer_leadership(namespace.to)
+
+
+async def add_member(namespace: argparse.Namespace) -> None:
+    """Return when the node votes.  Raises MemberExists, or MembershipChangeRefused at the deadline."""
+    async with (
+        connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client,
+    ):
+        await client.add_member(namespace.node_id, namespace.peer)
+        deadline = asyncio.get_running_loop().time() + namespace.timeout
+        while True:
+            members = await client.members()
+            known = next((each for each in members if each.node_id == namespace.node_id), None)
+            if known is not None and known.is_voter:
+                return
+            if asyncio.get_running_loop().time() >= deadline:
+                said = (
+                    "it has not caught up yet: see its LAG in `distlog cluster status`"
+                    if known is not None
+                    else f"the leader cannot reach it at {namespace.peer}: check that it runs with --join and waits there"
+                )
+                raise MemberNotAdded(node_id=namespace.node_id, problem=said)
+            await asyncio.sleep(PAUSE_S)
+
+
+async def remove_member(namespace: argparse.Namespace) -> None:
+    """Return when the node is no longer a member.  Raises MemberNotFound, MembershipChangeRefused, LeadershipNotTransferred."""
+    async with connected(
+        namespace, timeout_s=namespace.timeout, first_contact_timeout_s=0
+    ) as client:
+        await client.remove_member(namespace.node_id, force=namespace.force)
+
+
+async def set_target(namespace: argparse.Namespace) -> None:
+    """Set the target number of voters.  Raises InvalidRequest, NoLeader, Unreachable."""
+    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+        await client.set_target(namespace.voter_count)
+
+
+async def look(namespace: argparse.Namespace) -> list[dict[str, Any]]:
+    """Return what `--json` prints of each node, by node id.
+
+    Raises Unreachable if no node answers, and NotAuthorized or NotAuthenticated if that is why no node shows its status.
+    """
+    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+        servers = await client.servers()
+        results = await asyncio.gather(*(status_of(client, server) for server in servers))
+    answers = [None if isinstance(each, DistlogError) else each for each in results]
+    denials = [each for each in results if isinstance(each, NotAuthorized | NotAuthenticated)]
+    if denials and not any(answers):
+        raise denials[0]
+    clusters = Counter(answer.cluster_id for answer in answers if answer and answer.cluster_id)
+    own = clusters.most_common(1)[0][0] if clusters else ""
+    # A member that lost its disk may have started a cluster of its own, and then reports that one.
+    statuses = [
+        None if answer and answer.cluster_id not in ("", own) else answer for answer in answers
+    ]
+    # Only the leader knows the progress of the others.
+    leading = next((status for status in statuses if status and status.role == "leader"), None)
+    members = {member.node_id: member for member in leading.members} if leading else {}
+    nodes = []
+    for server, result, status in zip(servers, results, statuses, strict=True):
+        member = members.get(server.node_id)
+        role, problem = (status.role, status.problem) if status else why_no_status(result, own)
+        nodes.append(
+            {
+                "node_id": server.node_id,
+                "address": server.address,
+                "role": role,
+                "votes": member.is_voter if member else None,
+                "peer_address": member.peer_address if member else None,
+                "connected": member.is_connected if member else server.is_connected,
+                "term": status.term if status else None,
+                "applied_index": status.applied_index if status else None,
+                "lag": member.lag if member else None,
+                "storage_full": status.is_storage_full if status else None,
+                "stall_max_ms": round(status.stall_max_ms, 1) if status else None,
+                "stall_count": status.stall_count if status else None,
+                "durability": status.durability if status else None,
+                "copy": copy_of(status),
+                "damaged": list(status.damaged) if status else None,
+                "version": status.version if status else None,
+                "level": status.level if status else None,
+                "level_max": level_max_of(server.node_id, status, member),
+                "groups": status.group_count if status else None,
+                "topics": topics_of(status),
+                "ready": status.is_ready if status and status.state else None,
+                "state": (status.state or None) if status else None,
+                "problem": problem,
+                "uptime_s": round(status.uptime_s, 1) if status and status.state else None,
+                "disk_free": status.disk_free if status else None,
+                "last_problems": [dataclasses.asdict(each) for each in status.last_problems]
+                if status
+                else [],
+                "target": status.target if status else None,
+                "planned": [dataclasses.asdict(each) for each in status.planned] if status else [],
+            }
+        )
+    return nodes
+
+
+def why_no_status(result: NodeStatus | DistlogError | None, cluster_id: str) -> tuple[str, str]:
+    """Return the role and the problem to show for a node that has not reported its status in the cluster `cluster_id`."""
+    if result is None:
+        return "unreachable", "it does not answer"
+    if isinstance(result, DistlogError):
+        return "unknown", str(result)
+    problem = f"it is in cluster {result.cluster_id}, the others in {cluster_id}: stop it, empty its data directory, start it with --join"
+    return "other cluster", problem
+
+
+async def why_none(namespace: argparse.Namespace) -> list[str]:
+    """Return one line for each node at `--server`: what it waits for."""
+    lines = []
+    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+        for address in server_addresses(namespace):
+            try:
+                status = await client.node_status(address)
+                lines.append(f"  {address} {status.node_id}: {status.problem or status.state}")
+            except DistlogError as error:
+                lines.append(f"  {address}: {error}")
+    return lines
+
+
+async def status_of(client: Client, server: Server) -> NodeStatus | DistlogError | None:
+    """Return the status of a node, or why it refuses to show it; None if it does not answer or its address is unknown."""
+    if not server.address:
+        return None
+    try:
+        return await client.node_status(server.address)
+    except (NotAuthorized, NotAuthenticated, NoLeader) as error:
+        # NoLeader: the node cannot check the permission yet.
+        return error
+    except DistlogError:
+        return None
+
+
+def topics_of(status: NodeStatus | None) -> dict[str, dict[str, int]]:
+    return {
+        topic.name: {"start_offset": topic.start_offset, "high_watermark": topic.high_watermark}
+        for topic in (status.topics if status else ())
+    }
+
+
+def level_max_of(node_id: str, status: NodeStatus | None, member: Member | None) -> int | None:
+    """Return the highest cluster level that a node's version supports, as the node or the leader reports it; None: unknown."""
+    if status is not None:
+        own = next((each for each in status.members if each.node_id == node_id), None)
+        # Older versions do not report it; they support only the first.
+        return (own.level_max if own else 0) or 1
+    return (member.level_max if member else 0) or None
+
+
+def copy_of(status: NodeStatus | None) -> dict[str, Any] | None:
+    """Return the progress of a node that copies the state of another one; None if it does not."""
+    copy = status.copy if status else None
+    return dataclasses.asdict(copy) if copy is not None else None
+
+
+# --- The table ---
+
+NODE_COLUMNS = (
+    *("NODE", "ROLE", "ADDRESS", "TERM", "APPLIED", "LAG", "CONNECTED", "LEVEL", "DISK", "COPY"),
+)
+DISK_WORDS = {True: "full", False: "ok", None: UNKNOWN}
+
+
+def shows_durability(nodes: Sequence[dict[str, Any]]) -> bool:
+    """Tell whether a node acknowledges entries that it has not synced.  The table shows only this case."""
+    return any(node["durability"] not in ("fsync", None) for node in nodes)
+
+
+def node_columns(nodes: Sequence[dict[str, Any]]) -> list[str]:
+    return [*NODE_COLUMNS, *(["DURABILITY"] if shows_durability(nodes) else [])]
+
+
+def node_cells(node: dict[str, Any], nodes: Sequence[dict[str, Any]]) -> list[str]:
+    """Return the cells of one of `nodes`."""
+    cells = [
+        node["node_id"],
+        node["role"],
+        node["address"] or UNKNOWN,
+        cell(node["term"]),
+        cell(node["applied_index"]),
+        cell(node["lag"]),
+        "yes" if node["connected"] else "no",
+        UNKNOWN if node["level"] is None else f"{node['level']} of {node['level_max']}",
+        "damaged" if node["damaged"] else DISK_WORDS[node["storage_full"]],
+        copy_cell(node["copy"]),
+    ]
+    return [*cells, node["durability"] or UNKNOWN] if shows_durability(nodes) else cells
+
+
+def copy_cell(copy: dict[str, Any] | None) -> str:
+    """Return the progress of a copy: how much of how much, from which node, and whether it waits."""
+    if copy is None:
+        return UNKNOWN
+    share = f"{copy['done_size'] / MIB:.1f} of {copy['size'] / MIB:.1f} MiB"
+    source = f" from {copy['source']}" if copy["source"] else ""
+    return f"{share}{source}{', waits' if copy['problem'] else ''}"
+
+
+PLAN_COLUMNS = ("MEMBER", "PLANNED", "BECAUSE", "WAITS FOR")
+
+
+def plan_rows(planned: Sequence[dict[str, str]]) -> list[list[str]]:
+    """Return the leader's next change of the members, and what it waits for."""
+    return [
+        [each["node_id"], each["change"], each["why"], each["waits_for"] or "nothing: it is next"]
+        for each in planned
+    ]
+
+
+def topic_columns(nodes: Sequence[dict[str, Any]]) -> list[str]:
+    return ["TOPIC", "START OFFSET", *(f"HIGH WATERMARK {node['node_id']}" for node in nodes)]
+
+
+def topic_rows(nodes: Sequence[dict[str, Any]]) -> list[list[str]]:
+    names = sorted({name for node in nodes for name in node["topics"]})
+    rows = []
+    for name in names:
+        ranges = [node["topics"].get(name) for node in nodes]
+        start = max(known["start_offset"] for known in ranges if known)
+        marks = [cell(known["high_watermark"] if known else None) for known in ranges]
+        rows.append([name, cell(start), *marks])
+    return rows
+
+
+# --- The health of nodes --------------------------------------------------------------------------
+
+
+HEALTH_COLUMNS = ("NODE", "READY", "STATE", "UPTIME", "VERSION", "DISK FREE", "WHY")
+PROBLEM_COLUMNS = ("LAST PROBLEMS", "NODE", "LEVEL", "WHAT")
+# For all nodes together.
+PROBLEM_COUNT_MAX = 5
+READY_WORDS = {True: "yes", False: "no", None: UNKNOWN}
+
+
+def health_cells(node: dict[str, Any]) -> list[str]:
+    """Return the cells of one node."""
+    free, uptime_s = node["disk_free"], node["uptime_s"]
+    return [
+        node["node_id"],
+        READY_WORDS[node["ready"]],
+        node["state"] or UNKNOWN,
+        UNKNOWN if uptime_s is None else uptime_text(int(uptime_s)),
+        node["version"] or UNKNOWN,
+        UNKNOWN if free is None else size_text(free),
+        printable(node["problem"]),
+    ]
+
+
+def uptime_text(seconds: int) -> str:
+    """Return the uptime of a node in its two largest units."""
+    minutes, hours, days = seconds // 60, seconds // 3600, seconds // 86400
+    if days:
+        return f"{days}d {hours % 24}h"
+    if hours:
+        return f"{hours}h {minutes % 60}m"
+    return f"{minutes}m {seconds % 60}s" if minutes else f"{seconds}s"
+
+
+def problem_rows(nodes: Sequence[dict[str, Any]]) -> list[list[str]]:
+    """Return the last warnings and errors of all nodes, the newest last."""
+    lines = [(line, node["node_id"]) for node in nodes for line in node["last_problems"]]
+    lines.sort(key=lambda each: int(each[0]["time_ms"]))
+    return [
+        [time_text(line["time_ms"]), node_id, line["level"], printable(line["text"])]
+        for line, node_id in lines[-PROBLEM_COUNT_MAX:]
+    ]

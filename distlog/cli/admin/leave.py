@@ -1,0 +1,54 @@
+"""Remove a running node from its cluster for good, and stop it. A leader transfers leadership first.
+
+The node's data directory cannot be used again; the node can come back with an empty one.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+
+from distlog.cli.console.arguments import (
+    add_login_arguments,
+    add_timeout_argument,
+    add_tls_arguments,
+    server_addresses,
+)
+from distlog.cli.console.connecting import connected
+from distlog.errors import ConfigurationInvalid
+
+EXAMPLES = ("distlog leave --server 10.0.0.4:8400",)
+TIMEOUT_S = 30.0
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--server",
+        metavar="HOST:PORT",
+        required=True,
+        help="client address of the node to remove",
+    )
+    add_tls_arguments(parser)
+    add_login_arguments(parser)
+    add_timeout_argument(
+        parser, TIMEOUT_S, "how long to wait; after that, the node is still a member"
+    )
+
+
+def run(namespace: argparse.Namespace) -> int:
+    node_id = asyncio.run(leave(namespace))
+    print(
+        f"{node_id} is no longer a member, and stops. Next: remove its data directory, which cannot be used again"
+    )
+    return 0
+
+
+async def leave(namespace: argparse.Namespace) -> str:
+    """Return the id of the node that has left.  Raises ConfigurationInvalid, and the errors of Client.leave."""
+    address, *others = server_addresses(namespace)
+    if others:
+        raise ConfigurationInvalid("--server", "must be one address, that of the node to remove")
+    async with connected(
+        namespace, timeout_s=namespace.timeout, first_contact_timeout_s=0
+    ) as client:
+        return await client.leave(address)

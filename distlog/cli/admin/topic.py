@@ -1,0 +1,472 @@
+"""Manage topics: list, create, describe, configure, trim and delete them."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import re
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from distlog.cli.console.arguments import PARTITION_MAX, add_action, add_partition_argument
+from distlog.cli.console.connecting import ActionResult, tell
+from distlog.cli.console.terminal import is_terminal, print_error, table, write_line
+from distlog.cli.console.units import (
+    ALL,
+    FOREVER,
+    MOMENT_WORDS,
+    is_offset,
+    kept_age_ms,
+    kept_size,
+    moment_ms,
+    retention_text,
+    searched_ms,
+    size,
+    size_text,
+    time_text,
+)
+from distlog.errors import ConfigurationInvalid, InvalidRequest, PartitionNotFound
+
+if TYPE_CHECKING:
+    from distlog.client import Client, PartitionRange, TopicRange
+
+EXAMPLES = (
+    "distlog topic create orders --partitions 8 --retention-age 7d",
+    "distlog topic list",
+)
+NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
+SEGMENT_SIZE_RANGE = range(4 << 10, (1 << 30) + 1)
+SEGMENT_RECORD_COUNT_RANGE = range(16, (16 << 20) + 1)
+# Instead of a size: the limit of the nodes.
+USUAL = "usual"
+# The flag of each changeable setting, by the client's name for it.
+SETTINGS = {
+    "retention_size": "--retention-size",
+    "retention_age_ms": "--retention-age",
+    "segment_size_max": "--segment-size",
+    "segment_record_count_max": "--segment-records",
+    "record_size_max": "--record-size-max",
+}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
+    add_action(
+        actions,
+        "list",
+        "show all topics with their offsets, size and retention",
+        "distlog topic list --json",
+    )
+    create = add_action(
+        actions,
+        "create",
+        "create an empty topic",
+        "distlog topic create orders",
+        "distlog topic create orders --partitions 8 --retention-size 10GiB --retention-age 7d",
+    )
+    _add_name(create)
+    _add_partitions(
+        create,
+        "number of partitions. Each keeps its own order; records with the same key go to the same partition (default 1)",
+    )
+    _add_limits(create, 0, ("64MiB", "1048576", "the limit of the nodes"))
+    _add_retention(create, 0, (ALL, FOREVER))
+    describe = add_action(actions, "describe", "show one topic", "distlog topic describe orders")
+    _add_name(describe, optional=True)
+    configure = add_action(
+        actions,
+        "configure",
+        "change the settings of a topic, or add partitions",
+        "distlog topic configure orders --retention-age 30d",
+    )
+    _add_name(configure)
+    _add_partitions(configure, "new number of partitions; it can only grow")
+    _add_limits(configure, None, ("unchanged",) * 3)
+    _add_retention(configure, None, ("unchanged", "unchanged"))
+    trim = add_action(
+        actions,
+        "trim",
+        "delete the first records of a topic",
+        "distlog topic trim orders --before 2026-01-01",
+    )
+    _add_name(trim)
+    add_partition_argument(trim, "the partition to trim (default: all; an offset needs one)")
+    trim.add_argument(
+        "--before",
+        required=True,
+        metavar="OFFSET|end|TIME",
+        help="the first offset to keep, or a time (2026-01-31T12:00:00Z): keep the records since then",
+    )
+    delete = add_action(
+        actions,
+        "delete",
+        "delete a topic with all its records",
+        "distlog topic delete orders --yes",
+    )
+    _add_name(delete)
+    delete.add_argument(
+        "--yes", action="store_true", help="do not ask; required without a terminal"
+    )
+
+
+def _add_name(parser: argparse.ArgumentParser, *, optional: bool = False) -> None:
+    if optional:
+        parser.add_argument(
+            "name",
+            type=topic_name,
+            nargs="?",
+            metavar="NAME",
+            help="the topic (default: default)",
+        )
+    else:
+        parser.add_argument("name", type=topic_name, metavar="NAME", help="the topic")
+
+
+def _add_partitions(parser: argparse.ArgumentParser, meaning: str) -> None:
+    parser.add_argument("--partitions", type=partition_count, metavar="N", help=meaning)
+
+
+def _add_limits(
+    parser: argparse.ArgumentParser, default: int | None, words: tuple[str, str, str]
+) -> None:
+    """words: the default of each setting."""
+    parser.add_argument(
+        "--segment-size",
+        type=segment_size,
+        metavar="BYTES",
+        default=default,
+        help=f"size of the records in one file, 4KiB to 1GiB (default: {words[0]}). Retention removes whole files",
+    )
+    parser.add_argument(
+        "--segment-records",
+        type=segment_record_count,
+        metavar="N",
+        default=default,
+        help=f"number of records in one file, 16 to 16777216 (default: {words[1]})",
+    )
+    parser.add_argument(
+        "--record-size-max",
+        type=record_size,
+        metavar=f"BYTES|{USUAL}",
+        default=default,
+        help=f"largest record, and largest batch of a Kafka client (default: {words[2]})",
+    )
+
+
+def _add_retention(
+    parser: argparse.ArgumentParser, default: int | None, words: tuple[str, str]
+) -> None:
+    """words: the defaults of size and age."""
+    parser.add_argument(
+        "--retention-size",
+        type=kept_size,
+        default=default,
+        metavar=f"BYTES|{ALL}",
+        help=f"keep at least this many bytes of the newest records (default: {words[0]})",
+    )
+    parser.add_argument(
+        "--retention-age",
+        type=kept_age_ms,
+        default=default,
+        metavar=f"AGE|{FOREVER}",
+        help=f"keep records at least this long: 7d, 12h, 30m, 90s (default: {words[1]})",
+    )
+
+
+def topic_name(text: str) -> str:
+    """Parse a topic's name."""
+    if not NAME.fullmatch(text) or text in (".", ".."):
+        allowed = "1 to 249 of A-Z a-z 0-9 . _ - and neither '.' nor '..'"
+        raise argparse.ArgumentTypeError(f"must be {allowed}, not {text!r}")
+    return text
+
+
+def segment_size(text: str) -> int:
+    value = size(text)
+    if value not in SEGMENT_SIZE_RANGE:
+        raise argparse.ArgumentTypeError(f"must be from 4KiB to 1GiB, not {text!r}")
+    return value
+
+
+def record_size(text: str) -> int:
+    """Parse the largest record of a topic; 0: the limit of the nodes."""
+    value = 0 if text == USUAL else size(text)
+    if value == 0 and text != USUAL:
+        raise argparse.ArgumentTypeError(f"must be 1 byte or more, or {USUAL}, not {text!r}")
+    return value
+
+
+def segment_record_count(text: str) -> int:
+    if not text.isdecimal() or int(text) not in SEGMENT_RECORD_COUNT_RANGE:
+        raise argparse.ArgumentTypeError(f"must be a number from 16 to 16777216, not {text!r}")
+    return int(text)
+
+
+def partition_count(text: str) -> int:
+    if not text.isdecimal() or len(text) > 9 or not 0 < int(text) <= PARTITION_MAX + 1:
+        problem = f"must be a number from 1 to {PARTITION_MAX + 1}, not {text!r}"
+        raise argparse.ArgumentTypeError(problem)
+    return int(text)
+
+
+def run(namespace: argparse.Namespace) -> int:
+    # Check the combination of arguments before calling the cluster.
+    if namespace.action == "configure":
+        if not namespace.partitions and not _changed_settings(namespace):
+            flags = ", ".join(SETTINGS.values())
+            problem = f"nothing to change: give --partitions, {flags}"
+            raise ConfigurationInvalid("distlog topic configure", problem)
+    elif namespace.action == "trim":
+        first_kept(namespace.before)
+    elif namespace.action == "delete" and not namespace.yes and not is_meant(namespace.name):
+        print_error(f"the name is different: {namespace.name!r} was not deleted")
+        return 1
+    asyncio.run(act(namespace))
+    return 0
+
+
+def _changed_settings(namespace: argparse.Namespace) -> dict[str, int]:
+    """Return the settings to change, by the client's names for them."""
+    values = {
+        name: getattr(namespace, flag[2:].replace("-", "_")) for name, flag in SETTINGS.items()
+    }
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def is_meant(name: str) -> bool:
+    """Ask a person to type the topic's name; tell whether it is right.  Raises ConfigurationInvalid without a terminal."""
+    if not is_terminal(sys.stdin) or not is_terminal(sys.stderr):
+        problem = "a deletion cannot be undone: give --yes, or run the command on a terminal"
+        raise ConfigurationInvalid("--yes", problem)
+    write_line(
+        sys.stderr, f"This deletes {name!r} with all its records. Type its name to continue:"
+    )
+    return sys.stdin.readline().rstrip("\n") == name
+
+
+async def act(namespace: argparse.Namespace) -> None:
+    """Run the action, and print its result."""
+    await tell(namespace, ACTIONS[namespace.action])
+
+
+async def list_topics(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    topics = await client.list_topics()
+    fields = {"topics": [topic_fields(topic) for topic in topics]}
+    rows = [LIST_COLUMNS, *map(list_cells, topics)]
+    if any(topic.others for topic in topics):
+        counts = ["PARTITIONS", *(str(len(topic.partitions)) for topic in topics)]
+        rows = [(name, count, *rest) for count, (name, *rest) in zip(counts, rows, strict=True)]
+    return fields, table(rows[0], rows[1:])
+
+
+async def create_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    await client.create_topic(
+        namespace.name,
+        partition_count=namespace.partitions or 1,
+        segment_size_max=namespace.segment_size,
+        segment_record_count_max=namespace.segment_records,
+        retention_size=namespace.retention_size,
+        retention_age_ms=namespace.retention_age,
+        record_size_max=namespace.record_size_max,
+    )
+    return await _described(client, namespace, f"created {namespace.name}")
+
+
+async def describe_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    topic = await client.describe_topic(namespace.name or "")
+    return topic_fields(topic), description(topic)
+
+
+async def configure_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    if changed := _changed_settings(namespace):
+        await client.configure_topic(namespace.name, **changed)
+    if namespace.partitions:
+        await _grow(client, namespace.name, namespace.partitions)
+    return await _described(client, namespace, f"configured {namespace.name}")
+
+
+async def _grow(client: Client, name: str, partition_count: int) -> None:
+    """Add partitions up to this number.  Raises InvalidRequest if the topic has more."""
+    found = len((await client.describe_topic(name)).partitions)
+    if found > partition_count:
+        problem = f"{name} has {found}, and the number can only grow: records would be lost"
+        raise InvalidRequest("--partitions", problem)
+    if found < partition_count:
+        await client.add_partitions(name, partition_count=partition_count)
+
+
+async def trim_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    before = first_kept(namespace.before)
+    topic = await client.describe_topic(namespace.name)
+    partitions = chosen(topic, namespace.partition)
+    if isinstance(before, int):
+        require_one(topic, partitions, "--before")
+    lines = []
+    for each in partitions:
+        start_offset = before if isinstance(before, int) else each.high_watermark
+        if isinstance(before, tuple):
+            position = await client.offset_for_time(
+                searched_ms(*before), topic=topic.name, partition=each.partition
+            )
+            start_offset = position.offset
+        start_offset = await client.trim_topic(
+            topic.name, start_offset=start_offset, partition=each.partition
+        )
+        lines.append((each.partition, start_offset))
+    if not topic.others:
+        fields = {"name": topic.name, "start_offset": start_offset}
+        return fields, f"{topic.name} now begins at offset {start_offset}"
+    trimmed = [{"partition": partition, "start_offset": offset} for partition, offset in lines]
+    return {"name": topic.name, "partitions": trimmed}, "\n".join(
+        f"partition {partition} of {topic.name} now begins at offset {offset}"
+        for partition, offset in lines
+    )
+
+
+def chosen(topic: TopicRange, partition: int | None) -> Sequence[PartitionRange]:
+    """Return the partition that `--partition` names, or all.  Raises PartitionNotFound."""
+    if partition is None:
+        return topic.partitions
+    if partition >= len(topic.partitions):
+        raise PartitionNotFound(topic.name, partition)
+    return topic.partitions[partition : partition + 1]
+
+
+def require_one(topic: TopicRange, partitions: Sequence[PartitionRange], flag: str) -> None:
+    """Raise InvalidRequest if `flag` gives an offset and the topic has several partitions."""
+    if len(partitions) > 1:
+        problem = f"{topic.name} has {len(partitions)} partitions with separate offsets: choose one with --partition"
+        raise InvalidRequest(flag, problem)
+
+
+async def delete_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    await client.delete_topic(namespace.name)
+    return {"name": namespace.name, "deleted": True}, f"deleted {namespace.name}"
+
+
+ACTIONS: dict[str, Callable[[Client, argparse.Namespace], Awaitable[ActionResult]]] = {
+    "list": list_topics,
+    "create": create_topic,
+    "describe": describe_topic,
+    "configure": configure_topic,
+    "trim": trim_topic,
+    "delete": delete_topic,
+}
+
+
+def first_kept(text: str) -> int | tuple[int] | None:
+    """Parse where a trimmed topic begins: an offset, (a time in milliseconds,), or None for the end."""
+    if text == "end":
+        return None
+    if is_offset(text):
+        return int(text)
+    timestamp_ms = moment_ms(text)
+    if timestamp_ms is None:
+        problem = f"must be an offset, end or {MOMENT_WORDS}, not {text!r}"
+        raise ConfigurationInvalid("--before", problem)
+    return (timestamp_ms,)
+
+
+async def _described(client: Client, namespace: argparse.Namespace, done: str) -> ActionResult:
+    topic = await client.describe_topic(namespace.name)
+    kept = retention_text(topic.retention_size, topic.retention_age_ms)
+    has = f"has {len(topic.partitions)} partitions and " if topic.others else ""
+    return topic_fields(topic), f"{done}; it {has}keeps {kept}"
+
+
+# --- The output ---
+
+LIST_COLUMNS = ("TOPIC", "START OFFSET", "HIGH WATERMARK", "SIZE", "LAST RECORD", "KEEPS")
+
+
+def list_cells(topic: TopicRange) -> Sequence[str]:
+    # `describe` shows the offsets, which belong to the partitions.
+    start, end = (str(topic.start_offset), str(topic.high_watermark)) if not topic.others else "--"
+    return (
+        topic.name,
+        start,
+        end,
+        size_text(topic.size),
+        show_last(*topic.partitions),
+        retention_text(topic.retention_size, topic.retention_age_ms),
+    )
+
+
+def description(topic: TopicRange) -> str:
+    """Return the description of a topic, one property per line."""
+    rows = [
+        ("topic", topic.name),
+        ("id", str(topic.topic_id)),
+        *(
+            [("partitions", str(len(topic.partitions)))]
+            if topic.others
+            else [
+                ("start offset", str(topic.start_offset)),
+                ("high watermark", str(topic.high_watermark)),
+            ]
+        ),
+        ("size", size_text(topic.size)),
+        ("last record", show_last(*topic.partitions)),
+        ("keeps", retention_text(topic.retention_size, topic.retention_age_ms)),
+        (
+            "segments",
+            f"{size_text(topic.segment_size_max)} or {topic.segment_record_count_max} records",
+        ),
+        *([("largest record", size_text(topic.record_size_max))] if topic.record_size_max else []),
+    ]
+    text = "\n".join(f"{name + ':':<15} {value}" for name, value in rows)
+    if not topic.others:
+        return text
+    return f"{text}\n\n{table(PARTITION_COLUMNS, [partition_cells(each) for each in topic.partitions])}"
+
+
+PARTITION_COLUMNS = ("PARTITION", "START OFFSET", "HIGH WATERMARK", "SIZE", "LAST RECORD")
+
+
+def partition_cells(partition: PartitionRange) -> Sequence[str]:
+    return (
+        str(partition.partition),
+        str(partition.start_offset),
+        str(partition.high_watermark),
+        size_text(partition.size),
+        show_last(partition),
+    )
+
+
+def show_last(*partitions: PartitionRange) -> str:
+    times = [each.last_timestamp_ms for each in partitions if each.high_watermark]
+    return time_text(max(times)) if times else "-"
+
+
+def topic_fields(topic: TopicRange) -> dict[str, Any]:
+    """Return a topic for `--json`; a retention of null keeps all records.
+
+    For a topic with several partitions, offsets and time are those of partition 0, and `partitions` has those of all.
+    """
+    fields = {
+        "name": topic.name,
+        "topic_id": topic.topic_id,
+        "start_offset": topic.start_offset,
+        "high_watermark": topic.high_watermark,
+        "size": topic.size,
+        "last_timestamp_ms": topic.last_timestamp_ms if topic.high_watermark else None,
+        "segment_size_max": topic.segment_size_max,
+        "segment_record_count_max": topic.segment_record_count_max,
+        "retention_size": topic.retention_size or None,
+        "retention_age_ms": topic.retention_age_ms or None,
+        "record_size_max": topic.record_size_max or None,
+    }
+    if topic.others:
+        fields["partitions"] = [partition_fields(each) for each in topic.partitions]
+    return fields
+
+
+def partition_fields(partition: PartitionRange) -> dict[str, Any]:
+    return {
+        "partition": partition.partition,
+        "start_offset": partition.start_offset,
+        "high_watermark": partition.high_watermark,
+        "size": partition.size,
+        "last_timestamp_ms": partition.last_timestamp_ms if partition.high_watermark else None,
+    }

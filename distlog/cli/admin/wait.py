@@ -1,0 +1,176 @@
+"""`distlog cluster wait`: return when enough nodes agree on the leader, and print the next command.
+
+Scripts that start a cluster use it, and so does the last process of the Procfile.  Each node reports what it knows itself, so the command
+also waits for nodes that have not heard of the leader.  `cluster.py` registers the subcommand.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from distlog.base.addresses import DEFAULT_SERVERS, SERVER_VARIABLE, tls_variable
+from distlog.cli.console.arguments import TLS_FILES, add_timeout_argument, count, server_addresses
+from distlog.cli.console.connecting import WaitNotice, identity_of
+from distlog.errors import DistlogError, NoLeader
+
+if TYPE_CHECKING:
+    from distlog.client import Client, NodeStatus
+
+PAUSE_S = 0.1
+TIMEOUT_S = 60.0
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags other than `--server`."""
+    parser.add_argument(
+        "--expect",
+        type=count,
+        metavar="N",
+        help="number of nodes that must agree on the leader (default: all voters and future voters)",
+    )
+    add_timeout_argument(parser, TIMEOUT_S)
+
+
+def run(namespace: argparse.Namespace) -> int:
+    """Wait and print one line; return 0.  At the deadline, raise NoLeader with the last answer of each node."""
+    addresses = server_addresses(namespace)
+    identity = identity_of(namespace)
+    leader, node_count = asyncio.run(
+        wait_for_leader(addresses, namespace.expect, namespace.timeout, identity)
+    )
+    nodes = "1 node" if node_count == 1 else f"{node_count} nodes"
+    print(
+        f"{leader} leads {nodes}.  Next, in another shell: "
+        f"{own_command()} produce {server_flag(namespace)}{tls_flags(namespace)}FILE",
+        flush=True,
+    )
+    return 0
+
+
+async def wait_for_leader(
+    addresses: Sequence[str],
+    expected: int | None,
+    timeout_s: float,
+    identity: dict[str, Any] | None = None,
+) -> tuple[str, int]:
+    """Return the leader's id and how many nodes agree on it, when `expected` do; None: all voters and future voters."""
+    # Imported here, so that a mistake in the flags is reported without loading gRPC.
+    from distlog.client import Client
+
+    deadline = time.monotonic() + timeout_s
+    waiting = WaitNotice(time.monotonic)
+    # The nodes at the given addresses report the others.
+    known = dict.fromkeys(addresses)
+    settled: NodeStatus | None = None
+    async with Client(addresses, **(identity or {})) as client:
+        while True:
+            answers = await ask(client, list(known))
+            statuses = [
+                answer for answer in answers.values() if not isinstance(answer, DistlogError)
+            ]
+            known.update(
+                (member.address, None)
+                for status in statuses
+                for member in status.members
+                if member.address
+            )
+            agreeing = voting(agreement(statuses))
+            if agreeing and len(agreeing) >= (expected or voter_count(agreeing[0])):
+                leader = agreeing[0]
+                # Wait for the same result twice, so that it is final.
+                if settled and (settled.leader_id, settled.term) == (leader.leader_id, leader.term):
+                    return leader.leader_id, len(agreeing)
+                settled = leader
+            else:
+                said = "; ".join(
+                    f"{address}: {opinion(answer)}" for address, answer in answers.items()
+                )
+                problem = NoLeader(problem=said, retry_delay_s=1.0)
+                if time.monotonic() >= deadline:
+                    raise problem
+                waiting.failed(problem)
+            await asyncio.sleep(PAUSE_S)
+
+
+async def ask(client: Client, addresses: Sequence[str]) -> dict[str, NodeStatus | DistlogError]:
+    """Return the answer of the node at each address, or why there is none."""
+
+    async def one(address: str) -> NodeStatus | DistlogError:
+        try:
+            return await client.node_status(address)
+        except DistlogError as error:
+            return error
+
+    answers = await asyncio.gather(*map(one, addresses))
+    return dict(zip(addresses, answers, strict=True))
+
+
+def agreement(statuses: Sequence[NodeStatus]) -> list[NodeStatus]:
+    """Return the statuses that name the leader of the newest term, one per node; none until the leader itself does."""
+    named = [status for status in statuses if status.leader_id]
+    newest = max(named, key=lambda status: status.term, default=None)
+    if newest is None:
+        return []
+    wanted = (newest.cluster_id, newest.term, newest.leader_id)
+    # By node id: a node with two addresses counts once.
+    agreeing = {
+        status.node_id: status
+        for status in named
+        if (status.cluster_id, status.term, status.leader_id) == wanted
+    }
+    # Followers may name a leader that has just died.
+    return list(agreeing.values()) if newest.leader_id in agreeing else []
+
+
+def voting(agreeing: list[NodeStatus]) -> list[NodeStatus]:
+    """Return the statuses of the voters, the leader first.  A node that has just joined may not vote yet."""
+    if not agreeing:
+        return []
+    leader = next(status for status in agreeing if status.node_id == status.leader_id)
+    voters = {member.node_id for member in leader.members if member.is_voter}
+    return [leader, *(each for each in agreeing if each is not leader and each.node_id in voters)]
+
+
+def voter_count(leader: NodeStatus) -> int:
+    """Return the number of voters and future voters that the leader reports.  Members beyond the target stay learners."""
+    voters = sum(member.is_voter for member in leader.members)
+    member_count = len(leader.members)
+    return max(voters, min(member_count, leader.target)) if leader.target else member_count
+
+
+def opinion(answer: NodeStatus | DistlogError) -> str:
+    """Describe the answer of a node."""
+    if isinstance(answer, DistlogError):
+        return str(getattr(answer, "problem", answer))
+    return f"{answer.role} in term {answer.term}, leader {answer.leader_id or 'unknown'}"
+
+
+def own_command() -> str:
+    """Return how the user can call this program: with its path if it lies inside the working directory."""
+    try:
+        return str(Path(sys.argv[0]).absolute().relative_to(Path.cwd()))
+    except ValueError:
+        return Path(sys.argv[0]).name
+
+
+def server_flag(namespace: argparse.Namespace) -> str:
+    """Return `--server` as given to this command, followed by a blank; "" if other commands find the cluster without it."""
+    default = os.environ.get(SERVER_VARIABLE) or DEFAULT_SERVERS
+    return "" if namespace.server == default else f"--server {namespace.server} "
+
+
+def tls_flags(namespace: argparse.Namespace) -> str:
+    """Return the TLS flags of this command, each followed by a blank; "" if environment variables set them."""
+    given = {name: getattr(namespace, f"tls_{name}") for name in TLS_FILES}
+    return "".join(
+        f"--tls-{name} {path} "
+        for name, path in given.items()
+        if path and path != os.environ.get(tls_variable(name))
+    )

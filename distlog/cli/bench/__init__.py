@@ -1,0 +1,1 @@
+"""`distlog bench`: its loads, measurements and plots."""

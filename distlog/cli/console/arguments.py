@@ -1,0 +1,236 @@
+"""The parser of the commands, and the flags of all commands that talk to a cluster."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import math
+import os
+from collections.abc import Sequence
+from typing import Any, NoReturn
+
+from distlog.base.addresses import (
+    DEFAULT_SERVERS,
+    INSECURE_PASSWORDS_VARIABLE,
+    PASSWORD_VARIABLE,
+    SERVER_VARIABLE,
+    USER_VARIABLE,
+    tls_variable,
+)
+from distlog.errors import ConfigurationInvalid
+from distlog.node.config import nearest, parse_address
+
+TLS_FILES = {
+    "ca": "certificates in PEM of the authorities that sign the nodes; for clusters with certificates",
+    "cert": "your certificate in PEM",
+    "key": "the private key of --tls-cert in PEM",
+}
+HELP_WIDTH = 100
+EXAMPLES = "examples:"
+# Flags that may also stand before the command, or before its action.
+EARLY_FLAGS = ("--server", *(f"--tls-{name}" for name in TLS_FILES))
+# Other tools use these names.
+ALIASES = {"list": ["ls"], "delete": ["rm"], "remove": ["rm"]}
+# The largest partition number.
+PARTITION_MAX = (1 << 15) - 1
+# Default time limit of one action, including its retries.
+ACTION_TIMEOUT_S = 30.0
+
+
+class HelpFormatter(argparse.HelpFormatter):
+    """Prints the help with the same width on every terminal, so that it can be compared and quoted."""
+
+    def __init__(self, prog: str) -> None:
+        super().__init__(prog, max_help_position=34, width=HELP_WIDTH)
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        # Examples keep their lines.
+        return text if text.startswith(EXAMPLES) else super()._fill_text(text, width, indent)
+
+
+class CommandParser(argparse.ArgumentParser):
+    """Raises ConfigurationInvalid instead of exiting; does not accept abbreviated flags."""
+
+    def __init__(self, *, examples: Sequence[str] = (), **options: Any) -> None:
+        """examples: command lines for the help, each with an optional comment behind it."""
+        epilog = "\n  ".join((EXAMPLES, *examples)) if examples else None
+        super().__init__(
+            formatter_class=HelpFormatter, allow_abbrev=False, epilog=epilog, **options
+        )
+        self.examples = examples
+
+    def error(self, message: str) -> NoReturn:
+        # argparse says "argument --count: invalid int value: 'x'".
+        argument, colon, problem = message.removeprefix("argument ").partition(": ")
+        if message.startswith("argument ") and colon:
+            # Of "-n/--count", name the long flag.
+            flag = argument.rpartition("/")[2] if argument.startswith("-") else argument
+            raise ConfigurationInvalid(flag, f"{problem}; see {self.prog} --help")
+        raise ConfigurationInvalid(self.prog, f"{message}; see {self.prog} --help")
+
+    def parse(self, arguments: Sequence[str]) -> argparse.Namespace:
+        """Return the arguments.  Raises ConfigurationInvalid for an unknown flag, and suggests the nearest known one."""
+        namespace, unknown = self.parse_known_args(arguments)
+        for argument in unknown:
+            flag = argument.partition("=")[0]
+            if flag.startswith("-") and flag != "-":
+                hint = nearest(flag, self.flags()) or f"; see {self.prog} --help"
+                raise ConfigurationInvalid(flag, f"there is no such flag{hint}")
+        if unknown:
+            problem = f"one argument too many: {unknown[0]!r}; see {self.prog} --help"
+            raise ConfigurationInvalid(self.prog, problem)
+        return namespace
+
+    def flags(self) -> list[str]:
+        """Return all flags of the command and of its actions."""
+        flags: list[str] = []
+        for action in self._actions:
+            flags.extend(action.option_strings)
+            if isinstance(action, argparse._SubParsersAction):
+                for parser in action.choices.values():
+                    flags.extend(parser.flags())
+        return flags
+
+
+def add_server_argument(parser: argparse.ArgumentParser) -> None:
+    """Add `--server`, whose default is DISTLOG_SERVER, and the flags for TLS and login."""
+    parser.add_argument(
+        "--server",
+        metavar="HOST:PORT,...",
+        default=os.environ.get(SERVER_VARIABLE) or DEFAULT_SERVERS,
+        help=f"client addresses of one or more nodes; distlog finds the others (default {DEFAULT_SERVERS}; {SERVER_VARIABLE})",
+    )
+
+    add_tls_arguments(parser)
+    add_login_arguments(parser)
+
+
+def add_tls_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags for TLS files, whose defaults are the variables DISTLOG_TLS_*."""
+    for name, what in TLS_FILES.items():
+        parser.add_argument(
+            f"--tls-{name}",
+            metavar="FILE",
+            default=os.environ.get(tls_variable(name)),
+            help=f"{what} ({tls_variable(name)})",
+        )
+
+
+def add_login_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags for a login, whose defaults are DISTLOG_LOGIN and other variables."""
+    parser.add_argument(
+        "--user",
+        metavar="NAME",
+        default=os.environ.get(USER_VARIABLE),
+        help=f"log in with a password as this user ({USER_VARIABLE})",
+    )
+    parser.add_argument(
+        "--password-file",
+        metavar="FILE",
+        default=os.environ.get(PASSWORD_VARIABLE),
+        help=f"file with the password in one line, not readable by everyone; - for standard input ({PASSWORD_VARIABLE})",
+    )
+    parser.add_argument(
+        "--insecure-passwords",
+        action="store_true",
+        default=os.environ.get(INSECURE_PASSWORDS_VARIABLE) == "true",
+        help=f"send the password over an unencrypted connection ({INSECURE_PASSWORDS_VARIABLE})",
+    )
+
+
+def add_timeout_argument(
+    parser: argparse.ArgumentParser, default_s: float, meaning: str = "time limit in seconds"
+) -> None:
+    """Add `--timeout`, in seconds."""
+    parser.add_argument(
+        "--timeout",
+        type=seconds,
+        default=default_s,
+        metavar="SECONDS",
+        help=f"{meaning} (default %(default)g)",
+    )
+
+
+def add_timeout_or_inf_argument(
+    parser: argparse.ArgumentParser, default_s: float, meaning: str
+) -> None:
+    """Add `--timeout` for a command that may wait without a limit: in seconds, or inf."""
+    parser.add_argument(
+        "--timeout",
+        type=seconds_or_inf,
+        default=default_s,
+        metavar="SECONDS|inf",
+        help=f"{meaning} (default %(default)g)",
+    )
+
+
+def late(arguments: Sequence[str]) -> list[str]:
+    """Return the arguments with all `EARLY_FLAGS` moved to the end, where the parser of the command accepts them."""
+    rest = list(arguments)
+    early: list[tuple[str, list[str]]] = []
+    while rest and (flag := rest[0].partition("=")[0]) in EARLY_FLAGS:
+        count = 1 if "=" in rest[0] else 2
+        early.append((flag, rest[:count]))
+        del rest[:count]
+    # If a flag is given twice, the later one counts.
+    given = {argument.partition("=")[0] for argument in rest}
+    return rest + [part for flag, parts in early if flag not in given for part in parts]
+
+
+def add_action(actions: Any, name: str, summary: str, *examples: str) -> argparse.ArgumentParser:
+    """Add an action that sends a request to the cluster, and return its parser."""
+    parser: argparse.ArgumentParser = actions.add_parser(
+        name,
+        help=summary,
+        description=f"{summary[0].upper()}{summary[1:]}.",
+        aliases=ALIASES.get(name, ()),
+        examples=examples,
+    )
+    # The full name, also if the user typed an alias.
+    parser.set_defaults(**{actions.dest: name})
+    add_server_argument(parser)
+    add_timeout_argument(parser, ACTION_TIMEOUT_S)
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    return parser
+
+
+def add_partition_argument(parser: argparse.ArgumentParser, meaning: str) -> None:
+    """Add `--partition`, for topics that have several."""
+    parser.add_argument("--partition", type=partition, metavar="N", help=meaning)
+
+
+def server_addresses(namespace: argparse.Namespace) -> list[str]:
+    """Return the addresses that `--server` names.  Raises ConfigurationInvalid for an invalid address."""
+    texts = [text.strip() for text in namespace.server.split(",") if text.strip()]
+    try:
+        return [str(parse_address(text)) for text in texts or [""]]
+    except ValueError as error:
+        raise ConfigurationInvalid("--server", f"{error}, not {namespace.server!r}") from error
+
+
+def seconds(text: str) -> float:
+    """Parse a positive number of seconds."""
+    with contextlib.suppress(ValueError):
+        value = float(text)
+        if 0 < value < math.inf:
+            return value
+    raise argparse.ArgumentTypeError(f"must be a number of seconds above 0, not {text!r}")
+
+
+def seconds_or_inf(text: str) -> float:
+    """Parse a positive number of seconds, or inf for no limit."""
+    return math.inf if text == "inf" else seconds(text)
+
+
+def partition(text: str) -> int:
+    """Parse the number of a partition."""
+    if text.isdecimal() and len(text) <= len(str(PARTITION_MAX)) and int(text) <= PARTITION_MAX:
+        return int(text)
+    raise argparse.ArgumentTypeError(f"must be a number from 0 to {PARTITION_MAX}, not {text!r}")
+
+
+def count(text: str) -> int:
+    """Parse a count."""
+    if text.isdecimal():
+        return int(text)
+    raise argparse.ArgumentTypeError(f"must be a number, at least 0, not {text!r}")

@@ -1,0 +1,138 @@
+"""Opens a client for the cluster at `--server`."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+from distlog.cli.console.arguments import server_addresses
+from distlog.cli.console.terminal import print_note, print_waiting
+from distlog.errors import ConfigurationInvalid, DistlogError, NoLeader, Unreachable
+from distlog.security.key_files import read_password
+
+if TYPE_CHECKING:
+    from grpc import ChannelCredentials
+
+    from distlog.client import Client
+
+# The result of an action for --json, and as text.
+ActionResult = tuple[dict[str, Any], str]
+# A cluster that is just starting may take this long for its first answer.
+FIRST_CONTACT_TIMEOUT_S = 5.0
+FIRST_CONTACT_PAUSE_S = 0.2
+# After so long without success, a command says what it waits for.  An election is over by then.
+SILENCE_MAX_S = 3.0
+# Longer than an attempt and a pause.  A longer gap between two failures begins a new series.
+SERIES_GAP_S = 8.0
+
+
+@asynccontextmanager
+async def connected(
+    namespace: argparse.Namespace,
+    *,
+    timeout_s: float,
+    first_contact_timeout_s: float = FIRST_CONTACT_TIMEOUT_S,
+) -> AsyncIterator[Client]:
+    """Open a client for the cluster at `--server`; close it at the end.
+
+    timeout_s: the deadline of each call.  Raises Unreachable if no node answers within it, or within `first_contact_timeout_s`.
+    """
+    addresses = server_addresses(namespace)
+    identity = identity_of(namespace)
+    # Imported here, so that a mistake in the flags is reported without loading gRPC.
+    from distlog.client import Client
+
+    waiting = WaitNotice(asyncio.get_running_loop().time)
+    async with Client(
+        addresses,
+        timeout_s=timeout_s,
+        random=Random(),
+        **identity,
+        on_retry=waiting.failed,
+    ) as client:
+        await reach(client, min(timeout_s, first_contact_timeout_s))
+        yield client
+
+
+async def tell(
+    namespace: argparse.Namespace,
+    action: Callable[[Client, argparse.Namespace], Awaitable[ActionResult]],
+) -> None:
+    """Run the action, and print its result."""
+    async with connected(namespace, timeout_s=namespace.timeout) as client:
+        fields, text = await action(client, namespace)
+    print(json.dumps(fields, indent=2) if namespace.json else text)
+
+
+class WaitNotice:
+    """Prints one line if a command waits for long: what it waits for."""
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        """now(): seconds on a monotonic clock."""
+        self._now = now
+        # When the current series of failures began, and the time of the last failure.
+        self._began_at = self._failed_at = float("-inf")
+        self._is_said = False
+
+    def failed(self, error: DistlogError) -> None:
+        """Record a failure after which there may be another attempt."""
+        now = self._now()
+        if now - self._failed_at > SERIES_GAP_S:
+            self._began_at = now
+        self._failed_at = now
+        if now - self._began_at >= SILENCE_MAX_S and not self._is_said:
+            self._is_said = True
+            print_waiting(
+                f"for a leader: {error.problem}"
+                if isinstance(error, NoLeader)
+                else f"since {error}"
+            )
+
+
+def tls_credentials_of(namespace: argparse.Namespace) -> ChannelCredentials | None:
+    """Return the files of `--tls-ca`, `--tls-cert` and `--tls-key`; None: no encryption.  Raises ConfigurationInvalid."""
+    ca, cert, key = namespace.tls_ca, namespace.tls_cert, namespace.tls_key
+    if not (ca or cert or key):
+        return None
+    # Imported here, because most commands need no certificates.
+    from distlog.client.tls import tls_credentials
+
+    return tls_credentials(ca or "", cert or "", key or "")
+
+
+def identity_of(namespace: argparse.Namespace) -> dict[str, Any]:
+    """Return the arguments of a `Client` for encryption and login.  Raises ConfigurationInvalid."""
+    user, path = namespace.user or "", namespace.password_file
+    if bool(user) != bool(path):
+        flag, other = ("--password-file", "--user") if user else ("--user", "--password-file")
+        raise ConfigurationInvalid(flag, f"is required with {other}")
+    return {
+        "credentials": tls_credentials_of(namespace),
+        "user": user,
+        "password": read_password("--password-file", path) if path else "",
+        "insecure_passwords": namespace.insecure_passwords,
+    }
+
+
+async def reach(client: Client, timeout_s: float) -> None:
+    """Return when a node answers, whether there is a leader or not."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + timeout_s
+    is_noted = False
+    while True:
+        try:
+            await client.servers()
+        except Unreachable as error:
+            if loop.time() >= deadline:
+                raise
+            if not is_noted:
+                print_note(f"waiting for the cluster: {error}")
+                is_noted = True
+        else:
+            return
+        await asyncio.sleep(FIRST_CONTACT_PAUSE_S)

@@ -1,0 +1,60 @@
+"""Makes SIGTERM end a command like Ctrl-C, also if the command is process 1 of a container.
+
+Linux ignores signals to process 1 without a handler, and Python has none for SIGTERM.  `docker stop` would wait for ten seconds and then
+kill the command.
+"""
+
+from __future__ import annotations
+
+import signal
+from types import FrameType
+
+from distlog.cli.console.streams import WholeWriter
+from distlog.cli.console.terminal import abandon_stdout
+
+# The exit code of a shell for a process that a signal ended.
+EXIT_INTERRUPTED, EXIT_TERMINATED = 130, 143
+# After SIGTERM a command waits this long for output that blocks.
+OUTPUT_TIMEOUT_S = 2.0
+
+
+class TerminationFlag:
+    """Remembers whether SIGTERM came."""
+
+    def __init__(self) -> None:
+        self.has_come = False
+        self._is_node = False
+
+    def listen(self, *, is_node: bool) -> None:
+        """Treat SIGTERM as Ctrl-C from now on.  A node later installs handlers of its own."""
+        self._is_node = is_node
+        signal.signal(signal.SIGTERM, self._interrupt)
+        if not is_node and signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+            # A script started the command in the background, so Ctrl-C is not meant for it.  SIGINT is blocked instead of ignored:
+            # asyncio sets a handler for it, which then serves SIGTERM.
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+
+    def exit_code(self, code: int) -> int:
+        """Return the exit code of a command that ended with `code`."""
+        if self.has_come:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+        return EXIT_TERMINATED if self.has_come and code == EXIT_INTERRUPTED else code
+
+    def _interrupt(self, number: int, frame: FrameType | None) -> None:
+        self.has_come = True
+        if not self._is_node:
+            signal.signal(signal.SIGALRM, _give_up_output)
+            signal.setitimer(signal.ITIMER_REAL, OUTPUT_TIMEOUT_S, OUTPUT_TIMEOUT_S)
+        interrupt = signal.getsignal(signal.SIGINT)
+        if callable(interrupt):
+            interrupt(signal.SIGINT, frame)
+        else:
+            raise KeyboardInterrupt
+
+
+def _give_up_output(number: int, frame: FrameType | None) -> None:
+    """Interrupt a write that blocks.  asyncio only cancels the command's task, which takes effect when the task awaits."""
+    if frame is not None and frame.f_code is WholeWriter.write.__code__:
+        abandon_stdout()
+        raise KeyboardInterrupt

@@ -1,0 +1,148 @@
+"""Show the contents of the data directory of a stopped node.
+
+PATH is the data directory of a node, the directory of one log, or a data directory of the system that preceded distlog. The command
+changes nothing. Without a flag, it shows the node, its checkpoint, its journal and the segments of each topic. Each flag shows one of
+these in full.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Iterable
+from itertools import chain
+from typing import Any
+
+from distlog.base.disk import Disk, RealDisk
+from distlog.cli.console.arguments import count
+from distlog.cli.offline.inspect_json import batch_json, look_json, producers_json, record_json
+from distlog.cli.offline.inspect_lines import (
+    batch_lines,
+    checkpoint_lines,
+    look_lines,
+    producer_lines,
+    record_lines,
+)
+from distlog.cli.offline.journal_survey import operation_json, operation_line, operations_of
+from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey, look_at
+from distlog.cli.offline.stored_records import batches_of, record_of
+from distlog.errors import ConfigurationInvalid, DataDirectoryUnusable, TopicNotFound
+from distlog.state.machine import DEFAULT_TOPIC
+
+EXAMPLES = (
+    "distlog inspect data/n1",
+    "distlog inspect data/n1 --topic orders --record 42",
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("path", metavar="PATH", help="the data directory")
+    parser.add_argument(
+        "--topic", help=f"the topic for --batches and --record (default {DEFAULT_TOPIC})"
+    )
+    one = parser.add_mutually_exclusive_group()
+    one.add_argument("--batches", action="store_true", help="each batch")
+    one.add_argument(
+        "--record", metavar="OFFSET", type=count, help="show one record, with key and headers"
+    )
+    one.add_argument("--checkpoint", action="store_true", help="show everything in the checkpoint")
+    one.add_argument("--journal", action="store_true", help="show every operation in the journal")
+    one.add_argument(
+        "--producers", action="store_true", help="show every producer in the checkpoint"
+    )
+    parser.add_argument(
+        "--offsets",
+        metavar="FIRST-LAST",
+        help="with --batches: show the batches that hold these offsets",
+    )
+    parser.add_argument(
+        "--raw", action="store_true", help="with --record: print only the bytes of the value"
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON")
+
+
+def run(namespace: argparse.Namespace) -> int:
+    if namespace.raw and (namespace.record is None or namespace.json):
+        raise ConfigurationInvalid("--raw", "needs --record, and does not go with --json")
+    if namespace.offsets is not None and not namespace.batches:
+        raise ConfigurationInvalid("--offsets", "needs --batches")
+    # Check the arguments first: reading a directory may take long.
+    offsets(namespace.offsets)
+    disk = RealDisk()
+    look = look_at(disk, namespace.path, deep=False)
+    if namespace.raw:
+        record = record_of(disk, chosen(look, namespace.topic).log, namespace.record)
+        sys.stdout.buffer.write(record.value or b"")
+        sys.stdout.buffer.flush()
+    elif namespace.json:
+        print(json.dumps(look_json(look) | asked_json(disk, look, namespace), indent=2))
+    else:
+        for line in asked_lines(disk, look, namespace):
+            print(line)
+    return 0
+
+
+def asked_json(disk: Disk, look: DirectorySurvey, namespace: argparse.Namespace) -> dict[str, Any]:
+    """Return the result of a flag under its JSON name."""
+    if namespace.batches:
+        topic = chosen(look, namespace.topic)
+        batches = batches_of(disk, topic.log, *offsets(namespace.offsets))
+        return {"batches": [batch_json(batch) for batch in batches]}
+    if namespace.record is not None:
+        topic = chosen(look, namespace.topic)
+        return {"record": record_json(topic, record_of(disk, topic.log, namespace.record))}
+    if namespace.journal:
+        path = journal_path(look)
+        return {"operations": [operation_json(path, each) for each in operations_of(disk, path)]}
+    if namespace.producers:
+        return {"producers": producers_json(look.checkpoint) if look.checkpoint else []}
+    return {}
+
+
+def asked_lines(disk: Disk, look: DirectorySurvey, namespace: argparse.Namespace) -> Iterable[str]:
+    """Return the result of a flag as text; long lists come line by line."""
+    if namespace.batches:
+        topic = chosen(look, namespace.topic)
+        if topic.log.is_seed:
+            return ["the old system kept no batches"]
+        batches = batches_of(disk, topic.log, *offsets(namespace.offsets))
+        return chain.from_iterable(map(batch_lines, batches))
+    if namespace.record is not None:
+        topic = chosen(look, namespace.topic)
+        return record_lines(topic, record_of(disk, topic.log, namespace.record))
+    if namespace.journal:
+        return map(operation_line, operations_of(disk, journal_path(look)))
+    if namespace.checkpoint:
+        return checkpoint_lines(look)
+    if namespace.producers:
+        return producer_lines(look)
+    return look_lines(look)
+
+
+def chosen(look: DirectorySurvey, name: str | None) -> TopicSurvey:
+    """Return the topic that `--topic` names; by default `default`, or the only log."""
+    if name is None and len(look.topics) == 1:
+        return look.topics[0]
+    for topic in look.topics:
+        if topic.name == (name or DEFAULT_TOPIC):
+            return topic
+    raise TopicNotFound(name or DEFAULT_TOPIC)
+
+
+def offsets(text: str | None) -> tuple[int, int]:
+    """Return the first offset of `--offsets`, and one past the last."""
+    if text is None:
+        return 0, 1 << 64
+    first, dash, last = text.partition("-")
+    if first.isdecimal() and (last.isdecimal() or not dash):
+        if last and int(last) < int(first):
+            raise ConfigurationInvalid("--offsets", f"{text} ends before it begins")
+        return int(first), int(last or first) + 1
+    raise ConfigurationInvalid("--offsets", f"must be OFFSET or FIRST-LAST, not {text!r}")
+
+
+def journal_path(look: DirectorySurvey) -> str:
+    if look.directory is None:
+        raise DataDirectoryUnusable(path=look.path, problem="this is one log, which has no journal")
+    return look.directory.journal_path

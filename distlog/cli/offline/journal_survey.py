@@ -1,0 +1,348 @@
+"""Reads the journal of a stopped node: checks whether it fits the checkpoint, and lists its operations."""
+
+from __future__ import annotations
+
+import dataclasses
+from array import array
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from distlog.base.disk import Disk
+from distlog.cli.console.units import count_text, size_text, time_text
+from distlog.cluster.replica.checkpoints import misfit
+from distlog.errors import CorruptJournal, DiskFailed, EntryCorrupt, EntryUnknown
+from distlog.records.block import Block
+from distlog.records.partitions import log_name
+from distlog.state.checkpoint import CheckpointImage
+from distlog.state.commands import (
+    NO_OP,
+    Append,
+    ChangePolicy,
+    Command,
+    CreateTopic,
+    Entry,
+    SetUser,
+    decode_entry,
+)
+from distlog.state.configuration import (
+    CONFIGURATION_START,
+    Configuration,
+    decode_configuration_entry,
+)
+from distlog.state.machine import PARTITION_COUNT_MAX, TOPIC_ID_SHIFT
+from distlog.storage.invariants import Fault, Invariant, unreadable
+from distlog.storage.journal.format import Operation, OperationKind, decode_vote, file_path
+from distlog.storage.journal.journal import JournalEntry
+from distlog.storage.journal.recovery import OperationReader
+from distlog.storage.segment_scan import Provenance, Rows
+
+
+@dataclass(slots=True)
+class JournalSurvey:
+    """The contents of a journal."""
+
+    path: str
+    # Index of the first entry that the journal still has; 0 if it has none.
+    first_index: int = 0
+    # Terms of the entries from `first_index` on.
+    terms: array[int] = field(default_factory=lambda: array("Q"))
+    term: int = 0
+    vote: str | None = None
+    operation_count: int = 0
+    # Sequences of the operations: the first, the last, and the last one that an operation reports as durable.
+    first_sequence: int = 0
+    last_sequence: int = 0
+    durable_sequence: int = 0
+    # Base names and sizes of the files, oldest first.
+    files: list[tuple[str, int]] = field(default_factory=list)
+    # Names of the logs that entries create with their topics, by raft index; only if `deep`.
+    created: dict[int, list[str]] = field(default_factory=dict)
+    faults: list[Fault] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    @property
+    def last_index(self) -> int:
+        return self.first_index + len(self.terms) - 1 if self.terms else 0
+
+    @property
+    def size(self) -> int:
+        return sum(size for _, size in self.files)
+
+    def term_at(self, raft_index: int) -> int | None:
+        if self.terms and self.first_index <= raft_index <= self.last_index:
+            return self.terms[raft_index - self.first_index]
+        return None
+
+    def topic_name(self, topic_id: int) -> str | None:
+        """Return the name in the command that creates the topic with this id, if the journal has it."""
+        names = self.created.get(topic_id & (1 << TOPIC_ID_SHIFT) - 1, [])
+        number = topic_id >> TOPIC_ID_SHIFT
+        return names[number] if number < len(names) else None
+
+    def provenance(self, last_applied: int) -> Provenance:
+        """Return a function that finds rows whose entry has another term, or was not applied by `last_applied`."""
+        terms, first = np.array(self.terms, dtype=np.uint64), self.first_index
+
+        def of_nobody(rows: Rows) -> npt.NDArray[np.intp]:
+            indexes = rows["raft_index"]
+            wrong = indexes > last_applied
+            known = np.flatnonzero((indexes >= first) & (indexes < first + len(terms)))
+            places = (indexes[known] - np.uint64(first)).astype(np.intp)
+            wrong[known] |= terms[places] != rows["term"][known]
+            return np.flatnonzero(wrong)
+
+        return of_nobody
+
+
+def survey_journal(
+    disk: Disk, path: str, image: CheckpointImage | None, *, deep: bool
+) -> JournalSurvey:
+    """Read a journal from its first operation to its last.  deep: check the contents of the entries, too."""
+    journal = JournalSurvey(path)
+    if not disk.exists(path):
+        if image is not None:
+            fault = Fault(path, 0, None, "the directory is missing", Invariant.FILE_PRESENT)
+            journal.faults.append(fault)
+        return journal
+    reader = OperationReader(disk, path, image.durable_sequence if image else 0)
+    # Entries that the checkpoint also has, in the last version of the journal.
+    compared: dict[int, JournalEntry] = {}
+    wanted = {image.previous.raft_index, image.raft_index} if image else set()
+    try:
+        for operation in reader:
+            _take(journal, operation)
+            if operation.kind == OperationKind.ENTRY:
+                if operation.raft_index in wanted:
+                    entry = JournalEntry(operation.payload, operation.raft_index, operation.term)
+                    compared[operation.raft_index] = entry
+                if deep:
+                    _look_into(journal, operation)
+    except CorruptJournal as error:
+        fault = Fault(error.path, error.position, None, error.problem, Invariant.JOURNAL_CHAIN)
+        journal.faults.append(fault)
+    except DiskFailed as error:
+        journal.faults.append(unreadable(error, Invariant.JOURNAL_CHAIN))
+    journal.files = [(file_path("", file.first_sequence)[1:], file.size) for file in reader.files]
+    journal.notes += reader.notes
+    if image is not None and not journal.faults:
+        problem = misfit(
+            journal.first_index,
+            journal.last_index,
+            image,
+            lambda entry: compared.get(entry.raft_index) == entry,
+        )
+        if problem:
+            journal.faults.append(Fault(path, 0, None, problem, Invariant.JOURNAL_FITS))
+    return journal
+
+
+def _take(journal: JournalSurvey, operation: Operation) -> None:
+    """Apply an operation to the survey."""
+    journal.operation_count += 1
+    journal.first_sequence = journal.first_sequence or operation.sequence
+    journal.last_sequence = operation.sequence
+    journal.durable_sequence = max(journal.durable_sequence, operation.durable_sequence)
+    if operation.kind == OperationKind.ENTRY:
+        if not journal.terms:
+            journal.first_index = operation.raft_index
+        elif operation.raft_index != journal.last_index + 1:
+            path = file_path(journal.path, operation.file_sequence)
+            problem = f"entry {operation.raft_index} follows entry {journal.last_index}"
+            raise CorruptJournal(path, operation.position, problem)
+        journal.terms.append(operation.term)
+    elif operation.kind == OperationKind.TRUNCATE_FROM:
+        del journal.terms[max(0, operation.raft_index - journal.first_index) :]
+        for raft_index in [each for each in journal.created if each >= operation.raft_index]:
+            del journal.created[raft_index]
+    else:
+        journal.term, journal.vote = operation.term, decode_vote(operation.payload)
+
+
+def _look_into(journal: JournalSurvey, operation: Operation) -> None:
+    """Check an entry and its blocks, and note the topics that it creates."""
+    try:
+        entry = entry_of(operation.payload)
+    except (EntryCorrupt, EntryUnknown) as error:
+        path = file_path(journal.path, operation.file_sequence)
+        problem = f"entry {operation.raft_index}: {error}"
+        fault = Fault(path, operation.position, None, problem, Invariant.ENTRY_READABLE)
+        journal.faults.append(fault)
+        return
+    names = [
+        log_name(command.name, partition)
+        for command in entry.commands
+        if isinstance(command, CreateTopic)
+        for partition in range(min(command.partition_count, PARTITION_COUNT_MAX))
+    ]
+    if names:
+        journal.created[operation.raft_index] = names
+
+
+def entry_of(payload: bytes) -> Entry:
+    """Return the commands of an entry.  The first entry of a leader and configurations have none."""
+    if payload.startswith(CONFIGURATION_START):
+        return Entry(decode_configuration_entry(payload, 0)[1], ())
+    return Entry(0, ()) if payload == NO_OP else decode_entry(payload)
+
+
+# --- The operations -------------------------------------------------------------------------------
+
+
+KINDS = {
+    OperationKind.ENTRY: "entry",
+    OperationKind.TRUNCATE_FROM: "truncate_from",
+    OperationKind.TERM_VOTE: "term_vote",
+}
+
+
+def operations_of(disk: Disk, path: str) -> Iterator[Operation]:
+    """Yield the readable operations of a journal.  The survey of the journal says where it ends, and why."""
+    try:
+        yield from OperationReader(disk, path)
+    except (CorruptJournal, DiskFailed):
+        return
+
+
+def operation_json(path: str, operation: Operation) -> dict[str, Any]:
+    """Return an operation for JSON, without the values of records."""
+    fields: dict[str, Any] = {
+        "sequence": operation.sequence,
+        "kind": KINDS[OperationKind(operation.kind)],
+        "path": file_path(path, operation.file_sequence),
+        "byte": operation.position,
+        "durable_sequence": operation.durable_sequence,
+    }
+    if operation.kind == OperationKind.TERM_VOTE:
+        return {**fields, "term": operation.term, "vote": decode_vote(operation.payload)}
+    fields["raft_index"] = operation.raft_index
+    if operation.kind == OperationKind.TRUNCATE_FROM:
+        return fields
+    fields |= {"term": operation.term, "size": len(operation.payload)}
+    try:
+        entry = entry_of(operation.payload)
+    except (EntryCorrupt, EntryUnknown) as error:
+        return {**fields, "problem": str(error)}
+    if entry.commands or operation.payload.startswith(CONFIGURATION_START):
+        fields["timestamp_ms"] = entry.timestamp_ms
+    if operation.payload.startswith(CONFIGURATION_START):
+        found, _ = decode_configuration_entry(operation.payload, operation.raft_index)
+        fields["configuration"] = configuration_json(found)
+    return {**fields, "commands": [command_json(command) for command in entry.commands]}
+
+
+def command_json(command: Command) -> dict[str, Any]:
+    """Return the fields of a command, with the number and the size of records instead of the records."""
+    fields: dict[str, Any] = {"command": words_of(command)}
+    if isinstance(command, SetUser):
+        # The keys would allow to guess passwords.
+        mechanisms = [each.mechanism.sasl_name for each in command.user.credentials]
+        return fields | {"user": command.user.name, "mechanisms": mechanisms}
+    for each in dataclasses.fields(command):
+        value = getattr(command, each.name)
+        if isinstance(value, Block):
+            fields |= {"record_count": value.record_count, "size": value.size}
+        elif dataclasses.is_dataclass(value) and not isinstance(value, type):
+            fields[each.name] = dataclasses.asdict(value)
+        else:
+            fields[each.name] = value
+    return fields
+
+
+def words_of(command: Command) -> str:
+    """Return the name of a command in words: `create topic`."""
+    name = type(command).__name__
+    return "".join(f" {each.lower()}" if each.isupper() else each for each in name).strip()
+
+
+def operation_line(operation: Operation) -> str:
+    """Return an operation as text."""
+    return f"{operation.sequence:>8}  file {operation.file_sequence} byte {operation.position}: {_effect(operation)}"
+
+
+def _effect(operation: Operation) -> str:
+    if operation.kind == OperationKind.TERM_VOTE:
+        return f"term {operation.term}, vote {decode_vote(operation.payload) or '-'}"
+    if operation.kind == OperationKind.TRUNCATE_FROM:
+        return (
+            f"remove the entries from {operation.raft_index} on"
+            if operation.raft_index
+            else "remove all entries"
+        )
+    head = f"entry {operation.raft_index} of term {operation.term}"
+    if operation.payload == NO_OP:
+        return f"{head}: empty, the first of a new leader"
+    try:
+        entry = entry_of(operation.payload)
+    except (EntryCorrupt, EntryUnknown) as error:
+        return f"{head}: {error}"
+    if operation.payload.startswith(CONFIGURATION_START):
+        found, _ = decode_configuration_entry(operation.payload, operation.raft_index)
+        return f"{head}, {time_text(entry.timestamp_ms)}: {'; '.join(member_lines(found))}"
+    commands = "; ".join(_command_text(command) for command in entry.commands)
+    return f"{head}, {time_text(entry.timestamp_ms)}: {commands}"
+
+
+def _command_text(command: Command) -> str:
+    if isinstance(command, Append):
+        stamp = command.producer
+        by = (
+            ""
+            if stamp is None
+            else f", {'Kafka ' * stamp.is_kafka}producer {stamp.producer_id} "
+            f"epoch {stamp.epoch} sequence {stamp.sequence}"
+        )
+        records = count_text(command.block.record_count, "record")
+        return f"append {records} to topic {command.topic_id}, {size_text(command.block.size)}{by}"
+    if isinstance(command, ChangePolicy):
+        changes = (("added", command.added), ("removed", command.removed))
+        rules = [f"{what} {', '.join(rule.row)}" for what, each in changes for rule in each]
+        return f"change policy ({'; '.join(rules)})"
+    if isinstance(command, SetUser):
+        return f"set user ({command.user.name})"
+    values = [(each, getattr(command, each.name)) for each in dataclasses.fields(command)]
+    parts = [
+        f"{each.name} {value}"
+        for each, value in values
+        if value != each.default and not dataclasses.is_dataclass(value)
+    ]
+    return f"{words_of(command)} ({', '.join(parts)})"
+
+
+# --- Configurations -------------------------------------------------------------------------------
+
+
+def member_lines(configuration: Configuration) -> list[str]:
+    """Return one line for each member, and for each removed directory."""
+    lines = []
+    for node_id, directory_id in configuration.members.items():
+        role = "voter" if node_id in configuration.voters else "learner"
+        addresses = configuration.addresses_of(node_id)
+        where = f", peers at {addresses.peer}" if addresses.peer else ""
+        where += f", clients at {addresses.client}" if addresses.client else ""
+        lines.append(f"{role} {node_id}, directory {directory_id}{where}")
+    lines += [f"removed {node_id}, directory {each}" for node_id, each in configuration.removed]
+    return lines
+
+
+def configuration_json(configuration: Configuration) -> dict[str, Any]:
+    """Return the whole configuration for JSON."""
+    members = []
+    for node_id, directory_id in configuration.members.items():
+        addresses = configuration.addresses_of(node_id)
+        members.append(
+            {
+                "node_id": node_id,
+                "directory_id": directory_id,
+                "role": "voter" if node_id in configuration.voters else "learner",
+                "peer_address": addresses.peer,
+                "client_address": addresses.client,
+            }
+        )
+    removed = [
+        {"node_id": node_id, "directory_id": each} for node_id, each in configuration.removed
+    ]
+    return {"raft_index": configuration.raft_index, "members": members, "removed": removed}

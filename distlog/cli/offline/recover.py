@@ -1,0 +1,54 @@
+"""Continue with one node after most voters are lost for good. The node becomes a cluster of its own, with all its records."""
+
+from __future__ import annotations
+
+import argparse
+from random import SystemRandom
+
+from distlog.cli.console.terminal import add_yes_argument, is_confirmed
+from distlog.cli.offline.rejoin import moment
+
+EXAMPLES = ("distlog recover --force-new-cluster --data-dir data/n1",)
+WARNING = """\
+This makes the node at {path} the only member of a new cluster.
+- Acknowledged records that this node never received are lost. Choose the node with the highest next offsets: compare the output of
+  `distlog inspect` for all remaining nodes.
+- The other nodes of the old cluster cannot join with their data directories: empty these, or run `distlog cluster rejoin`.
+- Never do this while a majority of the voters can come back: two clusters would continue from the same records.
+The replaced files are kept in a backup below the directory."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--force-new-cluster",
+        action="store_true",
+        required=True,
+        help="required: confirms that you want a new cluster",
+    )
+    parser.add_argument(
+        "--data-dir", required=True, metavar="DIR", help="the data directory of the stopped node"
+    )
+    add_yes_argument(parser)
+
+
+def run(namespace: argparse.Namespace) -> int:
+    # Imported here, because they load what runs a node.
+    from distlog.base.disk import RealDisk
+    from distlog.cluster.snapshot.offline import force_new_cluster, identity_at
+
+    disk, path = RealDisk(), namespace.data_dir.rstrip("/") or "/"
+    identity = identity_at(disk, path)
+    # Without one there is nothing to recover, and the next step says so.
+    if identity is not None and not is_confirmed(
+        WARNING.format(path=path), identity.node_id, yes=namespace.yes
+    ):
+        return 1
+    done = force_new_cluster(disk, path, random=SystemRandom(), now=moment())
+    print(
+        f"{done.node_id} is now cluster {done.cluster_id}, with all entries up to {done.last_index}"
+    )
+    for each in done.damaged:
+        print(f"damaged, and no other node has a copy: {each}")
+    print(f"the replaced files of cluster {done.old_cluster_id} are in {done.backup_path}")
+    print(f"start it with: distlog serve --node-id {done.node_id} --data-dir {path} --bootstrap")
+    return 0

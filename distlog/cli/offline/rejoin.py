@@ -1,0 +1,81 @@
+"""Turn the data directory of a stopped node into that of a new member, which keeps all undamaged segments.
+
+Use it if the journal or the checkpoint of the node is unreadable, or if the node reports that it is no longer a member. The command
+removes nothing; it moves the replaced files to a backup below the directory.
+"""
+
+from __future__ import annotations
+
+import argparse
+import time
+from random import SystemRandom
+from typing import TYPE_CHECKING
+
+from distlog.cli.console.terminal import ProgressBar, add_yes_argument, is_confirmed
+from distlog.cli.console.units import count_text
+
+if TYPE_CHECKING:
+    from distlog.cluster.snapshot.offline import Rejoining
+
+WARNING = """\
+This makes {path} the data directory of a new member {node_id}; the old member cannot come back.
+- Its acknowledgements no longer count. Do this with one node at a time, while a majority of the voters runs and has all acknowledged
+  records: never with two of three.
+- A node that is only behind, or was away, does not need this: start it.
+The replaced files are kept in a backup below the directory."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--data-dir", required=True, metavar="DIR", help="the node's data directory"
+    )
+    parser.add_argument(
+        "--node-id",
+        metavar="ID",
+        default="",
+        help="id of the node (default: the id in the directory)",
+    )
+    add_yes_argument(parser)
+
+
+def run(namespace: argparse.Namespace) -> int:
+    # Imported here, because they load what runs a node.
+    from distlog.base.disk import RealDisk
+    from distlog.cluster.snapshot.offline import identity_at, rejoin
+
+    disk, path = RealDisk(), namespace.data_dir.rstrip("/") or "/"
+    identity = identity_at(disk, path)
+    node_id = namespace.node_id or (identity.node_id if identity is not None else "")
+    # If the directory has no id, the next step says so.
+    warning = WARNING.format(path=path, node_id=node_id)
+    if node_id and not is_confirmed(warning, node_id, yes=namespace.yes):
+        return 1
+    with ProgressBar("checked") as bar:
+        done = rejoin(
+            disk,
+            path,
+            random=SystemRandom(),
+            now=moment(),
+            node_id=namespace.node_id,
+            progress=bar.of(path, ".log"),
+        )
+    for line in report(path, done):
+        print(line)
+    return 0
+
+
+def moment() -> str:
+    """Return the time as part of a file name."""
+    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+
+
+def report(path: str, done: Rejoining) -> list[str]:
+    """Return the result, and the next commands."""
+    kept = f"{count_text(done.kept_count, 'segment')} of {done.kept_size} bytes"
+    lines = [f"{path} now belongs to a new member {done.node_id}: it has {kept} without damage"]
+    lines += [f"damaged, to be copied from another node: {each}" for each in done.damaged]
+    return [
+        *lines,
+        f"the replaced files are in {done.backup_path}: remove them when the node has caught up",
+        f"on a running node: distlog cluster remove {done.node_id}, then start this one again with --join, as a new member",
+    ]

@@ -1,0 +1,397 @@
+"""Reads single batches and records of a log, which may be damaged, and the producers in a checkpoint (docs/change/formats.md)."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from itertools import pairwise
+
+import numpy as np
+from google.protobuf.message import DecodeError
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.disk import Disk, DiskFile
+from distlog.cli.console.units import count_text, size_text, time_text
+from distlog.errors import CorruptBatch, OffsetOutOfRange
+from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, PREFIX, PREFIX_SIZE, crc32c
+from distlog.records.kafka import BatchRefused, records_of
+from distlog.records.kafka.header import CODEC_MASK, HEADER, HEADER_SIZE
+from distlog.records.kafka.records import Headers
+from distlog.records.kafka.unpacking import CODEC_NAMES
+from distlog.state.kafka_producers import BATCH, ROW_START, is_kafka_row
+from distlog.state.producers import HEAD, U64, WINDOW, WINDOW_SEQUENCE_COUNT
+from distlog.storage.seed import seed_segments
+from distlog.storage.segment_files import STORE, TABLE, list_segments, segment_path
+from distlog.storage.segment_scan import Run, TableScan
+from distlog.storage.stored_batch import StoredBatch
+from distlog.storage.survey import LogSurvey
+
+
+@dataclass(frozen=True, slots=True)
+class ShownBatch:
+    """One row of a batch table, and its segment."""
+
+    segment_base_offset: int
+    # Number of the row in its table, from 0.
+    row_number: int
+    base_offset: int
+    record_count: int
+    position: int
+    size: int
+    # None in a log of the old system, which did not store them.
+    timestamp_ms: int | None
+    raft_index: int | None
+    term: int | None
+    attributes: int
+    data_crc32c: int | None
+    # Whether the frames are Kafka batches, and those that are readable.
+    kafka_batches: tuple[ShownKafkaBatch, ...] = ()
+
+    @property
+    def next_offset(self) -> int:
+        return self.base_offset + self.record_count
+
+
+@dataclass(frozen=True, slots=True)
+class ShownRecord:
+    """One decoded record."""
+
+    offset: int
+    # The file, and the place of the frame with its prefix.  The frame of a Kafka batch holds several records.
+    path: str
+    position: int
+    size: int
+    batch: ShownBatch
+    # The time of the producer for a record of a Kafka batch, otherwise the time of the batch.
+    timestamp_ms: int | None
+    # None in a log of the old system, which had no checksums.
+    is_whole: bool | None
+    key: bytes | None
+    headers: Headers
+    # None if a Kafka client has written null.
+    value: bytes | None
+
+
+def batches_of(disk: Disk, log: LogSurvey, first: int, end: int) -> Iterator[ShownBatch]:
+    """Yield the batches that hold offsets in [first, end); skip damaged ones."""
+    if log.is_seed:
+        return
+    # Read the directory again: the survey leaves out incomplete segments, and stops at damage.
+    found = list_segments(disk, log.path)
+    bases = list(found)
+    for base_offset, following in pairwise([*bases, max([log.next_offset, *bases])]):
+        if following <= max(first, log.start_offset) or base_offset >= end:
+            continue
+        if TABLE not in found[base_offset]:
+            continue
+        path = segment_path(log.path, base_offset, TABLE)
+        file = disk.open(path, writable=False)
+        try:
+            for run in TableScan(file, base_offset):
+                if isinstance(run, Run):
+                    for batch in _shown(base_offset, run, first, min(end, following)):
+                        yield _with_kafka_batches(disk, log.path, batch)
+        finally:
+            file.close()
+
+
+def _shown(segment_base_offset: int, run: Run, first: int, end: int) -> Iterator[ShownBatch]:
+    rows = run.rows
+    inside = (rows["base_offset"] + rows["record_count"] > first) & (rows["base_offset"] < end)
+    for place in np.flatnonzero(inside).tolist():
+        row = rows[place]
+        yield ShownBatch(
+            segment_base_offset,
+            run.number + place,
+            int(row["base_offset"]),
+            int(row["record_count"]),
+            int(row["position"]),
+            int(row["size"]),
+            int(row["timestamp_ms"]),
+            int(row["raft_index"]),
+            int(row["term"]),
+            int(row["attributes"]),
+            int(row["data_crc32c"]),
+        )
+
+
+def _with_kafka_batches(disk: Disk, directory: str, batch: ShownBatch) -> ShownBatch:
+    path = segment_path(directory, batch.segment_base_offset, STORE)
+    if not batch.attributes & ATTRIBUTE_KAFKA or not disk.exists(path):
+        return batch
+    file = disk.open(path, writable=False)
+    try:
+        found = kafka_batches_in(file, batch.position, batch.size, batch.base_offset)
+        return replace(batch, kafka_batches=tuple(found))
+    finally:
+        file.close()
+
+
+def record_of(disk: Disk, log: LogSurvey, offset: int) -> ShownRecord:
+    """Return one record with the bytes that the file has now.
+
+    Raises OffsetOutOfRange, and CorruptBatch if the place of the record is unknown.
+    """
+    if not log.start_offset <= offset < log.next_offset:
+        raise OffsetOutOfRange(offset, log.start_offset, log.next_offset)
+    if log.is_seed:
+        return _seed_record(disk, log, offset)
+    for batch in batches_of(disk, log, offset, offset + 1):
+        return _record(disk, log, batch, offset)
+    bases = [base for base in list_segments(disk, log.path) if base <= offset]
+    path = segment_path(log.path, max(bases, default=log.start_offset), TABLE)
+    raise CorruptBatch(path=path, position=0, problem=f"no row has the batch of offset {offset}")
+
+
+def _record(disk: Disk, log: LogSurvey, batch: ShownBatch, offset: int) -> ShownRecord:
+    path = segment_path(log.path, batch.segment_base_offset, STORE)
+    file = disk.open(path, writable=False)
+    try:
+        frames = file.read_at(batch.position, batch.size)
+    finally:
+        file.close()
+    is_whole = crc32c(frames) == batch.data_crc32c
+    if batch.attributes & ATTRIBUTE_KAFKA:
+        return _kafka_record(path, batch, frames, offset, is_whole)
+    at = 0
+    for _ in range(offset - batch.base_offset):
+        at += PREFIX_SIZE + _length(frames, at, path, batch)
+    size = PREFIX_SIZE + _length(frames, at, path, batch)
+    key, headers, value = _parts(frames[at + PREFIX_SIZE : at + size], batch.attributes)
+    position, timestamp_ms = batch.position + at, batch.timestamp_ms
+    return ShownRecord(
+        offset, path, position, size, batch, timestamp_ms, is_whole, key, headers, value
+    )
+
+
+def _kafka_record(
+    path: str, batch: ShownBatch, frames: bytes, offset: int, is_whole: bool
+) -> ShownRecord:
+    """Return a record of a Kafka batch, as far as it is readable."""
+    found = [each for each in batch.kafka_batches if each.base_offset <= offset < each.next_offset]
+    problem = "the Kafka batch with this offset is unreadable"
+    for each in found:
+        at = each.position - batch.position
+        data = frames[at : at + each.size]
+        stored = StoredBatch(
+            each.base_offset, each.record_count, batch.attributes, 0, 0, 0, 0, data
+        )
+        try:
+            for record in records_of(stored, range(offset, offset + 1)):
+                return ShownRecord(
+                    offset,
+                    path,
+                    each.position,
+                    each.size,
+                    batch,
+                    record.timestamp_ms,
+                    is_whole,
+                    record.key,
+                    record.headers,
+                    record.value,
+                )
+        except BatchRefused as error:
+            problem = f"the Kafka batch at this position is unreadable: {error}"
+    position = found[0].position if found else batch.position
+    raise CorruptBatch(path=path, position=position, problem=problem)
+
+
+def _length(frames: bytes, at: int, path: str, batch: ShownBatch) -> int:
+    """Return the length of the frame that begins at `at`.  Raises CorruptBatch if it does not end within the batch."""
+    if at + PREFIX_SIZE <= len(frames):
+        length = int(PREFIX.unpack_from(frames, at)[0])
+        if at + PREFIX_SIZE + length <= len(frames):
+            return length
+    problem = f"the frames of the batch at byte {batch.position} are unreadable from here on"
+    raise CorruptBatch(path=path, position=batch.position + at, problem=problem)
+
+
+def _parts(
+    data: bytes, attributes: int
+) -> tuple[bytes | None, tuple[tuple[str, bytes], ...], bytes]:
+    """Return key, headers and value; undecodable data is shown as the value."""
+    if attributes & ATTRIBUTE_STRUCTURED:
+        try:
+            record = log_pb2.Record.FromString(data)
+        except DecodeError:
+            return None, (), data
+        headers = tuple((header.name, header.value) for header in record.headers)
+        return record.key if record.HasField("key") else None, headers, record.value
+    return None, (), data
+
+
+def _seed_record(disk: Disk, log: LogSurvey, offset: int) -> ShownRecord:
+    segments = seed_segments(disk, log.path, [segment.base_offset for segment in log.segments])
+    try:
+        for segment in segments:
+            if segment.base_offset <= offset < segment.next_offset:
+                row = segment.batch_of(offset)
+                value = segment.read_record(offset)
+                batch = ShownBatch(
+                    segment.base_offset,
+                    0,
+                    offset,
+                    1,
+                    row.position,
+                    PREFIX_SIZE + len(value),
+                    None,
+                    None,
+                    None,
+                    0,
+                    None,
+                )
+                return ShownRecord(
+                    offset,
+                    segment.path,
+                    row.position,
+                    batch.size,
+                    batch,
+                    None,
+                    None,
+                    None,
+                    (),
+                    value,
+                )
+    finally:
+        for segment in segments:
+            segment.close()
+    path = segment_path(log.path, log.segments[0].base_offset, STORE)
+    raise CorruptBatch(path=path, position=0, problem=f"no segment has offset {offset}")
+
+
+# --- Kafka batches --------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class ShownKafkaBatch:
+    """One frame of a store, and the header of its Kafka batch."""
+
+    base_offset: int
+    record_count: int
+    # Position of the frame in the store, and its size with the prefix.
+    position: int
+    size: int
+    codec: str
+    # The first and the greatest timestamp, as the producer set them.
+    first_timestamp_ms: int
+    last_timestamp_ms: int
+    # None if the producer is not idempotent.
+    producer_id: int | None
+    producer_epoch: int | None
+    base_sequence: int | None
+
+    @property
+    def next_offset(self) -> int:
+        return self.base_offset + self.record_count
+
+
+def kafka_batches_in(
+    store: DiskFile, position: int, size: int, base_offset: int
+) -> Iterator[ShownKafkaBatch]:
+    """Yield the Kafka batches in `size` bytes of a store; stop at the first frame that is none."""
+    end = position + size
+    while position + PREFIX_SIZE + HEADER_SIZE <= end:
+        data = store.read_at(position, PREFIX_SIZE + HEADER_SIZE)
+        if len(data) < PREFIX_SIZE + HEADER_SIZE:
+            return
+        (length,) = PREFIX.unpack_from(data)
+        *_, attributes, last_offset_delta, first, greatest, producer_id, epoch, sequence, _ = (
+            HEADER.unpack_from(data, PREFIX_SIZE)
+        )
+        is_within = HEADER_SIZE <= length <= end - position - PREFIX_SIZE
+        if not is_within or last_offset_delta < 0:
+            return
+        codec = attributes & CODEC_MASK
+        is_idempotent = producer_id >= 0
+        batch = ShownKafkaBatch(
+            base_offset=base_offset,
+            record_count=last_offset_delta + 1,
+            position=position,
+            size=PREFIX_SIZE + length,
+            codec=CODEC_NAMES[codec] if codec < len(CODEC_NAMES) else f"unknown ({codec})",
+            first_timestamp_ms=first,
+            last_timestamp_ms=greatest,
+            producer_id=producer_id if is_idempotent else None,
+            producer_epoch=epoch if is_idempotent else None,
+            base_sequence=sequence if is_idempotent else None,
+        )
+        yield batch
+        base_offset, position = batch.next_offset, position + batch.size
+
+
+def kafka_batch_line(batch: ShownKafkaBatch) -> str:
+    """Return one Kafka batch as text."""
+    last = batch.next_offset - 1
+    offsets = (
+        f"offset {last}" if batch.record_count == 1 else f"offsets {batch.base_offset} to {last}"
+    )
+    first_ms, last_ms = batch.first_timestamp_ms, batch.last_timestamp_ms
+    parts = [
+        count_text(batch.record_count, "record"),
+        size_text(batch.size),
+        f"codec {batch.codec}",
+        time_text(first_ms)
+        if first_ms == last_ms
+        else f"{time_text(first_ms)} to {time_text(last_ms)}",
+    ]
+    if batch.producer_id is not None:
+        parts.append(
+            f"producer {batch.producer_id} epoch {batch.producer_epoch} sequence {batch.base_sequence}"
+        )
+    return f"  Kafka batch, {offsets}: {', '.join(parts)}"
+
+
+# --- Producers ------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class ShownWindow:
+    """The state of one producer in one topic."""
+
+    topic_id: int
+    next_sequence: int
+    # First offsets of the last appends, by sequence.
+    offsets: dict[int, int]
+
+
+@dataclass(frozen=True, slots=True)
+class ShownProducer:
+    """One producer."""
+
+    producer_id: int
+    epoch: int
+    # Replicated time, milliseconds.
+    last_used_ms: int
+    windows: tuple[ShownWindow, ...]
+    # A Kafka producer has one row for each of its topics.
+    is_kafka: bool = False
+
+
+def producer_of(row: bytes) -> ShownProducer:
+    """Decode a row."""
+    if is_kafka_row(row):
+        return _kafka_producer_of(row)
+    producer_id, last_used_ms, epoch, topic_count = HEAD.unpack_from(row)
+    topic_ids = struct.unpack_from(f"<{topic_count}Q", row, HEAD.size)
+    start = HEAD.size + U64.size * topic_count
+    windows = []
+    for place, topic_id in enumerate(topic_ids):
+        next_sequence, *slots = WINDOW.unpack_from(row, start + WINDOW.size * place)
+        first = max(0, next_sequence - WINDOW_SEQUENCE_COUNT)
+        offsets = {
+            each: slots[each % WINDOW_SEQUENCE_COUNT] for each in range(first, next_sequence)
+        }
+        windows.append(ShownWindow(topic_id, next_sequence, offsets))
+    return ShownProducer(producer_id, epoch, last_used_ms, tuple(windows))
+
+
+def _kafka_producer_of(row: bytes) -> ShownProducer:
+    producer_id, last_used_ms, epoch, _, topic_id, next_sequence = ROW_START.unpack_from(row)
+    offsets = {
+        sequence: offset
+        for sequence, record_count, offset in BATCH.iter_unpack(row[ROW_START.size :])
+        if record_count
+    }
+    window = ShownWindow(topic_id, next_sequence, offsets)
+    return ShownProducer(producer_id, epoch, last_used_ms, (window,), is_kafka=True)

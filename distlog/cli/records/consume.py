@@ -1,0 +1,346 @@
+"""Print the records of a topic to standard output.
+
+Without --follow, the command ends at the last record that was acknowledged when it started. The format raw prints each value and a
+newline. The format json prints one object per line: topic, partition, offset, timestamp_ms, key, headers and value. Bytes that are not
+UTF-8 are printed in base64, as value_base64 instead of value, and key_base64 instead of key.
+
+If a topic has several partitions, the records of each one are printed in order, and those of different partitions as they arrive.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import math
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import aclosing, contextmanager
+from dataclasses import replace
+from functools import cache
+from typing import TYPE_CHECKING, BinaryIO, Literal
+
+from distlog.cli.admin.topic import chosen, require_one
+from distlog.cli.console.arguments import (
+    add_partition_argument,
+    add_server_argument,
+    count,
+    seconds_or_inf,
+)
+from distlog.cli.console.connecting import connected
+from distlog.cli.console.streams import while_somebody_reads
+from distlog.cli.console.terminal import print_remark
+from distlog.cli.console.units import MOMENT_WORDS, is_offset, moment_ms, searched_ms
+from distlog.cli.records.json_records import json_line, json_lines
+from distlog.errors import ConfigurationInvalid, InvalidRequest, OffsetOutOfRange
+
+if TYPE_CHECKING:
+    from distlog.client import Batch, Client, PartitionRange, Record
+
+EXAMPLES = (
+    "distlog consume --topic logs",
+    "distlog consume -t logs --last 10 --follow",
+    "distlog consume -t logs --from 2026-01-31T12:00:00Z -n 100 --json",
+)
+TIMEOUT_S = 60.0
+# Kafka and `Client.consume` use these names.
+OTHER_WORDS = {"earliest": "start", "latest": "end"}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add_server_argument(parser)
+    parser.add_argument(
+        "named", nargs="?", default="", metavar="TOPIC", help="the topic to read (default: default)"
+    )
+    parser.add_argument("-t", "--topic", default="", help="the same")
+    parser.add_argument(
+        "--group",
+        metavar="NAME",
+        help=(
+            "read as a member of this consumer group: continue where the group stopped, and share the partitions with its other "
+            "members. --from applies only to a group that has read nothing"
+        ),
+    )
+    parser.add_argument(
+        "--handler-timeout",
+        type=seconds_or_inf,
+        metavar="SECONDS|inf",
+        help="with --group: give the partitions to other members while the output blocks for longer than this (default inf: never)",
+    )
+    add_partition_argument(parser, "the partition to read (default: all)")
+    parser.add_argument(
+        "--from",
+        dest="start",
+        type=lambda word: OTHER_WORDS.get(word, word),
+        default="start",
+        metavar="OFFSET|start|end|TIME",
+        help=(
+            "where to start (default start, the first record; earliest and latest mean start and end). A time such as "
+            "2026-01-31T12:00:00Z selects the first record of that time or later. An offset needs --partition if the topic has "
+            "several"
+        ),
+    )
+    parser.add_argument("--last", type=count, metavar="N", help="start with the last N records")
+    parser.add_argument("-n", "--count", type=count, metavar="N", help="stop after N records")
+    parser.add_argument("--follow", action="store_true", help="wait for new records until Ctrl-C")
+    parser.add_argument(
+        "--format",
+        choices=("raw", "json"),
+        default="raw",
+        help="output format (default raw)",
+    )
+    parser.add_argument(
+        "--json",
+        dest="format",
+        action="store_const",
+        const="json",
+        help="print JSON, like --format json",
+    )
+    parser.add_argument(
+        "--timeout",
+        type=seconds_or_inf,
+        metavar="SECONDS|inf",
+        help=f"give up if no node can be read for this long (default {TIMEOUT_S:g}; with --follow inf: never)",
+    )
+
+
+def run(namespace: argparse.Namespace) -> int:
+    if namespace.named and namespace.topic:
+        raise ConfigurationInvalid("--topic", "the topic was already named: leave this one out")
+    start = namespace.start
+    if namespace.last is not None and start != "start":
+        raise ConfigurationInvalid("--last", "does not go with --from")
+    if start not in ("start", "end") and not is_offset(start) and moment_ms(start) is None:
+        problem = f"must be an offset, start, end or {MOMENT_WORDS}, not {start!r}"
+        raise ConfigurationInvalid("--from", problem)
+    if namespace.group is not None:
+        check_group_arguments(namespace)
+    elif namespace.handler_timeout is not None:
+        raise ConfigurationInvalid("--handler-timeout", "needs --group")
+    asyncio.run(consume(namespace, sys.stdout.buffer))
+    return 0
+
+
+async def consume(namespace: argparse.Namespace, output: BinaryIO) -> None:
+    """Print until the end.  Raises BrokenPipeError if nobody reads the output any more."""
+    namespace.topic = namespace.topic or namespace.named
+    async with (
+        while_somebody_reads(output),
+        connected(namespace, timeout_s=namespace.timeout or TIMEOUT_S) as client,
+    ):
+        remaining = namespace.count
+        if remaining == 0:
+            return
+        if namespace.group is not None:
+            with group_warnings_printed():
+                await consume_in_group(client, namespace, output, TIMEOUT_S)
+            return
+        lines_of = raw_lines if namespace.format == "raw" else json_lines(namespace.topic)
+        if namespace.last is None:
+            start, end = await range_of(client, namespace)
+        else:
+            lines, start, end = await last_of(client, namespace, lines_of)
+            lines = lines[:remaining]
+            output.write(b"".join(line + b"\n" for line in lines))
+            output.flush()
+            remaining = None if remaining is None else remaining - len(lines)
+            if remaining == 0 or end == start:
+                return
+        outage_timeout_s = namespace.timeout or (math.inf if namespace.follow else TIMEOUT_S)
+        consumer = client.consume(
+            namespace.topic,
+            partition=namespace.partition,
+            start=start,
+            end=end,
+            outage_timeout_s=outage_timeout_s,
+        )
+        async with consumer, aclosing(consumer.batches()) as batches:
+            try:
+                async for batch in batches:
+                    lines = lines_of(batch)[:remaining]
+                    output.write(b"\n".join(lines) + b"\n")
+                    if namespace.follow:
+                        output.flush()
+                    if remaining is not None:
+                        remaining -= len(lines)
+                        if remaining == 0:
+                            break
+            except InvalidRequest:
+                # This offset was not checked before, because the topic may have had several partitions.
+                topic = await client.describe_topic(namespace.topic)
+                require_one(topic, chosen(topic, namespace.partition), "--from")
+                raise
+            finally:
+                output.flush()
+
+
+# The first offset to read, and the offset to stop before, by partition.
+Extent = tuple[Mapping[int, int] | int | Literal["earliest"], Mapping[int, int] | None]
+
+
+async def range_of(client: Client, namespace: argparse.Namespace) -> Extent:
+    """Return the records to print; without an end, it never ends."""
+    if namespace.follow and namespace.start.isdecimal():
+        return int(namespace.start), None
+    topic = await client.describe_topic(namespace.topic)
+    partitions = chosen(topic, namespace.partition)
+    ends = {each.partition: each.high_watermark for each in partitions}
+    if namespace.start == "start":
+        # Retention may move it meanwhile.
+        starts: Mapping[int, int] | Literal["earliest"] = "earliest"
+    elif namespace.start == "end":
+        starts = ends
+    elif (timestamp_ms := moment_ms(namespace.start)) is not None:
+        starts = {
+            each.partition: await first_of(client, topic.name, each, searched_ms(timestamp_ms))
+            for each in partitions
+        }
+    else:
+        require_one(topic, partitions, "--from")
+        (only,) = partitions
+        start = int(namespace.start)
+        if not only.start_offset <= start <= only.high_watermark:
+            raise OffsetOutOfRange(start, only.start_offset, only.high_watermark)
+        starts = {only.partition: start}
+    return starts, None if namespace.follow else ends
+
+
+async def last_of(
+    client: Client, namespace: argparse.Namespace, lines_of: Callable[[Batch], list[bytes]]
+) -> tuple[list[bytes], Mapping[int, int], Mapping[int, int] | None]:
+    """Return the lines of the last records, in the order of their times if there are several partitions, and the consumer for the rest."""
+    topic = await client.describe_topic(namespace.topic)
+    partitions = chosen(topic, namespace.partition)
+    ends = {each.partition: each.high_watermark for each in partitions}
+    starts = {
+        each.partition: max(each.start_offset, each.high_watermark - namespace.last)
+        for each in partitions
+    }
+    found: list[tuple[int, bytes]] = []
+    consumer = client.consume(
+        namespace.topic, partition=namespace.partition, start=starts, end=ends
+    )
+    async with consumer, aclosing(consumer.batches()) as batches:
+        async for batch in batches:
+            found += [(batch.timestamp_ms, line) for line in lines_of(batch)]
+    found.sort(key=lambda timed: timed[0])
+    lines = [line for _, line in found[-namespace.last :]] if namespace.last else []
+    return lines, ends, None if namespace.follow else ends
+
+
+async def first_of(client: Client, topic: str, partition: PartitionRange, timestamp_ms: int) -> int:
+    """Return the first offset of a time or later; the end of the partition if there is none."""
+    position = await client.offset_for_time(
+        timestamp_ms, topic=topic, partition=partition.partition
+    )
+    return max(position.offset, partition.start_offset)
+
+
+def raw_lines(batch: Batch) -> list[bytes]:
+    return raw_values(batch.values())
+
+
+def raw_values(values: list[bytes]) -> list[bytes]:
+    """Return values to print, after a remark if one is null.  The client has a subclass of bytes for that."""
+    if b"" in values and any(type(value) is not bytes for value in values):
+        remark_on_tombstones()
+    return values
+
+
+@cache
+def remark_on_tombstones() -> None:
+    """Print the remark, once."""
+    print_remark("printing tombstones as empty lines; --json tells them from empty values")
+
+
+# --- Consumer groups ------------------------------------------------------------------------------
+
+
+# The client's names for where a group starts that has read nothing.
+STARTS = {"start": "earliest", "end": "latest"}
+# The command prints so many records at a time, so that it commits and releases partitions while a slow program reads its output.
+PART_RECORD_COUNT = 200
+
+
+def check_group_arguments(namespace: argparse.Namespace) -> None:
+    """Raise ConfigurationInvalid for flags that do not go with --group."""
+    if namespace.start not in STARTS:
+        problem = f"must be start or end with --group, not {namespace.start!r}: use `distlog group reset` to move a group"
+        raise ConfigurationInvalid("--from", problem)
+    if namespace.last is not None:
+        raise ConfigurationInvalid("--last", "does not go with --group, which knows its offset")
+    if namespace.partition is not None:
+        raise ConfigurationInvalid("--partition", "leave it out: the group assigns the partitions")
+
+
+async def consume_in_group(
+    client: Client, namespace: argparse.Namespace, output: BinaryIO, timeout_s: float
+) -> None:
+    """Print to the present end, or until Ctrl-C, and commit the printed records."""
+    is_raw = namespace.format == "raw"
+    records = client.consume(
+        namespace.topic,
+        group=namespace.group,
+        start="latest" if namespace.start == "end" else "earliest",
+        end=None if namespace.follow else "latest",
+        outage_timeout_s=namespace.timeout or (math.inf if namespace.follow else timeout_s),
+        handler_timeout_s=namespace.handler_timeout,
+    )
+    async with records:
+        if namespace.count is None:
+            parts = PartLines(raw_lines if is_raw else json_lines(namespace.topic))
+            async with aclosing(records.batches(PART_RECORD_COUNT)) as batches:
+                async for part in batches:
+                    output.write(b"\n".join(parts.lines_of(part)) + b"\n")
+                    # A record counts as processed when the next one is requested.
+                    output.flush()
+        else:
+            remaining = namespace.count
+            async for record in records:
+                output.write(line_of(record, is_raw=is_raw))
+                output.flush()
+                remaining -= 1
+                if remaining == 0:
+                    break
+        # Unlike the commit at the end of the block, this one fails the command.
+        await records.commit()
+
+
+class PartLines:
+    """Formats each batch once, although it comes in parts."""
+
+    def __init__(self, lines_of: Callable[[Batch], list[bytes]]) -> None:
+        self._lines_of = lines_of
+        # The frames of the current batch, and its lines from `_offset` on.
+        self._frames: memoryview | None = None
+        self._lines: list[bytes] = []
+        self._offset = 0
+
+    def lines_of(self, part: Batch) -> list[bytes]:
+        start, stop = part.wanted.start, part.wanted.stop
+        if part.frames is not self._frames:
+            self._frames, self._offset = part.frames, start
+            self._lines = self._lines_of(replace(part, wanted=range(start, part.next_offset)))
+        return self._lines[start - self._offset : stop - self._offset]
+
+
+class GroupWarnings(logging.Handler):
+    """Prints the client's warnings about groups: they report records that are skipped or repeated."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.name.startswith("distlog.client.group"):
+            print_remark(f"warning: {record.getMessage()}")
+
+
+@contextmanager
+def group_warnings_printed() -> Iterator[None]:
+    logger, handler = logging.getLogger("distlog.client"), GroupWarnings(logging.WARNING)
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+
+
+def line_of(record: Record, *, is_raw: bool) -> bytes:
+    return (raw_values([record.value])[0] if is_raw else json_line(record.topic, record)) + b"\n"

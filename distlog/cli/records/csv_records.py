@@ -1,0 +1,169 @@
+"""Converts the rows of a CSV file to records: JSON objects with the headings as names."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+
+from distlog.base.texts import REMEDY
+from distlog.cli.records.csv_layout import Layout, find_layout
+from distlog.cli.records.csv_rows import Row, RowSplitter
+from distlog.cli.records.input_records import Headers, InputRecord
+from distlog.errors import InvalidRequest
+
+# The layout is found from so many lines, or from fewer with so many bytes.
+SAMPLE_COUNT, SAMPLE_SIZE = 100, 8 << 20
+# Spreadsheets of Excel and LibreOffice are ZIP files.
+WORKBOOK = b"PK\x03\x04"
+
+
+class CsvReader:
+    """Holds back the first lines until it knows the layout, so that an ambiguous file is refused before its first record."""
+
+    def __init__(
+        self,
+        key: bytes | None,
+        headers: Headers,
+        tell: Callable[[str], None],
+        separator: str | None = None,
+        header_line: int | None = None,
+    ) -> None:
+        """tell(words): called once for each thing that is left out or added.  separator, header_line: None: find it."""
+        self._key, self._headers, self._tell = key, headers, tell
+        self._separator, self._header_line = separator, header_line
+        self._line_count = 0
+        # The lines before the layout is known, without the `_skipped_count` ones above them that are certainly no rows.
+        self._sample: list[str] = []
+        self._sample_size = self._skipped_count = 0
+        self._splitter: RowSplitter | None = None
+        self._layout = Layout("", 0)
+        # Empty until the headings are read.
+        self._names: list[str] = []
+        self._has_told_empty = False
+
+    def records(self, lines: list[bytes]) -> list[InputRecord]:
+        found = []
+        for line in lines:
+            self._line_count += 1
+            if self._splitter is not None:
+                found += self._take(self._line_count, self._decoded(line))
+            elif self._hold(line):
+                found += self._begin(self._find_layout())
+        if (
+            not lines
+            and self._splitter is None
+            and sum(map(bool, map(str.strip, self._sample))) > 1
+        ):
+            # A slow pipe does not wait for a whole sample.  If its lines are ambiguous so far, later ones may decide.
+            layout = None
+            with suppress(InvalidRequest):
+                layout = self._find_layout()
+            found += self._begin(layout) if layout else []
+        return found
+
+    def end(self) -> list[InputRecord]:
+        found = self._begin(self._find_layout()) if self._splitter is None else []
+        assert self._splitter is not None
+        self._splitter.end(self._line_count)
+        if self._header_line and not self._names:
+            problem = f"has no line {self._header_line} with headings: correct --header-line"
+            raise InvalidRequest("the input", problem)
+        return found
+
+    def _decoded(self, line: bytes) -> str:
+        try:
+            return line.decode()
+        except UnicodeDecodeError:
+            raise InvalidRequest(f"line {self._line_count}", f"is not UTF-8: {REMEDY}") from None
+
+    def _hold(self, line: bytes) -> bool:
+        """Add a line to the sample; return whether that is complete."""
+        is_first = self._line_count == 1
+        if is_first and line.startswith(WORKBOOK):
+            raise InvalidRequest("the input", "is a spreadsheet, not a CSV file: save it as CSV")
+        if is_first and b"\0" in line:
+            problem = f"has zero bytes, like UTF-16 without a byte-order mark: {REMEDY}"
+            raise InvalidRequest("the input", problem)
+        if (
+            is_first
+            and line.lower().startswith(b"sep=")
+            and len(line.rstrip(b"\r")) == len("sep=;")
+        ):
+            # Excel names the separator in this way.
+            self._separator = self._separator or self._decoded(line)[4]
+            self._skipped_count += 1
+        elif self._line_count < (self._header_line or 0) or not (self._sample or line.strip()):
+            self._skipped_count += 1
+        else:
+            self._sample.append(self._decoded(line))
+            self._sample_size += len(line)
+        return len(self._sample) >= SAMPLE_COUNT or self._sample_size >= SAMPLE_SIZE
+
+    def _find_layout(self) -> Layout:
+        return find_layout(
+            self._sample, self._skipped_count + 1, self._separator, self._header_line
+        )
+
+    def _begin(self, layout: Layout) -> list[InputRecord]:
+        """Return the records of the sample."""
+        self._layout = layout
+        self._splitter = RowSplitter(layout.separator, is_spaced=layout.is_spaced)
+        lines = list(enumerate(self._sample, self._skipped_count + 1))
+        self._sample = []
+        above = sum(bool(text.strip()) for number, text in lines if number < layout.header_line)
+        if above:
+            self._tell(f"leaving out {above} line{'s' * (above > 1)} above the headings")
+        return [
+            record
+            for number, text in lines
+            if number >= layout.header_line
+            for record in self._take(number, text)
+        ]
+
+    def _take(self, number: int, line: str) -> list[InputRecord]:
+        """Return the record that ends in a line, if any."""
+        assert self._splitter is not None
+        row = self._splitter.row(number, line)
+        if row is None:
+            return []
+        values = self._splitter.values(row)
+        if not any(map(str.strip, values)):
+            if row.text.strip() and not self._has_told_empty:
+                self._has_told_empty = True
+                self._tell(f"leaving out rows without values, first in line {row.line}")
+            return []
+        if not self._names and self._layout.header_line:
+            self._names = self._headings(row, values)
+            return []
+        if not self._names:
+            self._names = [_column_name(place) for place in range(len(values))]
+        if any(map(str.strip, values[len(self._names) :])):
+            problem = f"has {len(values)} values, but there are {len(self._names)} headings"
+            raise InvalidRequest(f"line {row.line}", problem)
+        # Spreadsheets leave out empty values at the end.
+        values += [""] * (len(self._names) - len(values))
+        fields = dict(zip(self._names, values, strict=False))
+        return [
+            InputRecord(json.dumps(fields, ensure_ascii=False).encode(), self._key, self._headers)
+        ]
+
+    def _headings(self, row: Row, values: list[str]) -> list[str]:
+        names = [""] * self._layout.has_row_names + [name.strip() for name in values]
+        while not names[-1]:
+            names.pop()
+        if not all(names):
+            # pandas and R write the index of a table without a heading.
+            added = [_column_name(place) for place, name in enumerate(names) if not name]
+            self._tell(f"columns without a heading get the names {', '.join(added)}")
+            names = [name or _column_name(place) for place, name in enumerate(names)]
+        for name, count in Counter(names).items():
+            if count > 1:
+                problem = f"has the heading {name!r} {count} times: give each column its own name"
+                raise InvalidRequest(f"line {row.line}", problem)
+        return names
+
+
+def _column_name(place: int) -> str:
+    return f"column_{place + 1}"

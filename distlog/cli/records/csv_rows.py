@@ -1,0 +1,81 @@
+"""Splits the lines of a CSV file into rows and values, once its separator is known."""
+
+from __future__ import annotations
+
+import csv
+import re
+from typing import NamedTuple
+
+from distlog.cli.records.input_records import LONE_RETURN
+from distlog.errors import InvalidRequest, RecordTooLarge
+
+# The separator of a file with one column: no text has it.
+NO_SEPARATOR = "\0"
+# A quoted value may contain newlines.  Without a limit, one that never ends would fill the memory.
+ROW_SIZE_MAX = 32 << 20
+# The rest of a quoted value; a doubled quote stands for one.
+QUOTED_REST = re.compile(r'(?:[^"]++|"")*+"')
+
+
+class Row(NamedTuple):
+    """One row, which has several lines if a quoted value has newlines."""
+
+    # The number of its first line, from 1.
+    line: int
+    text: str
+
+
+class RowSplitter:
+    """Joins lines to rows, and splits rows into values."""
+
+    def __init__(self, separator: str, *, is_spaced: bool = False) -> None:
+        """is_spaced: blanks after a separator are not part of the value."""
+        self._separator, self._is_spaced = separator, is_spaced
+        self._quote = re.compile(f'(?:^|{re.escape(separator)}){" *" * is_spaced}"')
+        # The lines of an incomplete row, and their size.
+        self._open: list[str] = []
+        self._open_size = 0
+        self._is_quoted = False
+        # The library has one limit for the whole process, of 128 KiB by default.
+        csv.field_size_limit(ROW_SIZE_MAX)
+
+    def row(self, number: int, line: str) -> Row | None:
+        """Take a line without its \\n; return the row that it completes.  Raises RecordTooLarge."""
+        self._open.append(line)
+        self._open_size += len(line) + 1
+        if self._open_size > ROW_SIZE_MAX:
+            raise RecordTooLarge(self._open_size, ROW_SIZE_MAX)
+        if '"' in line:
+            self._is_quoted = self._ends_in_quotes(line)
+        if self._is_quoted:
+            return None
+        # A \r belongs to the line end only outside of quotes.
+        row = Row(number - len(self._open) + 1, "\n".join(self._open).rstrip("\r"))
+        self._open, self._open_size = [], 0
+        return row
+
+    def end(self, line_count: int) -> None:
+        """Raise InvalidRequest if the last row is incomplete."""
+        if self._open:
+            problem = "has a value that begins with a quote and does not end"
+            raise InvalidRequest(f"line {line_count - len(self._open) + 1}", problem)
+
+    def values(self, row: Row) -> list[str]:
+        """Return the values of a row.  Raises InvalidRequest."""
+        # In a list of one, the newlines belong to the values.
+        rows = csv.reader(
+            [row.text], delimiter=self._separator, skipinitialspace=self._is_spaced, strict=True
+        )
+        try:
+            return next(rows, [])
+        except csv.Error as error:
+            is_return = "new-line character" in str(error) or '"\r"' in row.text
+            problem = LONE_RETURN if is_return else f"is not a row of a table: {error}"
+            raise InvalidRequest(f"line {row.line}", problem) from None
+
+    def _ends_in_quotes(self, line: str) -> bool:
+        """Tell whether the last value of a line continues on the next one.  Other quotes, as in 5" for inches, are ordinary characters."""
+        is_quoted, position = self._is_quoted, 0
+        while found := (QUOTED_REST.match if is_quoted else self._quote.search)(line, position):
+            is_quoted, position = not is_quoted, found.end()
+        return is_quoted

@@ -1,0 +1,163 @@
+"""Reads lines from a file, a pipe or a terminal, and converts text files of Windows.
+
+A record is a line without its newline; all other bytes belong to the record, unless a `TextConversion` is given.  A last line without a
+newline is a record, too.  An empty rest behind the last newline is not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import os
+from collections.abc import AsyncGenerator, Callable
+
+from distlog.base.texts import ENCODINGS_BY_MARK
+from distlog.errors import InvalidRequest, RecordTooLarge
+
+CHUNK_SIZE = 256 << 10
+# No cluster accepts a larger record, and memory must hold a whole line.
+LINE_SIZE_MAX = 32 << 20
+# An input that sends nothing for this long pauses.
+PAUSE_S = 1.0
+
+
+async def read_lines(
+    file: int, conversion: TextConversion | None = None
+) -> AsyncGenerator[list[bytes], None]:
+    """Yield the lines of an open file in lists, as they arrive, and an empty list when a pause begins.
+
+    Raises RecordTooLarge for a line over 32 MiB, after yielding the lines before it, and the errors of `conversion`.
+    """
+    # The parts of a line whose end has not arrived yet.
+    parts: list[bytes] = []
+    size = 0
+    async for chunk in read_text(file, conversion):
+        if chunk is None:
+            yield []
+            continue
+        first, *others = chunk.split(b"\n")
+        parts.append(first)
+        size += len(first)
+        if others:
+            lines = [b"".join(parts), *others[:-1]]
+            parts, size = [others[-1]], len(others[-1])
+            yield lines if conversion is None else conversion.lines(lines)
+        if size > LINE_SIZE_MAX:
+            raise RecordTooLarge(size=size, size_max=LINE_SIZE_MAX)
+    if conversion is not None:
+        conversion.end()
+    if size:
+        yield [b"".join(parts)]
+
+
+async def read_text(
+    file: int, conversion: TextConversion | None
+) -> AsyncGenerator[bytes | None, None]:
+    async for chunk in read_chunks(file):
+        yield chunk if conversion is None or chunk is None else conversion.text(chunk)
+    if conversion is not None:
+        yield conversion.text(b"", is_last=True)
+
+
+async def read_chunks(file: int) -> AsyncGenerator[bytes | None, None]:
+    """Yield the bytes of an open file, and None when a pause begins.  The event loop continues while a pipe or a terminal has no data."""
+    while True:
+        try:
+            async with asyncio.timeout(PAUSE_S):
+                await wait_until_readable(file)
+        except TimeoutError:
+            yield None
+            await wait_until_readable(file)
+        chunk = os.read(file, CHUNK_SIZE)
+        if not chunk:
+            return
+        yield chunk
+
+
+async def wait_until_readable(file: int) -> None:
+    """Return when a read will not block.
+
+    The file stays blocking: a change would affect every process that shares the terminal.
+    """
+    loop = asyncio.get_running_loop()
+    readable = asyncio.Event()
+    try:
+        loop.add_reader(file, readable.set)
+    except PermissionError:
+        # Reading a regular file does not block, and the system cannot wait for one.
+        return
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(file)
+
+
+# --- Text files of Windows ------------------------------------------------------------------------
+
+
+MARK_SIZE_MAX = max(map(len, ENCODINGS_BY_MARK))
+KEEP_ALL = "--exact keeps every byte"
+
+
+class TextConversion:
+    """Converts the bytes and then the lines of one input: to UTF-8, without \\r at the end of a line.
+
+    Only marked files are converted.  A byte-order mark means UTF-16, or is removed from UTF-8.  If the first line ends in \\r\\n, the
+    \\r of every line is removed.
+    """
+
+    def __init__(self, tell: Callable[[str], None], *, keeps_returns: bool = False) -> None:
+        """tell(line): called once, when the first conversion happens.  keeps_returns: leave each \\r to the reader of the lines."""
+        self._tell, self._keeps_returns = tell, keeps_returns
+        # The first bytes, until they show whether they are a byte-order mark; None afterwards.
+        self._beginning: bytes | None = b""
+        # The decoder for UTF-16.
+        self._decoder: codecs.IncrementalDecoder | None = None
+        self._has_ended_line = False
+        self._has_windows_ends = False
+        self._done: list[str] = []
+
+    def text(self, chunk: bytes, *, is_last: bool = False) -> bytes:
+        """Return the text in these bytes.  Raises InvalidRequest if the mark says UTF-16 but the bytes are not."""
+        if self._beginning is not None:
+            chunk = self._beginning + chunk
+            is_cut = any(mark.startswith(chunk) for mark in ENCODINGS_BY_MARK if mark != chunk)
+            if is_cut and not is_last:
+                self._beginning = chunk
+                return b""
+            self._beginning = None
+            chunk = self._without_mark(chunk)
+        if self._decoder is None:
+            return chunk
+        try:
+            return self._decoder.decode(chunk, is_last).encode()
+        except UnicodeError as error:
+            problem = f"its byte-order mark says UTF-16, but the text is not ({error}); {KEEP_ALL}"
+            raise InvalidRequest("the input", problem) from None
+
+    def lines(self, lines: list[bytes]) -> list[bytes]:
+        """Return whole lines, given without their newlines, as records."""
+        if not self._has_ended_line and lines:
+            self._has_ended_line = True
+            self._has_windows_ends = lines[0].endswith(b"\r") and not self._keeps_returns
+            if self._has_windows_ends:
+                self._done.append("removing the \\r of Windows line ends")
+            self.end()
+        return [line.removesuffix(b"\r") for line in lines] if self._has_windows_ends else lines
+
+    def end(self) -> None:
+        """Say what is converted, if that has not been said yet."""
+        if self._done:
+            self._tell(f"{' and '.join(self._done)}; {KEEP_ALL}")
+            self._done = []
+
+    def _without_mark(self, beginning: bytes) -> bytes:
+        for mark, encoding in ENCODINGS_BY_MARK.items():
+            if beginning.startswith(mark):
+                if encoding == "utf-8":
+                    self._done.append("removing the byte-order mark")
+                else:
+                    self._decoder = codecs.getincrementaldecoder(encoding)()
+                    self._done.append("converting UTF-16 to UTF-8")
+                return beginning[len(mark) :]
+        return beginning

@@ -1,0 +1,512 @@
+"""Append each line of a file, or of standard input, as one record. Each line is written exactly once and in order, even if nodes fail.
+
+The newline at the end of a line is removed; an empty line is an empty record. Text files of Windows are converted: UTF-16 becomes UTF-8,
+a byte-order mark is removed, and so is the \\r of each line if the first line has one. If the command fails or is interrupted, it names
+the first line that is not acknowledged; all lines before it are in the log.
+
+If a topic has several partitions, the lines are spread over them, and each partition keeps their order. Lines with the same key go to the
+same partition.
+
+The format json reads the output of distlog consume --json; a null value is a tombstone. The records get new times and partitions, unless
+you give --keep times,partitions.
+
+The format csv converts each row to a JSON object, with the headings as names. Quoted values may contain newlines. The command finds the
+separator and the headings in the first 100 lines. If they are ambiguous, it writes nothing, and asks for --separator or --header-line.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import errno
+import json
+import os
+import sys
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING
+
+from distlog.cli.console.arguments import (
+    add_partition_argument,
+    add_server_argument,
+    add_timeout_or_inf_argument,
+    count,
+)
+from distlog.cli.console.connecting import connected
+from distlog.cli.console.signals import EXIT_INTERRUPTED
+from distlog.cli.console.terminal import print_error, print_note, print_remark, progress
+from distlog.cli.records.csv_layout import SEPARATOR_WORDS
+from distlog.cli.records.csv_records import CsvReader
+from distlog.cli.records.input_records import (
+    KEPT_FIELDS,
+    InputRecord,
+    JsonReader,
+    LineReader,
+    RecordReader,
+)
+from distlog.cli.records.lines import LINE_SIZE_MAX, TextConversion, read_lines
+from distlog.errors import (
+    ConfigurationInvalid,
+    DistlogError,
+    InvalidRequest,
+    OutcomeUnknown,
+    ProducerStopped,
+    RecordTooLarge,
+)
+
+if TYPE_CHECKING:
+    from distlog.client import Client, Producer
+
+EXAMPLES = (
+    "distlog produce access.log --topic logs",
+    "tail -F access.log | distlog produce -t logs",
+    "echo 'alice:hello' | distlog produce -t chat --key-separator :",
+    "echo 'alice:' | distlog produce -t users --key-separator : --null-marker ''",
+    "distlog produce people.csv -t people --format csv",
+    "distlog consume -t a --json | distlog produce -t b --format json --keep times,partitions",
+)
+TIMEOUT_S = 60.0
+# After Ctrl-C, the command waits so long for the acknowledgement of the lines that it has read.
+INTERRUPTED_FLUSH_S = 2.0
+# How long the command asks the cluster whether the name of a missing file is a topic.
+LOOKUP_TIMEOUT_S = 2.0
+STANDARD_INPUT = 0
+# Flags that only one format has.
+FORMAT_FLAGS = {
+    "--key-separator": "lines",
+    "--null-marker": "lines",
+    "--keep": "json",
+    "--separator": "csv",
+    "--header-line": "csv",
+}
+
+
+@dataclass(slots=True)
+class ProduceSummary:
+    """The summary for `--json`."""
+
+    # Number of acknowledged records, and the size of all that were read.
+    records: int = 0
+    bytes: int = 0
+    # Offsets of the acknowledged records; None if there are none, or if they are in several partitions.  Records of other producers may
+    # lie between them.
+    first_offset: int | None = None
+    last_offset: int | None = None
+    # Number of records that were sent again although the log had them.
+    repeats: int = 0
+    duration_s: float = 0.0
+    # Counted from 1; None if all lines are acknowledged.
+    first_line_not_acknowledged: int | None = None
+    error: str | None = None
+
+
+class Interrupted(DistlogError):
+    """Ctrl-C or SIGTERM ended the command."""
+
+    text = "interrupted"
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "file",
+        nargs="?",
+        default="-",
+        metavar="FILE",
+        help="the file to read (default -, standard input)",
+    )
+    add_server_argument(parser)
+    parser.add_argument(
+        "-t", "--topic", default="", help="the topic to write to (default: default)"
+    )
+    add_partition_argument(parser, "the partition to write to (default: all, in turn)")
+    parser.add_argument(
+        "--expected-offset",
+        type=count,
+        metavar="N",
+        help=(
+            "write the first line only if it gets this offset, and each other line only directly behind the last; stop if somebody "
+            "else writes"
+        ),
+    )
+    add_format_arguments(parser)
+    add_timeout_or_inf_argument(parser, TIMEOUT_S, "how long to wait for an acknowledgement")
+    parser.add_argument("--json", action="store_true", help="print a summary as JSON at the end")
+
+
+def add_format_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--format",
+        choices=("lines", "json", "csv"),
+        default="lines",
+        help="format of the input (default lines)",
+    )
+    parser.add_argument("--key", metavar="TEXT", help="key for all records")
+    parser.add_argument(
+        "--key-separator",
+        metavar="TEXT",
+        help="text between the key and the value in each line",
+    )
+    parser.add_argument(
+        "--header",
+        action="append",
+        type=header,
+        default=[],
+        metavar="NAME=VALUE",
+        help="header for all records; can be given several times",
+    )
+    parser.add_argument(
+        "--exact",
+        action="store_true",
+        help="change no bytes: do not convert text files of Windows",
+    )
+    parser.add_argument(
+        "--null-marker",
+        metavar="TEXT",
+        help="write a tombstone for each line whose value is this text, which may be empty; needs a key",
+    )
+    parser.add_argument(
+        "--keep",
+        type=kept_words,
+        metavar="times,partitions",
+        help="with --format json: give the records the times of the input, its partitions, or both",
+    )
+    parser.add_argument(
+        "--separator",
+        type=csv_separator,
+        metavar="CHARACTER",
+        help="with --format csv: the character between values, or tab, space, or none for one column (default: find it)",
+    )
+    parser.add_argument(
+        "--header-line",
+        type=count,
+        metavar="N",
+        help="with --format csv: the line of the headings, from 1; 0 if there are none (default: find it)",
+    )
+
+
+def kept_words(text: str) -> list[str]:
+    """Parse the value of --keep."""
+    words = text.split(",")
+    if set(words) <= KEPT_FIELDS.keys():
+        return words
+    raise argparse.ArgumentTypeError(f"must be times, partitions or times,partitions, not {text!r}")
+
+
+def csv_separator(text: str) -> str:
+    """Parse the value of --separator."""
+    separator = "\t" if text == "\\t" else SEPARATOR_WORDS.get(text, text)
+    if len(separator) == 1 and separator not in '"\r\n':
+        return separator
+    raise argparse.ArgumentTypeError(f"must be one character, tab, space or none, not {text!r}")
+
+
+def header(text: str) -> tuple[str, bytes]:
+    """Parse the name and the value of a header."""
+    name, equals, value = text.partition("=")
+    if name and equals:
+        # The bytes that the user typed, even if they are not UTF-8.
+        return name, os.fsencode(value)
+    raise argparse.ArgumentTypeError(f"must be NAME=VALUE, not {text!r}")
+
+
+def reader_of(namespace: argparse.Namespace) -> RecordReader | None:
+    """Return the reader for the format of the input; None: each line is a value.
+
+    Raises ConfigurationInvalid for flags that do not go together.
+    """
+    key, separator, headers = namespace.key, namespace.key_separator, namespace.header
+    if key is not None and separator is not None:
+        raise ConfigurationInvalid("--key", "does not go with --key-separator")
+    for flag, needed in FORMAT_FLAGS.items():
+        is_given = getattr(namespace, flag[2:].replace("-", "_")) is not None
+        if is_given and namespace.format != needed:
+            raise ConfigurationInvalid(flag, f"needs --format {needed}")
+    if namespace.null_marker is not None and key is None and separator is None:
+        raise ConfigurationInvalid("--null-marker", "needs --key or --key-separator")
+    keep = namespace.keep or ()
+    if "partitions" in keep and (namespace.partition, namespace.expected_offset) != (None, None):
+        problem = "partitions does not go with --partition or --expected-offset"
+        raise ConfigurationInvalid("--keep", problem)
+    if separator == "":
+        raise ConfigurationInvalid("--key-separator", "must have at least one character")
+    if namespace.format == "json":
+        if key is not None:
+            raise ConfigurationInvalid("--key", "does not go with --format json, which has keys")
+        return JsonReader(headers, keep, print_remark)
+    given = None if key is None else os.fsencode(key)
+    if namespace.format == "csv":
+        return CsvReader(given, headers, print_remark, namespace.separator, namespace.header_line)
+    if given is None and separator is None and not headers:
+        return None
+    null = None if namespace.null_marker is None else os.fsencode(namespace.null_marker)
+    return LineReader(given, os.fsencode(separator or ""), headers, null)
+
+
+def lines_of(file: int, namespace: argparse.Namespace) -> AsyncGenerator[list[bytes], None]:
+    """Return the lines of the input."""
+    # In a CSV file, a line end within quotes belongs to the value.
+    conversion = TextConversion(print_remark, keeps_returns=namespace.format == "csv")
+    return read_lines(file, None if namespace.exact else conversion)
+
+
+def run(namespace: argparse.Namespace) -> int:
+    # Check the arguments before calling the cluster.
+    reader_of(namespace)
+    # True until the producer has stopped.
+    summary = ProduceSummary(first_line_not_acknowledged=1, error=advice(Interrupted(), 0, 0))
+    is_interrupted = False
+    try:
+        asyncio.run(produce(namespace, summary))
+    except KeyboardInterrupt:
+        is_interrupted = True
+    if namespace.json:
+        print(json.dumps(asdict(summary)))
+    if summary.error is not None:
+        unit = "row" if namespace.format == "csv" else "line"
+        print_error(
+            f"{unit} {summary.first_line_not_acknowledged} was the first not acknowledged: {summary.error}"
+        )
+        return EXIT_INTERRUPTED if is_interrupted else 1
+    print_note(
+        f"{summary.records:,} records acknowledged in {summary.duration_s:.1f} s"
+        + (
+            ""
+            if summary.last_offset is None
+            else f", the last one at offset {summary.last_offset:,}"
+        )
+    )
+    return 0
+
+
+async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> None:
+    """Produce the whole input.  Record the progress in `summary`, also if cancelled.  Raises errors that happen before the first record."""
+    loop = asyncio.get_running_loop()
+    async with (
+        opened(namespace) as file,
+        connected(namespace, timeout_s=namespace.timeout) as client,
+    ):
+        if namespace.expected_offset is not None:
+            await produce_in_place(client, file, namespace, summary)
+            return
+        producer = await client.open_producer(
+            namespace.topic, partition=namespace.partition, delivery_timeout_s=namespace.timeout
+        )
+        started = loop.time()
+
+        def so_far() -> str:
+            count = producer.acknowledged_count
+            return f"{count:,} records acknowledged, {count / (loop.time() - started):,.0f}/s"
+
+        problem: DistlogError | None = Interrupted()
+        try:
+            async with progress(so_far):
+                lines = lines_of(file, namespace)
+                problem = await feed(producer, lines, reader_of(namespace), summary)
+            if isinstance(problem, RecordTooLarge) and problem.size_max == LINE_SIZE_MAX:
+                # The line is larger than any cluster accepts, so it was not sent.  This cluster may accept less.
+                problem.size_max = client.record_size_max
+        except asyncio.CancelledError:
+            with contextlib.suppress(DistlogError, TimeoutError):
+                async with asyncio.timeout(INTERRUPTED_FLUSH_S):
+                    await producer.flush()
+            raise
+        finally:
+            await producer.abort()
+            complete(summary, producer, problem)
+            summary.duration_s = round(loop.time() - started, 3)
+
+
+async def produce_in_place(
+    client: Client, file: int, namespace: argparse.Namespace, summary: ProduceSummary
+) -> None:
+    """Write each line only if nobody else has written since the last one.  Record the progress in `summary`, also if cancelled."""
+    loop = asyncio.get_running_loop()
+    started = loop.time()
+    expected_offset = namespace.expected_offset
+    problem: DistlogError | None = Interrupted()
+    try:
+        async with aclosing(each_record(file, namespace)) as records:
+            async for value, key, headers, timestamp_ms, _ in records:
+                offset = await client.produce(
+                    given_value(value),
+                    topic=namespace.topic,
+                    key=key,
+                    headers=headers,
+                    partition=namespace.partition,
+                    expected_offset=expected_offset,
+                    timestamp_ms=timestamp_ms,
+                )
+                expected_offset = offset + 1
+                summary.records += 1
+                summary.bytes += len(value or b"")
+                summary.last_offset = offset
+        problem = None
+    except DistlogError as error:
+        problem = error
+    except OSError as error:
+        problem = InvalidRequest("the input", error.strerror or str(error))
+    finally:
+        count = summary.records
+        summary.duration_s = round(loop.time() - started, 3)
+        summary.first_offset = namespace.expected_offset if count else None
+        summary.first_line_not_acknowledged = None if problem is None else count + 1
+        is_in_doubt = isinstance(problem, OutcomeUnknown | Interrupted)
+        summary.error = None if problem is None else advice(problem, count, int(is_in_doubt))
+
+
+async def each_record(
+    file: int, namespace: argparse.Namespace
+) -> AsyncGenerator[InputRecord, None]:
+    """Yield the records of the input one at a time."""
+    reader = reader_of(namespace) or LineReader(None, b"", ())
+    async with aclosing(lines_of(file, namespace)) as read:
+        async for lines in read:
+            for single in one_by_one(lines):
+                for record in reader.records(single):
+                    yield record
+    for record in reader.end():
+        yield record
+
+
+def complete(summary: ProduceSummary, producer: Producer, problem: DistlogError | None) -> None:
+    """Record the result of a producer that has stopped.  problem: what ended it early."""
+    summary.records = producer.acknowledged_count
+    if not producer.is_spread:
+        summary.first_offset = producer.first_offset
+        summary.last_offset = producer.last_offset
+    summary.repeats = producer.duplicate_count
+    if problem is None:
+        summary.first_line_not_acknowledged = summary.error = None
+        return
+    count = producer.complete_count
+    summary.first_line_not_acknowledged = count + 1
+    # If the topic has several partitions, lines behind a refused one may be in the log, in other partitions.
+    later = producer.acknowledged_count - count
+    summary.error = advice(problem, count, producer.in_doubt_count + later, producer.is_spread)
+
+
+async def feed(
+    producer: Producer,
+    input_lines: AsyncGenerator[list[bytes], None],
+    reader: RecordReader | None,
+    summary: ProduceSummary,
+) -> DistlogError | None:
+    """Give all records to the producer and wait for the last acknowledgement.  Return what stopped it early."""
+    problem: DistlogError | None = None
+    try:
+        async with aclosing(input_lines) as read:
+            async for lines in read:
+                summary.bytes += sum(map(len, lines))
+                if reader is None:
+                    await producer.produce_many(lines)
+                else:
+                    for single in one_by_one(lines):
+                        await produce_all(producer, reader.records(single))
+            if reader is not None:
+                await produce_all(producer, reader.end())
+    except ProducerStopped:
+        # `flush` raises the error.
+        pass
+    except DistlogError as error:
+        problem = error
+    except OSError as error:
+        problem = InvalidRequest("the input", error.strerror or str(error))
+    try:
+        await producer.flush()
+    except DistlogError as error:
+        problem = error
+    return problem
+
+
+def one_by_one(lines: list[bytes]) -> list[list[bytes]]:
+    """Return a list for each line, so that an invalid one does not hold back the records before it.  A pause stays an empty list."""
+    return [[line] for line in lines] or [[]]
+
+
+async def produce_all(producer: Producer, records: Sequence[InputRecord]) -> None:
+    for value, key, headers, timestamp_ms, partition in records:
+        # `flush` says what happened to them.
+        await producer.produce(
+            given_value(value),
+            key=key,
+            headers=headers,
+            partition=partition,
+            timestamp_ms=timestamp_ms,
+        )
+
+
+def given_value(value: bytes | None) -> bytes:
+    """Return a value for the client, which takes None only with a key."""
+    if value is not None:
+        return value
+    # Imported here, so that a mistake in the flags is reported without loading gRPC.
+    from distlog.client import NULL
+
+    return NULL
+
+
+def advice(problem: DistlogError, count: int, doubtful: int, is_spread: bool = False) -> str:
+    """Return why the command stopped, and how to continue.
+
+    count: the acknowledged lines.  doubtful: the lines behind them that may be in the log; is_spread: in several partitions.
+    """
+    parts = [f"{problem}."]
+    if count:
+        parts.append(
+            f"The {count:,} lines before it are in the log."
+            if count > 1
+            else "The line before it is in the log."
+        )
+    if doubtful and is_spread:
+        parts.append(
+            f"Of the following lines, {doubtful:,} may be in the log: read the end of each partition to see which"
+        )
+    elif doubtful:
+        which = "It" if doubtful == 1 else f"Lines {count + 1} to {count + doubtful}"
+        parts.append(
+            f"{which} may be in the log: read the end of the topic to see where to continue"
+        )
+    else:
+        parts.append("It is not in the log: continue with it")
+    return " ".join(parts)
+
+
+@asynccontextmanager
+async def opened(namespace: argparse.Namespace) -> AsyncIterator[int]:
+    """Open the input.  Raises OSError, which names it."""
+    path = namespace.file
+    if path == "-":
+        if sys.stdin is None:
+            raise InvalidRequest("-", "standard input is closed: name a file")
+        yield STANDARD_INPUT
+        return
+    try:
+        file = open_file(path)
+    except (FileNotFoundError, IsADirectoryError) as error:
+        if not namespace.topic and os.sep not in path and await is_topic(namespace, path):
+            error.strerror = f"{error.strerror}. To write to the topic {path}, run: distlog produce --topic {path} [FILE]"
+        raise
+    try:
+        yield file
+    finally:
+        os.close(file)
+
+
+def open_file(path: str) -> int:
+    if os.path.isdir(path):
+        raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+    return os.open(path, os.O_RDONLY)
+
+
+async def is_topic(namespace: argparse.Namespace, name: str) -> bool:
+    """Tell whether the cluster has such a topic; False if it does not answer at once."""
+    try:
+        async with connected(
+            namespace, timeout_s=LOOKUP_TIMEOUT_S, first_contact_timeout_s=0.0
+        ) as client:
+            await client.describe_topic(name)
+    except DistlogError:
+        return False
+    return bool(name)

@@ -1,0 +1,191 @@
+"""A batch of a consumer: the frames as the producer wrote them, decoded into records on demand."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from itertools import count
+from typing import TypeVar
+
+from google.protobuf.message import DecodeError
+
+from distlog.api import large_field
+from distlog.api.log.v1 import log_pb2
+from distlog.client.records import plain_records, structured_record
+from distlog.client.values import NULL, Headers, Record, offset_in
+from distlog.errors import AnswerInvalid, Unreachable
+from distlog.records.block import (
+    ATTRIBUTE_KAFKA,
+    ATTRIBUTE_STRUCTURED,
+    PREFIX,
+    PREFIX_SIZE,
+    crc32c,
+    split_exactly,
+)
+from distlog.records.kafka import BatchRefused, KafkaRecord, records_of
+from distlog.records.kafka.records import Headers as KafkaHeaders
+
+Read = TypeVar("Read")
+
+
+class PartitionCount(int):
+    """The number of partitions of a topic, which a node sends between batches."""
+
+
+FRAMES_FIELD = log_pb2.ConsumeBatchResponse.FRAMES_FIELD_NUMBER
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Batch:
+    """Records that were appended together.  The checksum is verified; the records are not decoded yet."""
+
+    # The address of the node that sent the batch.
+    source: str
+    base_offset: int
+    record_count: int
+    # Bit 0: the records are `log.v1.Record` messages instead of plain values.  Bit 1: each frame is a Kafka record batch.
+    attributes: int
+    # When the leader appended them, in milliseconds since the Unix epoch.
+    timestamp_ms: int
+    data_crc32c: int
+    # For each record, or each Kafka record batch: [8-byte little-endian length][data], as on disk.  A view of the received message.
+    frames: memoryview
+    # The requested offsets in the batch: the first batch may begin before them, and the last one may end after them.
+    wanted: range
+    partition: int = 0
+    # The topic, for consumers in a group; otherwise "".
+    topic: str = ""
+
+    @property
+    def next_offset(self) -> int:
+        """One past the last record."""
+        return self.base_offset + self.record_count
+
+    def from_offset(self, offset: int) -> Batch:
+        """Return the batch with only the records from `offset` on requested."""
+        return replace(self, wanted=range(offset, self.wanted.stop))
+
+    def values(self) -> list[bytes]:
+        """Return the values of the requested records.  Raises AnswerInvalid if the frames are malformed."""
+        if self.attributes & ATTRIBUTE_KAFKA:
+            return self._read_kafka(lambda record: NULL if record.value is None else record.value)
+        if self.attributes & ATTRIBUTE_STRUCTURED:
+            return [record.value for record in self.records()]
+        return self._data()
+
+    def records(self) -> Iterator[Record]:
+        """Return an iterator over the requested records.  Raises AnswerInvalid, before the first record, if the frames are malformed."""
+        if self.attributes & ATTRIBUTE_KAFKA:
+            return self._kafka_records()
+        first, data = self.wanted.start, self._data()
+        offset_type = offset_in(self.partition, self.topic)
+        if self.attributes & ATTRIBUTE_STRUCTURED:
+            return (
+                structured_record(offset_type(offset), each, self.timestamp_ms)
+                for offset, each in enumerate(data, first)
+            )
+        offsets = count(first) if offset_type is int else map(offset_type, count(first))
+        return plain_records(offsets, data, self.timestamp_ms)
+
+    def views(self) -> Iterator[memoryview]:
+        """Yield the stored bytes of each requested record without a copy, which pays off for large records.
+
+        Yields the values instead for a Kafka batch, whose records may be compressed.
+        """
+        if self.attributes & ATTRIBUTE_KAFKA:
+            yield from (memoryview(value) for value in self.values())
+            return
+        position, end = 0, len(self.frames) - PREFIX_SIZE
+        for offset in range(self.base_offset, self.wanted.stop):
+            size = PREFIX.unpack_from(self.frames, position)[0] if position <= end else end
+            start = position + PREFIX_SIZE
+            position = start + size
+            if position > len(self.frames):
+                raise self._malformed()
+            if offset >= self.wanted.start:
+                yield self.frames[start:position]
+
+    def _kafka_records(self) -> Iterator[Record]:
+        """Return the records of a Kafka batch, with the times that their producer set."""
+        offset_type = offset_in(self.partition, self.topic)
+        return iter(
+            self._read_kafka(
+                lambda record: Record(
+                    offset_type(record.offset),
+                    NULL if record.value is None else record.value,
+                    record.key,
+                    _without_null(record.headers) if record.headers else (),
+                    record.timestamp_ms,
+                )
+            )
+        )
+
+    def _read_kafka(self, form: Callable[[KafkaRecord], Read]) -> list[Read]:
+        """Apply `form` to all requested records, so that a malformed batch fails before the first record is used."""
+        try:
+            # Keeps no KafkaRecord: the garbage collector would spend more time on them than everything else takes.
+            found = [form(record) for record in records_of(self, self.wanted)]
+        except BatchRefused as error:
+            problem = f"sent a Kafka batch that no client reads ({error})"
+            raise AnswerInvalid(self.source, problem) from None
+        if len(found) != len(self.wanted):
+            raise self._malformed()
+        return found
+
+    def _data(self) -> list[bytes]:
+        try:
+            data = split_exactly(bytes(self.frames), self.record_count)
+        except ValueError:
+            raise self._malformed() from None
+        wanted = self.wanted
+        if len(wanted) == self.record_count:
+            return data
+        return data[wanted.start - self.base_offset : wanted.stop - self.base_offset]
+
+    def _malformed(self) -> AnswerInvalid:
+        problem = (
+            f"sent frames that are not the {self.record_count} records from {self.base_offset} on"
+        )
+        return AnswerInvalid(self.source, problem)
+
+
+def _without_null(headers: KafkaHeaders) -> Headers:
+    return tuple((name, NULL if value is None else value) for name, value in headers)
+
+
+def batch_of(
+    data: bytes, source: str, next_offset: int, end: int | None, partition: int = 0
+) -> Batch | PartitionCount:
+    """Decode a serialized ConsumeBatchResponse: a batch with `next_offset`, of which the offsets in [next_offset, end) are requested.
+
+    Some responses contain the number of partitions instead.
+    Raises AnswerInvalid if the batch does not contain `next_offset`, and Unreachable if the checksum is wrong: read it again.
+    """
+    try:
+        rest, frames = large_field.split(data, FRAMES_FIELD)
+        answer = log_pb2.ConsumeBatchResponse.FromString(rest)
+    except DecodeError:
+        raise AnswerInvalid(source, "sent what is not a batch") from None
+    if answer.partition != partition:
+        problem = f"sent records of partition {answer.partition}, not {partition}: it runs a version without partitions"
+        raise AnswerInvalid(source, problem)
+    if answer.partition_count:
+        return PartitionCount(answer.partition_count)
+    base_offset = answer.base_offset
+    batch_end = base_offset + answer.record_count
+    if not base_offset <= next_offset < batch_end:
+        raise AnswerInvalid(source, f"sent offset {base_offset} where {next_offset} comes next")
+    if crc32c(frames) != answer.data_crc32c:
+        problem = f"the batch of offsets {base_offset} to {batch_end - 1} was changed on its way"
+        raise Unreachable(source, problem)
+    return Batch(
+        source,
+        base_offset,
+        answer.record_count,
+        answer.attributes,
+        answer.timestamp_ms,
+        answer.data_crc32c,
+        frames,
+        range(next_offset, batch_end if end is None else min(batch_end, end)),
+        partition,
+    )

@@ -1,0 +1,330 @@
+"""A consumer reads the records of one topic from an offset on, without a gap, and in order within each partition.
+
+It starts with partition 0, the only one of most topics.  If the topic has more partitions, the node reports their number, and the consumer
+reads all of them concurrently, one batch at a time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
+from types import TracebackType
+from typing import TYPE_CHECKING, Self
+
+from distlog.client.consuming.batches import Batch, PartitionCount
+from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
+from distlog.client.forks import FORKS
+from distlog.client.transport.routing import Routing
+from distlog.client.values import DEFAULT_TOPIC, Record, TopicRange
+from distlog.errors import DistlogError, InvalidRequest, PartitionNotFound
+
+if TYPE_CHECKING:
+    from distlog.client.sync.loop_thread import LoopThread
+    from distlog.client.sync.sync_client import SyncClient
+    from distlog.client.sync.sync_consumer import SyncConsumer
+
+# Named positions in a log.
+EARLIEST, LATEST = "earliest", "latest"
+# The smallest read-ahead of a partition, in bytes.
+PREFETCH_SIZE_MIN = 64 << 10
+# An offset, or one for each partition.
+Offsets = int | Mapping[int, int]
+
+
+class Consumer:
+    """Returned by `Client.consume`.  An async iterator of Record, and an async context manager that closes it."""
+
+    def __init__(
+        self,
+        routing: Routing,
+        settings: ReadSettings,
+        *,
+        start: Offsets | str,
+        end: Offsets | str | None,
+        partition: int | None,
+        describe: Callable[[], Awaitable[TopicRange]],
+    ) -> None:
+        """start, end: offsets, EARLIEST or LATEST; `describe()` returns the latest ones.  partition: None for all."""
+        self._routing = routing
+        self._settings = settings
+        self._describe = describe
+        self._partition = partition
+        # Named start and end, until their offsets are known; then the offsets, by partition.
+        self._start = start if isinstance(start, str) else ""
+        self._end = end if isinstance(end, str) else ""
+        self._starts = _by_partition(start, partition or 0)
+        self._ends = _by_partition(end, partition or 0)
+        # Whether a plain offset was given, which is valid only for a single partition.
+        self._is_for_one = isinstance(start, int) or isinstance(end, int)
+        self.is_closed = False
+        # Whether the program has reached the end, and whether the client was closed before it did.
+        self._has_ended = self._is_cut_off = False
+        # By partition.  With several partitions, a task for each reader that waits for its next batch.
+        self._readers: dict[int, PartitionReader] = {}
+        self._tasks: dict[int, asyncio.Task[Batch | PartitionCount | None]] = {}
+        # The current batch, its remaining records, and the last returned record.
+        self._batch: Batch | None = None
+        self._records: Iterator[Record] = iter(())
+        self._last: Record | None = None
+        # A batch that has arrived, and of which no record was returned yet.
+        self._next_batch: Batch | None = None
+        # By partition: the offset after the last returned record of finished batches.
+        self._positions: dict[int, int] = {}
+
+    @property
+    def next_offset(self) -> int:
+        """The offset of the next record.  Pass it as `start` to continue later.
+
+        Raises InvalidRequest for several partitions; see `positions`.
+        """
+        positions = self.positions
+        if len(positions) > 1:
+            raise InvalidRequest("next_offset", f"there are {len(positions)}: see `positions`")
+        return next(iter(positions.values()))
+
+    @property
+    def positions(self) -> dict[int, int]:
+        """The offset of the next record in each partition.  Pass them as `start` to continue later."""
+        if not self._positions:
+            return self._starts or {self._partition or 0: 0}
+        if self._last is None:
+            return dict(self._positions)
+        return {**self._positions, self._last.partition: int(self._last.offset) + 1}
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Record:
+        """Wait for the next record and return it.  Ends at `end`.
+
+        Raises OffsetOutOfRange if the start does not exist or was trimmed, TopicNotFound, and after an outage of `outage_timeout_s` the
+        last error of the nodes.
+        """
+        # These lines run for every record, so they call no Python function.
+        record = next(self._records, None)
+        if record is None:
+            record = await self._first_of_next()
+        self._last = record
+        return record
+
+    async def wait(self) -> bool:
+        """Wait until there is a record to take; return False at the end.  Raises the errors of `__anext__`.
+
+        It is safe to cancel, because it returns no records.
+        """
+        if self._next_batch is None:
+            self._next_batch = await self._take()
+        return self._next_batch is not None
+
+    def take(self) -> Record | None:
+        """Return the next record if it has arrived; None: call `wait`."""
+        record = next(self._records, None)
+        if record is None:
+            if self._next_batch is None:
+                return None
+            self._batch, self._next_batch = self._next_batch, None
+            self._records = self._batch.records()
+            record = next(self._records)
+        self._last = record
+        return record
+
+    def take_batch(self) -> Batch | None:
+        """Return the next batch, or the rest of the current one, if it has arrived; None: call `wait`."""
+        batch, self._next_batch = self._next_batch, None
+        if batch is None and self._batch is not None:
+            offset = self.positions[self._batch.partition]
+            if offset in self._batch.wanted:
+                batch = self._batch.from_offset(offset)
+        if batch is not None:
+            self._hand_out(batch)
+        return batch
+
+    async def batches(self) -> AsyncGenerator[Batch, None]:
+        """Yield undecoded batches from the current position on.  Ends and raises like the iteration over records.
+
+        `Batch.wanted` names the offsets that come next, because the first batch may begin before them.  The position moves behind a batch
+        when it is yielded.
+        """
+        while True:
+            batch = self.take_batch()
+            if batch is not None:
+                yield batch
+            elif not await self.wait():
+                return
+
+    def in_thread(self, client: SyncClient, thread: LoopThread) -> SyncConsumer:
+        """Return a consumer for programs without `async`."""
+        # Imported here, because that module imports this one.
+        from distlog.client.sync.sync_consumer import SyncConsumer
+
+        return SyncConsumer(client, thread, self)
+
+    async def _first_of_next(self) -> Record:
+        record = self.take() if await self.wait() else None
+        if record is None:
+            raise StopAsyncIteration
+        return record
+
+    async def _take(self) -> Batch | None:
+        """Return the batch with the next record; None at the end."""
+        FORKS.check()
+        self._hand_out(None)
+        try:
+            if not self.is_closed:
+                await self._begin()
+            while not self.is_closed:
+                found = await self._next_of_any()
+                if self.is_closed:
+                    break
+                if not isinstance(found, PartitionCount):
+                    self._has_ended = found is None
+                    return found
+                self._read_all(found)
+        except DistlogError:
+            # Closing fails the calls that another task waits for.
+            if not self.is_closed:
+                raise
+        self.check_complete()
+        return None
+
+    def check_complete(self, *, is_client_closed: bool = False) -> None:
+        """Raise InvalidRequest if the client was closed before the program reached the end that it asked for."""
+        has_end = self._end or self._ends
+        if (self._is_cut_off or is_client_closed) and has_end and not self._has_ended:
+            raise closed_before_end()
+
+    async def _begin(self) -> None:
+        """Open the first readers, unless they are open."""
+        if self._readers:
+            return
+        if LATEST in (self._start, self._end):
+            await self._find_latest()
+        if self._partition is not None:
+            partitions = {self._partition}
+        else:
+            # With ends: the partitions that have one.  Otherwise partition 0, which always exists, until the node reports others.
+            partitions = set(self._ends) or {0, *self._starts}
+        for partition in sorted(partitions):
+            self._open(partition, len(partitions))
+        is_over = all(reader.is_at_end for reader in self._readers.values())
+        if self._is_for_one and self._partition is None and is_over:
+            # No node is read from, so none reports further partitions, which may have records.
+            self._check_is_one(len((await self._describe()).partitions))
+
+    async def _find_latest(self) -> None:
+        """Replace LATEST by offsets."""
+        topic = await self._describe()
+        if self._partition is None:
+            self._check_is_one(len(topic.partitions))
+        elif self._partition >= len(topic.partitions):
+            raise PartitionNotFound(topic.name, self._partition)
+        latest = {each.partition: each.high_watermark for each in topic.partitions}
+        if self._start == LATEST:
+            self._starts = latest
+        if self._end == LATEST:
+            self._ends = latest
+        self._start = self._end = ""
+
+    def _read_all(self, count: PartitionCount) -> None:
+        """Open readers for all `count` partitions."""
+        self._check_is_one(count)
+        if self._ends:
+            return
+        for partition in range(count):
+            if partition not in self._readers:
+                self._open(partition, count)
+
+    def _check_is_one(self, count: int) -> None:
+        """Raise InvalidRequest if a plain offset was given for a topic with several partitions."""
+        if self._is_for_one and count > 1:
+            problem = (
+                f"{self._settings.topic or DEFAULT_TOPIC} has {count} partitions, each with offsets of its own: name one (partition=0), "
+                "or give offsets by partition ({0: 17, 1: 12}), as `positions` has them"
+            )
+            raise InvalidRequest("start and end", problem)
+
+    def _open(self, partition: int, partition_count: int) -> None:
+        reader = PartitionReader(
+            self._routing,
+            self._settings,
+            partition,
+            start=self._starts.get(partition),
+            end=self._ends.get(partition),
+            prefetch_size=max(PREFETCH_SIZE_MIN, self._settings.prefetch_size // partition_count),
+            counts_partitions=self._partition is None and partition == 0,
+        )
+        self._readers[partition] = reader
+        self._positions[partition] = reader.next_offset
+
+    async def _next_of_any(self) -> Batch | PartitionCount | None:
+        """Return the first batch that arrives from any partition; None when all are at their ends."""
+        if len(self._readers) == 1:
+            (reader,) = self._readers.values()
+            return await reader.next()
+        while True:
+            for partition, reader in self._readers.items():
+                # The partition that was just served gets a new task, and so comes last.
+                if partition not in self._tasks and not reader.is_at_end:
+                    self._tasks[partition] = asyncio.create_task(reader.next())
+            if not self._tasks:
+                return None
+            await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
+            if self.is_closed:
+                return None
+            ready = next(partition for partition, task in self._tasks.items() if task.done())
+            found = self._tasks.pop(ready).result()
+            if found is not None:
+                return found
+
+    def _hand_out(self, batch: Batch | None) -> None:
+        """Finish the current batch, and move the position behind `batch` if one is given."""
+        if batch is not None:
+            self._positions[batch.partition] = batch.wanted.stop
+        elif self._last is not None:
+            self._positions = self.positions
+        self._batch, self._records, self._last = None, iter(()), None
+
+    def cut_off(self) -> None:
+        """Close, because the client closes."""
+        self._is_cut_off = not self.is_closed
+        self.close()
+
+    def close(self) -> None:
+        """Close all streams.  Further iteration ends at once."""
+        self.is_closed = True
+        self._hand_out(None)
+        self._next_batch = None
+        for task in self._tasks.values():
+            if not task.cancel() and not task.cancelled():
+                # Marks the exception as retrieved.
+                task.exception()
+        self._tasks.clear()
+        for reader in self._readers.values():
+            reader.close()
+
+    async def __aenter__(self) -> Self:
+        if LATEST in (self._start, self._end):
+            await self._begin()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self.close()
+
+
+def closed_before_end() -> InvalidRequest:
+    problem = (
+        "it was closed before the consumer reached its end: read inside the client's `with` block"
+    )
+    return InvalidRequest("client", problem)
+
+
+def _by_partition(offsets: Offsets | str | None, partition: int) -> dict[int, int]:
+    """Return offsets by partition; a plain offset belongs to `partition`."""
+    if isinstance(offsets, Mapping):
+        return dict(offsets)
+    return {partition: offsets} if isinstance(offsets, int) else {}

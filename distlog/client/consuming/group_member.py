@@ -1,0 +1,333 @@
+"""The membership in a consumer group: heartbeats, the assigned partitions, and commits.  It does not read records.
+
+    the leader  -- assigned partitions -->  wanted  -->  GroupSession, which reads them
+                <-- held partitions ------  held()
+
+A member holds a partition until its last record is processed and committed.  Until then, the leader assigns it to no other member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.consuming.groups import Groups, messages_of
+from distlog.client.consuming.partition_reader import WARN_AFTER_S, WARN_INTERVAL_S
+from distlog.client.group_values import GroupSettings, TopicPartition
+from distlog.client.transport.attempts import RETRIED, Deadline
+from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.errors import (
+    DistlogError,
+    GroupGenerationOld,
+    GroupMemberUnknown,
+    PartitionNotAssigned,
+)
+
+logger = logging.getLogger("distlog.client.group_member")
+
+# The leader answers after a third of the session at the latest.  If the answer is late by a quarter of the session, there is still time for
+# another attempt.  The minimum is for short sessions: a slow cluster needs some time to store a group.
+ANSWERED_PART, PATIENCE_PART, PATIENCE_MIN_S = 1 / 3, 1 / 4, 2.0
+# The partitions were reassigned, and this member does not know the new assignment yet.
+OUTDATED = (GroupGenerationOld, GroupMemberUnknown)
+# How long a commit waits for the new assignment if its generation is old.
+NEWS_TIMEOUT_S = 5.0
+LEAVE_TIMEOUT_S = 5.0
+# The interval at which `LoopWatch` checks the event loop, the shortest stall that it stores, and the number of stored stalls.
+LOOK_INTERVAL_S = 0.5
+STALL_MIN_S, STALL_COUNT_MAX = 0.5, 16
+
+
+class GroupMembership:
+    """One membership, from the first call of `run` to `leave`."""
+
+    def __init__(
+        self,
+        routing: Routing,
+        group: str,
+        topics: Sequence[str],
+        member_id: str,
+        settings: GroupSettings,
+        *,
+        held: Callable[[], set[TopicPartition]],
+        changed: Callable[[], None],
+        lost: Callable[[], None],
+        timeout_s: float,
+        outage_timeout_s: float,
+    ) -> None:
+        """held(): returns the partitions that are read, or whose last record is in work.  changed(): called when `wanted` may have changed.
+
+        lost(): called when the group has given the partitions to other members.
+        timeout_s: how long to retry until the first answer; outage_timeout_s: the same for later ones.
+        """
+        self._routing = routing
+        self._groups = Groups(routing)
+        self._group = group
+        self._topics = topics
+        self._member_id = member_id
+        self._settings = settings
+        self._held, self._changed, self._lost = held, changed, lost
+        self._timeout_s, self._outage_timeout_s = timeout_s, outage_timeout_s
+        # The number of its last AttendGroup call.
+        self._number = 0
+        # From the last answer; 0: not a member yet.
+        self.generation = 0
+        # The assigned partitions.
+        self.wanted: frozenset[TopicPartition] = frozenset()
+        self.has_joined = False
+        # Whether the member has read its partitions to their ends, and whether the leader lets it end; see `may_end`.
+        self._is_at_end = self._is_finished = False
+        # Whether the leader answers that question.  Nodes of 0.2 do not.
+        self._is_end_checked = False
+        # Interrupts the waiting AttendGroup call.
+        self._waiting: asyncio.Timeout | None = None
+        # Set, and replaced, with each answer.
+        self._answered = asyncio.Event()
+        self._loop_watch = LoopWatch()
+
+    async def run(self) -> None:
+        """Send heartbeats until cancelled.  Raises the leader's final refusals, and after a long outage the last error."""
+        loop = asyncio.get_running_loop()
+        heard_at, warn_at = loop.time(), loop.time() + WARN_AFTER_S
+        self._loop_watch.begin()
+        try:
+            while True:
+                try:
+                    answer = await self._hear()
+                    if answer is not None:
+                        self._take(answer)
+                except GroupMemberUnknown:
+                    self._rejoin(loop.time() - heard_at)
+                except RETRIED as error:
+                    now = loop.time()
+                    timeout_s = self._outage_timeout_s if self.has_joined else self._timeout_s
+                    # A stall of this process is no outage of the cluster.
+                    stalled_s = self._loop_watch.total_s(heard_at)
+                    if now - stalled_s - heard_at >= timeout_s:
+                        raise
+                    if now - stalled_s >= warn_at:
+                        warn_at = now + WARN_INTERVAL_S
+                        self._warn(error, now - heard_at)
+                    continue
+                heard_at = loop.time()
+                warn_at = heard_at + WARN_AFTER_S
+        finally:
+            self._loop_watch.end()
+
+    async def leave(self) -> None:
+        """Leave the group, so that other members get the partitions at once.  Call it after `run` has ended."""
+        await self._groups.leave(self._group, self._member_id, Deadline(LEAVE_TIMEOUT_S))
+
+    def reset(self) -> None:
+        """Forget the membership.  The next heartbeat joins the group again."""
+        self.generation, self.wanted, self._is_finished = 0, frozenset(), False
+        self._lost()
+        self._tell()
+
+    def may_end(self, *, is_at_end: bool) -> bool:
+        """Return whether the member may end, because all other partitions have living readers.  Otherwise `changed` is called later.
+
+        is_at_end: whether the member has read its own partitions to their ends.
+        """
+        if is_at_end != self._is_at_end:
+            self._is_at_end, self._is_finished = is_at_end, False
+            self.report()
+        return is_at_end and (self._is_finished or not self._is_end_checked)
+
+    def report(self) -> None:
+        """Report the state of the member to the leader at once."""
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            # Only once: the next call reports all changes until then.
+            waiting.reschedule(asyncio.get_running_loop().time())
+
+    async def _hear(self) -> log_pb2.AttendGroupResponse | None:
+        """Wait for the leader's answer; None: the state of the member has changed, so the call must be repeated at once."""
+        try:
+            async with asyncio.timeout(None) as scope:
+                self._waiting = scope
+                try:
+                    return await self._attend()
+                finally:
+                    self._waiting = None
+        except TimeoutError:
+            return None
+
+    async def _attend(self) -> log_pb2.AttendGroupResponse:
+        session_s = self._settings.session_timeout_s
+        answered_s = session_s * ANSWERED_PART + max(session_s * PATIENCE_PART, PATIENCE_MIN_S)
+        deadline = Deadline(min(self._outage_timeout_s, max(session_s, 2 * answered_s)))
+
+        async def call(node: RemoteNode, timeout_s: float) -> log_pb2.AttendGroupResponse:
+            self._number += 1
+            request = log_pb2.AttendGroupRequest(
+                group=self._group,
+                member_id=self._member_id,
+                number=self._number,
+                generation=self.generation,
+                session_timeout_ms=round(1000 * session_s),
+                release_timeout_ms=round(1000 * self._settings.release_timeout_s),
+                topics=self._topics,
+                held=messages_of(self._held() | self.wanted),
+                client_id="distlog",
+                is_at_end=self._is_at_end,
+            )
+            answer: log_pb2.AttendGroupResponse = await node.groups.AttendGroup(
+                request, timeout=timeout_s
+            )
+            return answer
+
+        return await self._routing.write(call, deadline, attempt_s=answered_s, is_idle=True)
+
+    def _take(self, answer: log_pb2.AttendGroupResponse) -> None:
+        self.generation, self.has_joined = answer.generation, True
+        self._is_finished, self._is_end_checked = answer.is_finished, answer.HasField("is_finished")
+        self.wanted = frozenset(
+            TopicPartition(each.topic, each.partition) for each in answer.partitions
+        )
+        self._tell()
+
+    def _tell(self) -> None:
+        answered, self._answered = self._answered, asyncio.Event()
+        answered.set()
+        self._changed()
+
+    def _rejoin(self, silent_s: float) -> None:
+        """Start a new membership, because the leader has removed this member, and log the reason."""
+        session_s = self._settings.session_timeout_s
+        now = asyncio.get_running_loop().time()
+        stalled_s = self._loop_watch.total_s(now - silent_s - session_s)
+        if stalled_s > session_s * PATIENCE_PART:
+            logger.warning(
+                "all threads of this program stood still, so the consumer group gave its partitions to others, which read records in "
+                "work again: if it was not suspended, look for a long call that holds the GIL, or raise session_timeout_s "
+                "group=%r blocked_s=%.1f session_timeout_s=%g",
+                self._group,
+                stalled_s,
+                session_s,
+            )
+        elif silent_s < session_s / 2:
+            logger.warning(
+                "the consumer group has taken this program out, and it joins again: nothing is to be done, if a topic was just deleted and "
+                "created again; records that were not committed are read once more group=%r",
+                self._group,
+            )
+        else:
+            logger.warning(
+                "the consumer group has not heard this program in time, and others read its partitions: look at the network, and how busy "
+                "this machine is, or raise session_timeout_s group=%r silent_s=%.1f session_timeout_s=%g",
+                self._group,
+                silent_s,
+                session_s,
+            )
+        self.reset()
+
+    def _warn(self, error: DistlogError, silent_s: float) -> None:
+        logger.warning(
+            "nobody answers for the consumer group: this program reads on, and commits when a leader answers "
+            "group=%r for_s=%.0f problem=%s",
+            self._group,
+            silent_s,
+            getattr(error, "cause", error),
+        )
+
+    # --- Offsets ---
+
+    async def fetch(
+        self, partitions: Sequence[TopicPartition], *, begin_at_end: bool
+    ) -> Mapping[TopicPartition, int]:
+        """Return the committed offsets of these partitions.
+
+        begin_at_end: if the group has no committed offset in a topic, it starts at the current end of the topic.
+        Raises GroupGenerationOld, GroupMemberUnknown.
+        """
+        request = log_pb2.FetchOffsetsRequest(
+            group=self._group,
+            partitions=messages_of(partitions),
+            begin_at_end=begin_at_end,
+            member_id=self._member_id,
+            generation=self.generation,
+        )
+        return await self._groups.fetch(request, Deadline(self._timeout_s))
+
+    async def commit(
+        self, uncommitted: Callable[[], Mapping[TopicPartition, int]]
+    ) -> Mapping[TopicPartition, int]:
+        """Commit the offsets that `uncommitted` returns.  Return those that are committed or were refused for good.
+
+        Calls `uncommitted` again if partitions are reassigned meanwhile.  Raises NoLeader, Unreachable or OutcomeUnknown at the deadline.
+        """
+        deadline = Deadline(self._timeout_s)
+        while offsets := uncommitted():
+            generation, answered = self.generation, self._answered
+            if not generation:
+                # The member is joining again, and holds no partition.
+                break
+            try:
+                refused = await self._groups.commit(
+                    self._group, self._member_id, generation, offsets, deadline
+                )
+            except OUTDATED as error:
+                refused = dict.fromkeys(offsets, error)
+            outdated = [error for error in refused.values() if isinstance(error, OUTDATED)]
+            if not outdated:
+                self._explain(refused)
+                return offsets
+            if not deadline.allows():
+                raise outdated[0]
+            if generation == self.generation:
+                # The leader is about to answer the waiting call with the new assignment.
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(NEWS_TIMEOUT_S):
+                        await answered.wait()
+        return {}
+
+    def _explain(self, refused: Mapping[TopicPartition, DistlogError]) -> None:
+        for (topic, partition), error in refused.items():
+            if isinstance(error, PartitionNotAssigned):
+                # This member did not release the partition in time.  The new reader continues at the last committed offset.
+                logger.warning(
+                    "a partition moved before its offset was committed, so its new reader repeats records: raise release_timeout_s "
+                    "if they take that long group=%r problem=%s",
+                    *(self._group, error),
+                )
+                continue
+            logger.warning(
+                "an offset was refused: do what the problem says group=%r topic=%s partition=%d problem=%s",
+                *(self._group, topic, partition, error),
+            )
+
+
+class LoopWatch:
+    """Detects stalls of the event loop, during which the client cannot send heartbeats.
+
+    A periodic timer that fires late shows a stall.
+    """
+
+    def __init__(self) -> None:
+        # The end of each stall, on the loop's clock, and its duration.
+        self._stalls: deque[tuple[float, float]] = deque(maxlen=STALL_COUNT_MAX)
+        self._timer: asyncio.TimerHandle | None = None
+
+    def begin(self) -> None:
+        loop = asyncio.get_running_loop()
+        due_at = loop.time() + LOOK_INTERVAL_S
+        self._timer = loop.call_at(due_at, self._look, due_at)
+
+    def end(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def total_s(self, since: float) -> float:
+        """Return the duration of the stalls that ended after `since`, in seconds."""
+        return sum(late_s for ended_at, late_s in self._stalls if ended_at > since)
+
+    def _look(self, due_at: float) -> None:
+        now = asyncio.get_running_loop().time()
+        if now - due_at >= STALL_MIN_S:
+            self._stalls.append((now, now - due_at))
+        self.begin()

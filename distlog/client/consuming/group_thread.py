@@ -1,0 +1,85 @@
+"""The thread in which the group sessions of an async client run, so that a program that blocks its event loop keeps its partitions.
+
+gRPC's connections belong to one event loop, so the thread has its own.  It starts with the first session.  It closes its sessions and ends
+with the client; if the program forgets to close that, with the program's event loop or at the exit of the interpreter.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import TypeVar
+from weakref import finalize
+
+from distlog.client.consuming.group_session import GroupSession
+from distlog.client.sync.loop_thread import LoopThread, Work
+from distlog.client.transport.attempts import OnRetry
+from distlog.client.transport.routing import Routing
+from distlog.errors import DistlogError, InvalidRequest
+
+Result = TypeVar("Result")
+
+# The interval at which the thread checks that the program's event loop still exists.
+CHECK_INTERVAL_S = 1.0
+
+
+class GroupThread:
+    """Runs the group sessions of one client."""
+
+    def __init__(self, routing: Routing, on_retry: OnRetry) -> None:
+        """routing: that of the client.  on_retry: called in the program's event loop."""
+        self.routing = routing.copy(self._retried)
+        self._on_retry = on_retry
+        self._thread = LoopThread()
+        self._sessions: list[GroupSession] = []
+        # The program's event loop; None before the first call.
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._closed = asyncio.Event()
+        # Ends the thread, once.  Python calls it at exit.
+        self._end = finalize(self, self._thread.end, self._close)
+
+    def add(self, session: GroupSession) -> None:
+        self._sessions = [*(each for each in self._sessions if not each.has_left), session]
+
+    async def run(self, work: Work[Result]) -> Result:
+        """Run a coroutine in the thread.  Raises InvalidRequest if the client is closed, or is used in a second event loop."""
+        loop = asyncio.get_running_loop()
+        if self._loop is None:
+            self._loop = loop
+            self._thread.submit(self._end_with(loop))
+        if self._loop is not loop:
+            work.close()
+            problem = "it was used in another event loop before: make one in each `asyncio.run`"
+            raise InvalidRequest("client", problem)
+        return await self._thread.run_async(work)
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        self._thread.call_soon(callback)
+
+    async def close(self) -> None:
+        """Close all sessions, and end the thread."""
+        try:
+            if not self._thread.is_ended:
+                await self._thread.run_async(self._close())
+        finally:
+            self._end()
+
+    async def _close(self) -> None:
+        self._closed.set()
+        # Concurrently: each may wait for a cluster that does not answer.
+        await asyncio.gather(*(session.cut_off() for session in self._sessions))
+        await self.routing.close()
+
+    async def _end_with(self, loop: asyncio.AbstractEventLoop) -> None:
+        while not loop.is_closed():
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._closed.wait(), CHECK_INTERVAL_S)
+                return
+        self._end()
+
+    def _retried(self, error: DistlogError) -> None:
+        assert self._loop is not None, "calls begin in `run`"
+        # The loop may be closed.
+        with contextlib.suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._on_retry, error)

@@ -1,0 +1,171 @@
+"""The calls for consumer groups.  Each goes to the leader, and is safe to retry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from distlog.api.log.v1 import log_pb2
+from distlog.api.status import error_from_message
+from distlog.client.arguments import moment_ms, whole_number
+from distlog.client.consuming.consumer import EARLIEST, LATEST
+from distlog.client.group_values import (
+    GroupDescription,
+    GroupSummary,
+    OffsetReset,
+    TopicPartition,
+    description_of,
+    reset_of,
+    summary_of,
+)
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.routing import Routing
+from distlog.errors import DistlogError, GroupMemberUnknown, GroupNotFound, InvalidRequest
+
+
+class Groups:
+    """Calls the leader about consumer groups."""
+
+    def __init__(self, routing: Routing) -> None:
+        self._routing = routing
+
+    async def list(self, deadline: Deadline) -> Sequence[GroupSummary]:
+        request = log_pb2.ListGroupsRequest()
+        answer: log_pb2.ListGroupsResponse = await self._routing.write(
+            lambda node, timeout_s: node.groups.ListGroups(request, timeout=timeout_s), deadline
+        )
+        return [summary_of(group) for group in answer.groups]
+
+    async def describe(self, group: str, deadline: Deadline) -> GroupDescription:
+        request = log_pb2.DescribeGroupRequest(group=group)
+        answer: log_pb2.DescribeGroupResponse = await self._routing.write(
+            lambda node, timeout_s: node.groups.DescribeGroup(request, timeout=timeout_s), deadline
+        )
+        return description_of(answer)
+
+    async def delete(self, group: str, deadline: Deadline) -> None:
+        request = log_pb2.DeleteGroupRequest(group=group)
+        await self._routing.change(
+            lambda node, timeout_s: node.groups.DeleteGroup(request, timeout=timeout_s),
+            deadline,
+            done=GroupNotFound,
+        )
+
+    async def delete_offsets(
+        self, group: str, partitions: Iterable[TopicPartition], deadline: Deadline
+    ) -> None:
+        """Delete committed offsets.  Raises the refusal of the first partition that is refused."""
+        request = log_pb2.DeleteOffsetsRequest(group=group, partitions=messages_of(partitions))
+        answer: log_pb2.DeleteOffsetsResponse = await self._routing.write(
+            lambda node, timeout_s: node.groups.DeleteOffsets(request, timeout=timeout_s), deadline
+        )
+        for refusal in answer.refused:
+            raise error_from_message(refusal.error)
+
+    async def reset(
+        self, request: log_pb2.ResetOffsetsRequest, deadline: Deadline
+    ) -> Sequence[OffsetReset]:
+        answer: log_pb2.ResetOffsetsResponse = await self._routing.write(
+            lambda node, timeout_s: node.groups.ResetOffsets(request, timeout=timeout_s), deadline
+        )
+        return [reset_of(reset) for reset in answer.resets]
+
+    async def lifetime_ms(self, deadline: Deadline) -> int:
+        request = log_pb2.GetOffsetLifetimeRequest()
+        answer: log_pb2.GetOffsetLifetimeResponse = await self._routing.write(
+            lambda node, timeout_s: node.groups.GetOffsetLifetime(request, timeout=timeout_s),
+            deadline,
+        )
+        return answer.lifetime_ms
+
+    async def set_lifetime(self, lifetime_ms: int, deadline: Deadline) -> None:
+        request = log_pb2.SetOffsetLifetimeRequest(
+            lifetime_ms=whole_number("lifetime_ms", lifetime_ms)
+        )
+        await self._routing.write(
+            lambda node, timeout_s: node.groups.SetOffsetLifetime(request, timeout=timeout_s),
+            deadline,
+        )
+
+    # --- Calls of members ---
+
+    async def leave(self, group: str, member_id: str, deadline: Deadline) -> None:
+        """Leave a group.  Does nothing for a consumer that is no longer a member."""
+        request = log_pb2.LeaveGroupRequest(group=group, member_id=member_id)
+        try:
+            await self._routing.write(
+                lambda node, timeout_s: node.groups.LeaveGroup(request, timeout=timeout_s), deadline
+            )
+        except GroupMemberUnknown:
+            return
+
+    async def commit(
+        self,
+        group: str,
+        member_id: str,
+        generation: int,
+        offsets: Mapping[TopicPartition, int],
+        deadline: Deadline,
+    ) -> Mapping[TopicPartition, DistlogError]:
+        """Commit offsets; return the refused partitions with their errors.  Raises GroupMemberUnknown, GroupGenerationOld."""
+        request = log_pb2.CommitOffsetsRequest(
+            group=group,
+            member_id=member_id,
+            generation=generation,
+            offsets=[
+                log_pb2.GroupOffset(topic=topic, partition=partition, offset=offset)
+                for (topic, partition), offset in offsets.items()
+            ],
+        )
+        answer: log_pb2.CommitOffsetsResponse = await self._routing.write(
+            lambda node, timeout_s: node.groups.CommitOffsets(request, timeout=timeout_s), deadline
+        )
+        return {
+            TopicPartition(refusal.topic, refusal.partition): error_from_message(refusal.error)
+            for refusal in answer.refused
+        }
+
+    async def fetch(
+        self, request: log_pb2.FetchOffsetsRequest, deadline: Deadline
+    ) -> Mapping[TopicPartition, int]:
+        """Return the committed offsets, without the partitions that have none."""
+        answer: log_pb2.FetchOffsetsResponse = await self._routing.write(
+            lambda node, timeout_s: node.groups.FetchOffsets(request, timeout=timeout_s), deadline
+        )
+        return {TopicPartition(each.topic, each.partition): each.offset for each in answer.offsets}
+
+
+def reset_request(
+    group: str,
+    to: int | str | None,
+    timestamp_ms: int | None,
+    topic: str,
+    partitions: Sequence[int],
+    *,
+    dry_run: bool,
+) -> log_pb2.ResetOffsetsRequest:
+    """Return the request that sets a group's offsets to an offset, to EARLIEST or LATEST, or to a time.  Raises InvalidRequest."""
+    request = log_pb2.ResetOffsetsRequest(
+        group=group,
+        topic=topic,
+        partitions=[whole_number("partitions", partition) for partition in partitions],
+        dry_run=dry_run,
+    )
+    if (to is None) == (timestamp_ms is None):
+        raise InvalidRequest("to", "give either `to` or `timestamp_ms`")
+    if timestamp_ms is not None:
+        request.timestamp_ms = moment_ms("timestamp_ms", timestamp_ms)
+    elif to == EARLIEST:
+        request.earliest = True
+    elif to == LATEST:
+        request.latest = True
+    elif isinstance(to, str):
+        raise InvalidRequest("to", f'must be an offset, "earliest" or "latest", not {to!r}')
+    else:
+        request.offset = whole_number("to", to)
+    return request
+
+
+def messages_of(partitions: Iterable[TopicPartition]) -> list[log_pb2.TopicPartition]:
+    return [
+        log_pb2.TopicPartition(topic=topic, partition=partition) for topic, partition in partitions
+    ]

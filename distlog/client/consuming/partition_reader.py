@@ -1,0 +1,189 @@
+"""Reads one partition in whole batches, without a gap, from any node.
+
+It reads from one node until that fails, and then continues at the next node, at the offset after the last returned batch.  It checks that
+every batch contains this offset, so it never skips or repeats a record.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.consuming.batches import Batch, PartitionCount
+from distlog.client.transport.attempts import READ_ELSEWHERE
+from distlog.client.transport.routing import Routing
+from distlog.client.transport.streams import BatchStream
+from distlog.client.values import DEFAULT_TOPIC
+from distlog.errors import (
+    DescriptorsExhausted,
+    DistlogError,
+    NoLeader,
+    NotLeader,
+    OffsetOutOfRange,
+    Overloaded,
+    ShuttingDown,
+    Unreachable,
+)
+from distlog.records.block import ATTRIBUTE_KAFKA
+
+logger = logging.getLogger("distlog.client.partition_reader")
+
+# How long a node may take to send an existing record before the reader asks another node.
+RECORD_TIMEOUT_S = 5.0
+# A stream that lived this long counts as a success: its end begins a new series of failures.
+STREAM_LIFE_MIN_S = 5.0
+# The errors of an outage of the cluster or of the network.
+CLUSTER_AWAY = (Unreachable, NoLeader, NotLeader, ShuttingDown, Overloaded, DescriptorsExhausted)
+# During an outage the reader logs a warning after the first time, and again at the interval.
+WARN_AFTER_S, WARN_INTERVAL_S = 5.0, 60.0
+# Bytes to read ahead.
+PREFETCH_SIZE = 4 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class ReadSettings:
+    """How to read a topic; the same for all its partitions."""
+
+    topic: str
+    local: bool
+    prefer: str
+    # How long to retry after failures, and during an outage of a cluster that has answered before.
+    timeout_s: float
+    outage_timeout_s: float
+    record_timeout_s: float = RECORD_TIMEOUT_S
+    prefetch_size: int = PREFETCH_SIZE
+
+
+class PartitionReader:
+    """Returns the batches of one partition, one at a time."""
+
+    def __init__(
+        self,
+        routing: Routing,
+        settings: ReadSettings,
+        partition: int,
+        *,
+        start: int | None,
+        end: int | None,
+        prefetch_size: int,
+        counts_partitions: bool = False,
+    ) -> None:
+        """start: None for the first existing record.  end: the offset to stop before; None: no end.
+
+        counts_partitions: whether `next` also returns the number of partitions.
+        """
+        self._routing = routing
+        self._settings = settings
+        self.partition = partition
+        # The offset after the last returned batch.
+        self.next_offset = start or 0
+        # Whether the reader may skip trimmed records: only before the first batch.
+        self._follows_trim = start is None
+        self._end = end
+        self._prefetch_size = prefetch_size
+        self._request = log_pb2.ConsumeBatchRequest(
+            topic=settings.topic,
+            partition=partition,
+            consistency=log_pb2.CONSISTENCY_LOCAL
+            if settings.local
+            else log_pb2.CONSISTENCY_LINEARIZABLE,
+            attributes_known=ATTRIBUTE_KAFKA,
+            counts_partitions=counts_partitions,
+        )
+        self._stream: BatchStream | None = None
+        # How often the reader changed the node; an index into the read order.
+        self._moves = 0
+        self._pauses = routing.retry_pauses()
+        # When the stream was opened, and when the current series of failures began, on the loop's clock.
+        self._opened_at = 0.0
+        self._failing_since: float | None = None
+        # Time of the next warning.
+        self._warn_at = 0.0
+
+    async def next(self) -> Batch | PartitionCount | None:
+        """Wait for the next batch, or for a new number of partitions, and return it.  None at the end.
+
+        Raises OffsetOutOfRange if the first offset does not exist or was trimmed, TopicNotFound, and after a long outage the last error of
+        the nodes.
+        """
+        while not self.is_at_end:
+            try:
+                if self._stream is None:
+                    self._stream = await self._open()
+                found = await self._stream.next()
+            except DistlogError as error:
+                if not self._follow_trim(error):
+                    await self._move(error)
+                continue
+            self._failing_since = None
+            if isinstance(found, Batch):
+                self.next_offset, self._follows_trim = found.wanted.stop, False
+            return found
+        self.close()
+        return None
+
+    @property
+    def is_at_end(self) -> bool:
+        return self._end is not None and self.next_offset >= self._end
+
+    def close(self) -> None:
+        """End the stream."""
+        if self._stream is not None:
+            self._stream.close()
+            self._stream = None
+
+    def _follow_trim(self, error: DistlogError) -> bool:
+        """If the reader may skip trimmed records, and `error` names a later first offset, continue there and return True."""
+        if not self._follows_trim or not isinstance(error, OffsetOutOfRange):
+            return False
+        if error.start_offset <= self.next_offset:
+            return False
+        self.close()
+        self.next_offset = error.start_offset
+        return True
+
+    async def _open(self) -> BatchStream:
+        await self._routing.learn()
+        addresses = self._routing.read_order(self._settings.prefer)
+        address = addresses[self._moves % len(addresses)]
+        self._request.offset = self.next_offset
+        self._opened_at = asyncio.get_running_loop().time()
+        return BatchStream(
+            await self._routing.verified_node(address),
+            self._request,
+            end=self._end,
+            prefetch_size=self._prefetch_size,
+            silence_max_s=self._settings.record_timeout_s,
+        )
+
+    async def _move(self, error: DistlogError) -> None:
+        """Continue at the next node after a pause.  Raises `error` if it is final, or failures have lasted too long."""
+        self.close()
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        # At the end of a log no batches arrive, so only the lifetime of the stream shows that it worked.
+        has_lived = self._end is None and now - self._opened_at > STREAM_LIFE_MIN_S
+        if self._failing_since is None or has_lived:
+            self._failing_since = now
+            self._warn_at = now + WARN_AFTER_S
+            self._pauses.reset()
+        pause_s = self._pauses.next_pause_s(error)
+        is_away = isinstance(error, CLUSTER_AWAY) and self._routing.has_answered
+        timeout_s = self._settings.outage_timeout_s if is_away else self._settings.timeout_s
+        if not isinstance(error, READ_ELSEWHERE) or now + pause_s > self._failing_since + timeout_s:
+            raise error
+        if now >= self._warn_at:
+            self._warn_at = now + WARN_INTERVAL_S
+            logger.warning(
+                "no node can be read from, and the consumer waits: it goes on when one answers topic=%s partition=%d offset=%d for_s=%.0f "
+                "problem=%s",
+                self._settings.topic or DEFAULT_TOPIC,
+                self.partition,
+                self.next_offset,
+                now - self._failing_since,
+                error,
+            )
+        self._moves += 1
+        await asyncio.sleep(pause_s)

@@ -1,0 +1,1 @@
+"""Writing records: batching, producer identities, and the choice of a partition."""

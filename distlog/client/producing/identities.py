@@ -1,0 +1,165 @@
+"""Producer identities: they make a retried request take effect exactly once.
+
+The cluster recognises a retry by producer id, epoch and sequence.  Concurrent requests use different identities, because one failed request
+would block the sequences behind it.  Each request takes an identity from a small pool, and is sent with the identity's next sequence until
+its outcome is known.  Then the identity returns to the pool.  If the outcome stays unknown, the identity is discarded, because its next
+sequence is unknown too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.tracing.spans import Span
+from distlog.client.traced import attempt
+from distlog.client.transport.attempts import AMBIGUOUS, Deadline
+from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.values import DEFAULT_TOPIC
+from distlog.errors import (
+    AnswerInvalid,
+    DistlogError,
+    OffsetMismatch,
+    OutcomeUnknown,
+    OutOfSequence,
+    ProducerFenced,
+    ProducerUnknown,
+)
+
+Answer = TypeVar("Answer", log_pb2.ProduceResponse, log_pb2.ProduceBatchResponse)
+
+IDENTITY_COUNT_MAX = 16
+# The cluster stores the sequences of at most 1,000 topics for each producer.
+TOPIC_COUNT_MAX = 1000
+# After these errors the cluster may expect another sequence than the identity has.
+SPOILS_IDENTITY = (OutcomeUnknown, OutOfSequence, ProducerUnknown, ProducerFenced)
+
+
+@dataclass(slots=True)
+class ProducerIdentity:
+    """A producer id with its epoch and sequences.  It has no request in flight while it is in the pool."""
+
+    producer_id: int
+    epoch: int
+    # Partitions of the topic that `open_identity` was called with.
+    partition_count: int = 1
+    # The block attributes that the cluster accepts beside ATTRIBUTE_STRUCTURED.
+    attributes_known: int = 0
+    # The next sequence, by topic and partition.
+    sequences: Counter[tuple[str, int]] = field(default_factory=Counter)
+
+
+@dataclass(slots=True, eq=False)
+class Delivery(Generic[Answer]):
+    """A request that must take effect exactly once, and the function that sends it."""
+
+    # `IdentityPool` sets its producer id, epoch and sequence.
+    request: log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest
+    # send(node, timeout_s) raises AioRpcError or DistlogError.
+    send: Callable[[RemoteNode, float], Awaitable[Answer]]
+    deadline: Deadline
+    span: Span | None = None
+    # The identity that its sequence belongs to; None before the first attempt.
+    identity: ProducerIdentity | None = None
+
+
+class IdentityPool:
+    """Delivers up to IDENTITY_COUNT_MAX requests at a time; further ones wait."""
+
+    def __init__(self, routing: Routing) -> None:
+        self._routing = routing
+        self._idle: list[ProducerIdentity] = []
+        self._turns = asyncio.Semaphore(IDENTITY_COUNT_MAX)
+        # The id of the first identity, which no other client has; 0 until there is one.
+        self.first_producer_id = 0
+
+    async def deliver(self, delivery: Delivery[Answer]) -> Answer:
+        """Send a request until it has taken effect exactly once; return the answer.
+
+        Raises OutcomeUnknown if the request may have taken effect at the deadline; after any other error it has not.
+        After a cancellation or OutcomeUnknown, call it again with the same delivery to continue.
+        """
+        async with self._turns:
+            if delivery.identity is not None:
+                try:
+                    return await self._deliver(delivery.identity, delivery)
+                except DistlogError as error:
+                    # The error is about this attempt.  An earlier one may have written the record.
+                    raise OutcomeUnknown(str(getattr(error, "cause", error))) from None
+            if self._idle:
+                # After these errors the log does not hold the request: an identity is in the pool only when the outcome of everything
+                # before is known, and this request would have raised OutcomeUnknown.
+                try:
+                    return await self._deliver(self._idle.pop(), delivery)
+                except ProducerUnknown:
+                    # The cluster has forgotten the unused identity, and so the others in the pool.
+                    self._idle.clear()
+                except OutOfSequence:
+                    # The topic was deleted and created again, so its sequences begin at 0.
+                    pass
+                delivery.identity = None
+            identity = await open_identity(self._routing, 0, delivery.deadline, delivery.span)
+            self.first_producer_id = self.first_producer_id or identity.producer_id
+            return await self._deliver(identity, delivery)
+
+    async def _deliver(self, identity: ProducerIdentity, delivery: Delivery[Answer]) -> Answer:
+        request = delivery.request
+        # The request was sent before, and may be in this partition.
+        is_in_doubt = delivery.identity is identity
+        if is_in_doubt:
+            request.partition_count = 0
+        delivery.identity = identity
+        request.producer_id, request.producer_epoch = identity.producer_id, identity.epoch
+        # "" and the default topic share their sequences.
+        log = (request.topic or DEFAULT_TOPIC, request.partition)
+        request.sequence = identity.sequences[log]
+        mismatch: OffsetMismatch | None = None
+
+        def failed(error: DistlogError) -> None:
+            nonlocal is_in_doubt, mismatch
+            if isinstance(error, AMBIGUOUS):
+                # The request may be in this partition, so a retry must go there even if partitions are added meanwhile.
+                request.partition_count = 0
+                is_in_doubt = True
+            if isinstance(error, OffsetMismatch) and error.expected < error.actual:
+                mismatch = error
+
+        try:
+            answer = await self._routing.write(delivery.send, delivery.deadline, failed=failed)
+        except DistlogError as error:
+            if not (is_in_doubt or isinstance(error, SPOILS_IDENTITY)):
+                self._idle.append(identity)
+            # The node would have recognised a repeat.  Offsets never decrease, so no earlier attempt can be written later.
+            raise mismatch or error from None
+        identity.sequences[log] += 1
+        if len(identity.sequences) < TOPIC_COUNT_MAX:
+            self._idle.append(identity)
+        if answer.partition != request.partition:
+            problem = f"was written to in partition {answer.partition}, not {log[1]}: its leader runs a version without partitions"
+            raise AnswerInvalid(log[0], problem)
+        return answer
+
+
+async def open_identity(
+    routing: Routing,
+    producer_id: int,
+    deadline: Deadline,
+    span: Span | None = None,
+    topic: str = "",
+) -> ProducerIdentity:
+    """Get a new producer id from the cluster, or the next epoch of `producer_id` unless that is 0.
+
+    span: the parent in a trace.  topic: its number of partitions is returned too.
+    A retry is safe: at worst an id or an epoch stays unused.  Raises Unreachable and NoLeader at the deadline.
+    """
+    request = log_pb2.OpenProducerRequest(producer_id=producer_id, topic=topic)
+    answer: log_pb2.OpenProducerResponse = await routing.write(
+        lambda node, timeout_s: attempt(span, node, "OpenProducer", request, timeout_s), deadline
+    )
+    return ProducerIdentity(
+        answer.producer_id, answer.epoch, answer.partition_count or 1, answer.attributes_known
+    )

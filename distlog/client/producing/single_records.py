@@ -1,0 +1,443 @@
+"""`Client.produce`: concurrent callers share blocks, and each gets the outcome of its own record.
+
+    produce -> waiting --(the previous round is answered)--> one block for each partition -> the stream to the leader
+            -> a large record, or one with an expected offset -> a call of its own
+
+A round sends all waiting records.  For a node, sixteen calls cost nearly sixteen times as much as one call, but a block of sixteen records
+costs hardly more than a block of one.  Clients usually send again as soon as they are answered, so the next round has all of them.
+
+The log holds all records of a block or none, so the outcome of the block is the outcome of each record.  If a node refuses a block because
+one record may be invalid, the client sends each record by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass
+from operator import attrgetter
+
+import grpc.aio
+
+from distlog.api import large_field
+from distlog.api.log.v1 import log_pb2
+from distlog.api.record_size import size_metadata
+from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
+from distlog.client.arguments import header_pairs
+from distlog.client.producing.identities import Delivery, IdentityPool
+from distlog.client.producing.partitioning import KnownPartitions
+from distlog.client.producing.window import (
+    ALONE_SIZE_MIN,
+    BATCH_RECORD_COUNT,
+    BATCH_SIZE,
+    BLOCK_FIELD,
+)
+from distlog.client.records import (
+    PLAIN,
+    STRUCTURED,
+    block_of,
+    encoded,
+    form_of,
+    message_of,
+    refusal_of,
+)
+from distlog.client.traced import attempt, attempted, begin_send, sent
+from distlog.client.transport.attempts import RETRIED, Deadline, read_error
+from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.streams import ProduceStream
+from distlog.client.values import DEFAULT_TOPIC, NewRecord, offset_in
+from distlog.errors import (
+    AnswerInvalid,
+    DistlogError,
+    InvalidRequest,
+    OutcomeUnknown,
+    PartitionCountChanged,
+    RecordTooLarge,
+    UpgradeNeeded,
+)
+from distlog.records.block import Block
+from distlog.records.kafka.packing import NO_TIME
+
+logger = logging.getLogger("distlog.client.single_records")
+
+# Refusals that a single record of a block can cause.
+OF_ONE_RECORD = (InvalidRequest, RecordTooLarge, UpgradeNeeded)
+# Larger records are sent one at a time: sixteen records of the largest size would take half a gigabyte on the leader.
+LARGE_SIZE_MIN = 4 << 20
+# Nodes that support this cluster level check the expected offset.
+CONDITIONS_LEVEL = 3
+# The end of a deadline, for `min`.
+END = attrgetter("end")
+# An unused stream is closed after this time: it costs the node memory.
+IDLE_S = 10.0
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """One call of `Client.produce` that waits for its offset."""
+
+    topic: str
+    record: NewRecord
+    # Bytes, key and headers included.
+    size: int
+    # The partition that the caller chose; None: the key decides.
+    partition: int | None
+    deadline: Deadline
+    offset: asyncio.Future[int]
+    timestamp_ms: int
+    # The simplest form that keeps all of the record.
+    form: int
+    span: Span | None = None
+
+
+@dataclass(slots=True, eq=False)
+class SharedBlock:
+    """The records of several calls in one block for one partition."""
+
+    calls: list[Call]
+    delivery: Delivery[log_pb2.ProduceBatchResponse]
+
+
+class SingleRecords:
+    """Sends the records of all `produce` calls of one client."""
+
+    def __init__(self, routing: Routing, tracer: Tracer = NO_TRACER) -> None:
+        self.partitions = KnownPartitions()
+        self._identities = IdentityPool(routing)
+        self._tracer = tracer
+        # In the order of the calls.
+        self._waiting: deque[Call] = deque()
+        # Sends the waiting records, one round at a time; None while there are none.
+        self._rounds: asyncio.Task[None] | None = None
+        # The unanswered blocks of the current round.
+        self._on_their_way: list[SharedBlock] = []
+        # The stream to the last leader, and the timer that closes an unused stream.
+        self._stream: ProduceStream | None = None
+        self._closing: asyncio.TimerHandle | None = None
+        self._large_turn = asyncio.Lock()
+        # Whether the cluster is known to check expected offsets.
+        self._has_conditions = False
+
+    def produce(
+        self,
+        topic: str,
+        record: NewRecord,
+        partition: int | None,
+        deadline: Deadline,
+        expected_offset: int | None = None,
+        timestamp_ms: int = NO_TIME,
+    ) -> Awaitable[int]:
+        """Write a checked record; return an awaitable of its offset, which must be awaited at once.
+
+        expected_offset: the only offset that the record may get; otherwise it raises OffsetMismatch.
+        Raises OutcomeUnknown if the log may hold the record at the deadline; after any other error it does not.
+        """
+        size = len(record.value or b"")
+        if record.key is not None or record.headers:
+            size += len(record.key or b"")
+            size += sum(len(name) + len(value) for name, value in header_pairs(record.headers))
+        offset: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        form = form_of(record, timestamp_ms)
+        call = Call(
+            topic or DEFAULT_TOPIC, record, size, partition, deadline, offset, timestamp_ms, form
+        )
+        if self._tracer.is_on:
+            call.span = begin_send(self._tracer, topic, self._tracer.parent_here())
+        if size > ALONE_SIZE_MIN or expected_offset is not None:
+            sending = self._produce_alone(call, expected_offset)
+            return sending if call.span is None else sent(call.span, sending)
+        self._waiting.append(call)
+        if self._rounds is None:
+            self._begin_rounds()
+        return offset if call.span is None else sent(call.span, offset)
+
+    def close(self) -> None:
+        """Close the shared stream."""
+        if self._closing is not None:
+            self._closing.cancel()
+            self._closing = None
+        if self._stream is not None:
+            self._stream.cancel()
+            self._stream = None
+
+    # --- Rounds ---
+
+    def _begin_rounds(self) -> None:
+        if self._rounds is None and (self._waiting or self._on_their_way):
+            if self._closing is not None:
+                self._closing.cancel()
+                self._closing = None
+            self._rounds = asyncio.get_running_loop().create_task(self._send_all(), name="produce")
+            self._rounds.add_done_callback(self._ended)
+
+    async def _send_all(self) -> None:
+        """Send rounds until no record waits."""
+        while self._waiting or self._on_their_way:
+            if not self._on_their_way:
+                self._on_their_way = self._take_round()
+            if len(self._on_their_way) == 1:
+                await self._send(self._on_their_way[0])
+            else:
+                async with asyncio.TaskGroup() as tasks:
+                    for block in self._on_their_way:
+                        tasks.create_task(self._send(block))
+            # Callers that were just answered can join the next round.
+            await asyncio.sleep(0)
+        self._rounds = None
+        if self._stream is not None:
+            self._closing = asyncio.get_running_loop().call_later(IDLE_S, self.close)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        """Restart the task if other code cancelled it while callers wait.  If nobody waits, the event loop is about to end."""
+        if self._rounds is not task:
+            return
+        self._rounds = None
+        in_doubt = [call for block in self._on_their_way for call in block.calls]
+        is_anyone_there = any(not call.offset.done() for call in (*in_doubt, *self._waiting))
+        if not task.cancelled():
+            logger.error(
+                "produce failed because of a bug in distlog: please report it",
+                exc_info=task.exception(),
+            )
+            self._on_their_way = []
+            # All callers fail, so that the same bug cannot repeat in a loop.
+            _fail((*in_doubt, *self._waiting), OutcomeUnknown(f"it failed: {task.exception()!r}"))
+            self._waiting.clear()
+        elif not is_anyone_there:
+            self._on_their_way = []
+            self._waiting.clear()
+        self._begin_rounds()
+
+    def _take_round(self) -> list[SharedBlock]:
+        """Take one block for each partition, and one more for records with times; leave the remaining records waiting."""
+        found: dict[tuple[str, int, bool], list[Call]] = {}
+        sizes: dict[tuple[str, int, bool], int] = {}
+        waiting, self._waiting = self._waiting, deque()
+        for call in waiting:
+            if call.offset.done():
+                # The caller was cancelled.
+                continue
+            log = (call.topic, self._partition(call, len(found)), call.timestamp_ms != NO_TIME)
+            calls = found.setdefault(log, [])
+            size = sizes.get(log, 0) + call.size
+            if calls and (size > BATCH_SIZE or len(calls) == BATCH_RECORD_COUNT):
+                self._waiting.append(call)
+                continue
+            calls.append(call)
+            sizes[log] = size
+        return [self._block(*log[:2], calls) for log, calls in found.items()]
+
+    def _partition(self, call: Call, open_count: int = 0) -> int:
+        if call.partition is not None:
+            return call.partition
+        producer_id = self._identities.first_producer_id
+        return self.partitions.choose(call.topic, call.record.key, producer_id, open_count)
+
+    def _block(self, topic: str, partition: int, calls: list[Call]) -> SharedBlock:
+        block = _block_of(calls)
+        request = log_pb2.ProduceBatchRequest(topic=topic, partition=partition)
+        if any(call.partition is None for call in calls):
+            request.partition_count = self.partitions.count(topic)
+        # The block belongs to the trace of its first traced record.
+        span = (
+            next((call.span for call in calls if call.span), None) if self._tracer.is_on else None
+        )
+
+        async def send(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceBatchResponse:
+            if span is None:
+                return await self._call(node, request, block, timeout_s)
+            with attempted(span, node, "ProduceBatch") as own:
+                request.traceparent = own.traceparent
+                return await self._call(node, request, block, timeout_s)
+
+        # The earliest deadline ends the attempts for the block.  `_end_of_time` continues for the other callers.
+        deadline = min([call.deadline for call in calls], key=END)
+        return SharedBlock(calls, Delivery(request, send, deadline, span))
+
+    async def _call(
+        self,
+        node: RemoteNode,
+        request: log_pb2.ProduceBatchRequest,
+        block: Block,
+        timeout_s: float,
+    ) -> log_pb2.ProduceBatchResponse:
+        """Send a block on the stream to `node`; return the answer, or raise the refusal that it contains."""
+        stream = self._stream
+        if stream is None or stream.node is not node or stream.is_over:
+            if stream is not None:
+                stream.cancel()
+            stream = self._stream = ProduceStream(node)
+        return await _exchange(stream, request, block, timeout_s)
+
+    async def _send(self, block: SharedBlock) -> None:
+        """Deliver a block and settle its calls.  On return each call has its outcome, waits for another round, or the block stays."""
+        calls, request = block.calls, block.delivery.request
+        try:
+            answer = await self._identities.deliver(block.delivery)
+        except PartitionCountChanged as error:
+            if error.partition_count == request.partition_count:
+                _fail(calls, error)
+            else:
+                # The next round chooses the partitions again.
+                self.partitions.learn(request.topic, error.partition_count)
+                self._waiting.extendleft(reversed(calls))
+        except OF_ONE_RECORD as error:
+            if len(calls) == 1:
+                _fail(calls, error)
+            else:
+                await asyncio.gather(*map(self._send_alone, calls))
+        except RETRIED as error:
+            if self._end_of_time(block, error):
+                return
+        except DistlogError as error:
+            _fail(calls, error)
+        else:
+            if answer.record_count != len(calls):
+                problem = (
+                    f"took {answer.record_count} records of a batch that has {len(calls)} records"
+                )
+                _fail(calls, AnswerInvalid(request.topic, problem))
+            offset_type = offset_in(answer.partition)
+            for offset, call in enumerate(calls, answer.base_offset):
+                if not call.offset.done():
+                    call.offset.set_result(offset_type(offset))
+        self._on_their_way.remove(block)
+
+    def _end_of_time(self, block: SharedBlock, error: DistlogError) -> bool:
+        """Fail the calls whose deadline has passed; return whether the same block must be sent again for the others."""
+        delivery = block.delivery
+        waiting = [call for call in block.calls if not call.offset.done()]
+        late = [
+            call
+            for call in waiting
+            if delivery.deadline.is_near(call.deadline) or not call.deadline.allows()
+        ]
+        _fail(late, error)
+        others = [call for call in waiting if not call.offset.done()]
+        if others and isinstance(error, OutcomeUnknown):
+            # The log may hold the block: only the same block with the same sequence is safe.
+            delivery.deadline = min([call.deadline for call in others], key=END)
+            return True
+        self._waiting.extendleft(reversed(others))
+        return False
+
+    # --- Calls of their own ---
+
+    async def _send_alone(self, call: Call) -> None:
+        try:
+            offset = await self._produce_alone(call)
+        except DistlogError as error:
+            _fail([call], error)
+        else:
+            if not call.offset.done():
+                call.offset.set_result(offset)
+
+    async def _produce_alone(self, call: Call, expected_offset: int | None = None) -> int:
+        """Write a record with a call of its own; return its offset."""
+        deliver = self._deliver if call.form in (PLAIN, STRUCTURED) else self._deliver_as_batch
+        while True:
+            async with self._large_turn if call.size >= LARGE_SIZE_MIN else nullcontext():
+                count = 0 if call.partition is not None else self.partitions.count(call.topic)
+                if count > 1 and call.record.key is None and expected_offset is not None:
+                    problem = f"{call.topic} has {count} partitions, each with offsets of its own: name one, or give a key"
+                    raise InvalidRequest("expected_offset", problem)
+                try:
+                    return await deliver(call, count, expected_offset)
+                except PartitionCountChanged as error:
+                    if error.partition_count == count or not call.deadline.allows():
+                        raise
+                    self.partitions.learn(call.topic, error.partition_count)
+
+    async def _deliver(self, call: Call, partition_count: int, expected_offset: int | None) -> int:
+        """Write a record by Produce; return its offset."""
+        value, key, headers = call.record
+        request = log_pb2.ProduceRequest(
+            record=value,
+            topic=call.topic,
+            key=key,
+            partition=self._partition(call),
+            partition_count=partition_count,
+            expected_offset=expected_offset,
+        )
+        for name, content in header_pairs(headers):
+            request.headers.add(name=name, value=content)
+        metadata = size_metadata(request.ByteSize())
+        is_conditional = expected_offset is not None
+
+        async def send(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceResponse:
+            if is_conditional and not self._has_conditions:
+                await _require_conditions(node, timeout_s)
+            answer: log_pb2.ProduceResponse = await attempt(
+                call.span, node, "Produce", request, timeout_s, metadata
+            )
+            return answer
+
+        answer = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
+        # A node checked the offset, so no older version can become a member from now on.
+        self._has_conditions = self._has_conditions or is_conditional
+        return offset_in(answer.partition)(answer.offset)
+
+    async def _deliver_as_batch(
+        self, call: Call, partition_count: int, expected_offset: int | None
+    ) -> int:
+        """Write a record with a null or a time, which Produce cannot carry, on a stream of its own; return its offset."""
+        request = log_pb2.ProduceBatchRequest(
+            topic=call.topic, partition=self._partition(call), partition_count=partition_count
+        )
+        block = _block_of([call]) if expected_offset is None else None
+        if expected_offset is not None:
+            request.records.append(message_of(call.record, call.timestamp_ms))
+            request.expected_offset = expected_offset
+        if call.span is not None:
+            request.traceparent = call.span.traceparent
+
+        async def send(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceBatchResponse:
+            stream = ProduceStream(node)
+            try:
+                return await _exchange(stream, request, block, timeout_s)
+            finally:
+                stream.cancel()
+
+        answer = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
+        return offset_in(answer.partition)(answer.base_offset)
+
+
+def _block_of(calls: Sequence[Call]) -> Block:
+    """Return the records of calls as a block.  All of them have a time, or none has."""
+    form = max([call.form for call in calls])
+    return block_of([encoded(call.record, form, call.timestamp_ms) for call in calls], form)
+
+
+async def _exchange(
+    stream: ProduceStream,
+    request: log_pb2.ProduceBatchRequest,
+    block: Block | None,
+    timeout_s: float,
+) -> log_pb2.ProduceBatchResponse:
+    """Send a request with its block; return the response, or raise the refusal that it contains."""
+    parts = () if block is None else block.parts()
+    data = large_field.join(request.SerializeToString(), BLOCK_FIELD, *parts)
+    answer = await stream.call(data, timeout_s)
+    if answer.HasField("error"):
+        raise refusal_of(answer.error)
+    return answer
+
+
+async def _require_conditions(node: RemoteNode, timeout_s: float) -> None:
+    """Raise UpgradeNeeded if the node would ignore an expected offset, and Unreachable if it does not answer."""
+    try:
+        answer = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=timeout_s)
+    except grpc.aio.AioRpcError as failure:
+        raise read_error(failure, node.title) from None
+    if answer.level_max < CONDITIONS_LEVEL:
+        raise UpgradeNeeded("Appends with an expected offset", f"{node.title} (an older version)")
+
+
+def _fail(calls: Sequence[Call], error: DistlogError) -> None:
+    """Raise `error` in each call, as a separate instance."""
+    for call in calls:
+        if not call.offset.done():
+            call.offset.set_exception(type(error)(**error.fields()))

@@ -1,0 +1,481 @@
+"""The unacknowledged records of one producer, in blocks and in order.  No I/O: the window decides what to send next.
+
+    produced ->  [ open blocks | cut blocks that wait to be sent | blocks in flight on this stream ]  -> acknowledged
+                   newest                                                      oldest
+
+A record joins the open block of its partition.  The block is cut when it is full, when it can be sent, or when the next record must not
+share it.  A cut block has its final sequence and its final bytes, one serialized request.  A new stream starts at the oldest block and
+sends the same bytes again.  Only if the cluster has forgotten the producer, and the log cannot hold any of the blocks, do they get new
+sequences.  So the log gets each block at most once and in order, however often a stream breaks, and the acknowledged records of a partition
+are always a prefix of the produced ones.
+
+A refused block keeps its place, and the node refuses the blocks behind it in the same partition too.  Blocks in other partitions are not
+affected: the client reads the stream until each of them is answered, and sends no further block on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from distlog.api import large_field
+from distlog.api.log.v1 import log_pb2
+from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
+from distlog.client.records import block_of
+from distlog.client.traced import begin_send
+from distlog.client.values import offset_in
+from distlog.errors import InvalidRequest
+from distlog.records.block import PREFIX_SIZE, Block
+
+# The server remembers this many blocks of a producer.  With more in flight it could not recognise a repeat.
+IN_FLIGHT_COUNT_MAX = 16
+IN_FLIGHT_SIZE_MAX = 32 << 20
+# A block that is not full is cut only while fewer blocks than this are in flight.  So a lone record is sent at once, and blocks grow under
+# load.  With a larger value, callers that await each offset would alternate in small blocks, at up to twice the CPU time.
+PARTIAL_IN_FLIGHT_MAX = 1
+# Defaults: the size of a full block, and the limit for unacknowledged bytes.
+BATCH_SIZE = 1 << 20
+BATCH_RECORD_COUNT = 10_000
+MEMORY_SIZE = 32 << 20
+# The largest block that the server accepts, in bytes of frames.
+BATCH_SIZE_MAX = 4 << 20
+# A larger record has a block of its own, so that its neighbours are not refused with it if it is too large.
+ALONE_SIZE_MIN = 64 << 10
+# The approximate memory of an unacknowledged record beside its bytes: the object, its future and the frame's prefix.
+RECORD_COST = 128
+# The initial and the smallest pace of a producer, in bytes.
+PACE_MIN = 1 << 20
+# Batches with a longer delay reduce the pace; faster ones increase it.
+DELAY_MAX_S = 1.0
+# After its first reduction, the pace grows by this much in each round trip.  All producers do so, which makes their shares equal.
+PACE_INCREASE = 512 << 10
+# The pace has room for this many batches, so that one fills while another is in flight.  Small batches also save memory on the node: gRPC
+# keeps a buffer of about the size of the last message for each stream.
+PACE_BATCH_COUNT = 2
+BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
+
+
+@dataclass(frozen=True, slots=True)
+class BatchLimits:
+    """The limits of a block and of all unacknowledged records.  Sizes in bytes."""
+
+    # Bytes of frames in a block; at most BATCH_SIZE_MAX, unless a single record is larger.
+    size_max: int = BATCH_SIZE
+    record_count_max: int = BATCH_RECORD_COUNT
+    # Unacknowledged bytes at which `produce` waits.
+    memory_size_max: int = MEMORY_SIZE
+
+
+def batch_limits(size_max: int, record_count_max: int, memory_size_max: int) -> BatchLimits:
+    """Check the caller's limits and return them.  Raises InvalidRequest for one out of range."""
+    if not 0 < size_max <= BATCH_SIZE_MAX:
+        raise InvalidRequest("batch_size", f"{size_max} is not in [1, {BATCH_SIZE_MAX}]")
+    for name, value in ("batch_record_count", record_count_max), ("memory_size", memory_size_max):
+        if value < 1:
+            raise InvalidRequest(name, f"{value} is less than 1")
+    return BatchLimits(size_max, record_count_max, memory_size_max)
+
+
+class ProducerPace:
+    """Adapts the limit for unacknowledged bytes to the cluster: slow acknowledgements lower it, fast ones raise it.
+
+    More data in the queues of a busy cluster does not make it faster.  So a producer keeps about as many bytes in flight as the cluster
+    acknowledges in a second, and cuts smaller batches when these are few.
+    """
+
+    def __init__(self, batch_size_max: int, size_max: int, now: Callable[[], float]) -> None:
+        """now(): a monotonic clock, in seconds."""
+        self._batch_size_max = batch_size_max
+        self._size_max = size_max
+        self._now = now
+        self.size = min(PACE_MIN, size_max)
+        # Bytes of a full batch.
+        self.batch_size = min(batch_size_max, PACE_MIN // PACE_BATCH_COUNT)
+        self._shrank_at = float("-inf")
+
+    def now(self) -> float:
+        return self._now()
+
+    def acknowledged(self, size: int, cut_at: float) -> None:
+        """Adapt to a batch of `size` bytes that was cut at a time and is acknowledged now."""
+        now = self._now()
+        delay_s = now - cut_at
+        if delay_s <= DELAY_MAX_S:
+            has_shrunk = self._shrank_at > float("-inf")
+            more = PACE_INCREASE * size // self.size if has_shrunk else size
+            self.size = min(self._size_max, self.size + more)
+        elif cut_at >= self._shrank_at:
+            # Only once for all batches that were in flight at the same time.
+            least = min(PACE_MIN, self._size_max)
+            self.size = max(least, int(self.size * min(0.8, max(0.5, DELAY_MAX_S / delay_s))))
+            self._shrank_at = now
+        else:
+            return
+        self.batch_size = min(self._batch_size_max, max(1, self.size // PACE_BATCH_COUNT))
+
+
+@dataclass(slots=True, eq=False)
+class OpenBlock:
+    """Records that will become one block.  All have the same form (see `records`)."""
+
+    form: int
+    # The number of records produced before its first one.
+    number: int
+    records: list[bytes] = field(default_factory=list)
+    # The futures of offsets, each with the index of its record in the block.
+    waiters: list[tuple[int, asyncio.Future[int]]] = field(default_factory=list)
+    # Of the frames.
+    size: int = 0
+    # Begins with the first record; None: not traced.
+    span: Span | None = None
+
+
+@dataclass(slots=True, eq=False)
+class PendingBlock:
+    """A block that is cut and not yet acknowledged."""
+
+    partition: int
+    # The number of records produced before its first one.
+    number: int
+    # In its partition.
+    sequence: int
+    # The serialized ProduceBatchRequest.
+    request: bytes
+    record_count: int
+    # Its share of the memory limit, in bytes.
+    cost: int
+    # On the clock of the window.
+    cut_at: float
+    waiters: Sequence[tuple[int, asyncio.Future[int]]]
+    # The future of all offsets, for `produce_batch`.
+    whole: asyncio.Future[range] | None = None
+    # Whether the log may hold the block, although no acknowledgement came.
+    may_be_written: bool = False
+    span: Span | None = None
+
+    def futures(self) -> Iterator[asyncio.Future[int] | asyncio.Future[range]]:
+        """Yield all futures that wait for the block."""
+        for _, future in self.waiters:
+            yield future
+        if self.whole is not None:
+            yield self.whole
+
+    def settle(self, base_offset: int) -> None:
+        """Set the offsets of all futures."""
+        if self.span is not None:
+            self.span.note({"distlog.offset": base_offset})
+            self.span.end()
+        offset_type = offset_in(self.partition) if self.partition else None
+        for place, future in self.waiters:
+            if not future.done():
+                offset = base_offset + place
+                future.set_result(offset if offset_type is None else offset_type(offset))
+        if self.whole is not None and not self.whole.done():
+            self.whole.set_result(range(base_offset, base_offset + self.record_count))
+
+
+class Window:
+    """The unacknowledged blocks, oldest first, and the open ones behind them, one for each partition that has any.
+
+    Invariants: the sequences of a partition follow each other without a gap; the first `in_flight_count` of them were sent on the stream
+    that is open now, in order, and no others.
+    """
+
+    def __init__(
+        self,
+        topic: str = "",
+        producer_id: int = 0,
+        epoch: int = 0,
+        limits: BatchLimits | None = None,
+        tracer: Tracer = NO_TRACER,
+        now: Callable[[], float] = lambda: 0.0,
+        pack: Callable[[Block], Block] = lambda block: block,
+    ) -> None:
+        """now(): a monotonic clock, in seconds.  pack: compresses a block."""
+        # Called before the block gets its sequence.
+        self._pack = pack
+        self._topic = topic
+        self._tracer = tracer
+        self._request = log_pb2.ProduceBatchRequest(
+            topic=topic, producer_id=producer_id, producer_epoch=epoch
+        )
+        self._limits = limits or BatchLimits()
+        self._pace = ProducerPace(self._limits.size_max, self._limits.memory_size_max, now)
+        self._blocks: deque[PendingBlock] = deque()
+        # By partition.
+        self._open: dict[int, OpenBlock] = {}
+        # The next sequence, by partition.
+        self._sequences: Counter[int] = Counter()
+        # Memory of all unacknowledged records, and bytes of the blocks in flight.
+        self._cost = 0
+        self._in_flight_size = 0
+        self.in_flight_count = 0
+        # Refused blocks are the oldest ones in flight.  `_refused`: by partition, whether the log may hold them all the same.
+        self._refused_count = 0
+        self._refused: dict[int, bool] = {}
+        # The number of blocks cut so far.  With one partition, it is the next sequence.
+        self.next_sequence = 0
+        # The number of records taken, and of records acknowledged.
+        self.record_count = 0
+        self.acknowledged_count = 0
+
+    def __len__(self) -> int:
+        """Return the number of unacknowledged records."""
+        return self.record_count - self.acknowledged_count
+
+    @property
+    def first_sequence(self) -> int:
+        """The number of acknowledged blocks.  With one partition, it is the sequence of the oldest unacknowledged one."""
+        return self.next_sequence - len(self._blocks)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the producer should wait before it adds another record."""
+        if self._cost < self._pace.size:
+            return False
+        # A single large record does not make its caller wait.
+        return len(self._blocks) >= PACE_BATCH_COUNT or self.has_no_memory
+
+    @property
+    def has_no_memory(self) -> bool:
+        """Whether the producer must not add another record."""
+        return self._cost >= self._limits.memory_size_max
+
+    # --- In ------------------------------------------------------------------------------------
+
+    def add(
+        self,
+        record: bytes,
+        form: int = 0,
+        waiter: asyncio.Future[int] | None = None,
+        partition: int = 0,
+    ) -> bool:
+        """Add a record in its stored form.  Return whether this began or cut a block, so that the producer must look for work."""
+        size = len(record) + PREFIX_SIZE
+        if size > ALONE_SIZE_MIN:
+            # If the record is refused as too large, all earlier ones were sent before it.
+            self.cut()
+        is_new = partition not in self._open
+        if not is_new:
+            block = self._open[partition]
+            if block.form != form or block.size + size > self._pace.batch_size:
+                self._cut(partition)
+                is_new = True
+        if is_new:
+            block = self._open[partition] = OpenBlock(form, self.record_count)
+            if self._tracer.is_on:
+                block.span = self._begin_span()
+        if waiter is not None:
+            block.waiters.append((len(block.records), waiter))
+        block.records.append(record)
+        block.size += size
+        self._cost += size + RECORD_COST
+        self.record_count += 1
+        if (
+            len(block.records) >= self._limits.record_count_max
+            or block.size >= self._pace.batch_size
+            or size > ALONE_SIZE_MIN
+        ):
+            self._cut(partition)
+            return True
+        return is_new
+
+    def add_batch(
+        self,
+        records: Sequence[bytes],
+        form: int,
+        waiter: asyncio.Future[range],
+        partition: int = 0,
+    ) -> None:
+        """Add records as one block, regardless of the limits for blocks."""
+        if partition in self._open:
+            self._cut(partition)
+        block = block_of(records, form)
+        cost = block.size + RECORD_COST * len(records)
+        self._cost += cost
+        number = self.record_count
+        self.record_count += len(records)
+        span = self._begin_span() if self._tracer.is_on else None
+        self._append(partition, number, block, cost, (), waiter, span)
+
+    @property
+    def open_count(self) -> int:
+        """The number of open blocks."""
+        return len(self._open)
+
+    def open_form(self, partition: int) -> int | None:
+        """Return the form of the records in the open block of a partition; None if there is no such block."""
+        block = self._open.get(partition)
+        return None if block is None else block.form
+
+    def _begin_span(self) -> Span | None:
+        return begin_send(self._tracer, self._topic, self._tracer.parent_here())
+
+    def cut(self) -> bool:
+        """Cut all open blocks; return whether there was one."""
+        partitions = tuple(self._open)
+        for partition in partitions:
+            self._cut(partition)
+        return bool(partitions)
+
+    def _cut(self, partition: int) -> None:
+        opened = self._open.pop(partition)
+        block = block_of(opened.records, opened.form)
+        cost = opened.size + RECORD_COST * len(opened.records)
+        self._append(partition, opened.number, block, cost, opened.waiters, None, opened.span)
+
+    def _append(
+        self,
+        partition: int,
+        number: int,
+        block: Block,
+        cost: int,
+        waiters: Sequence[tuple[int, asyncio.Future[int]]],
+        whole: asyncio.Future[range] | None,
+        span: Span | None,
+    ) -> None:
+        block = self._pack(block)
+        sequence = self._sequences[partition]
+        self._request.partition, self._request.sequence = partition, sequence
+        if self._tracer.is_on:
+            self._request.traceparent = "" if span is None else span.traceparent
+            if span is not None:
+                span.note({"messaging.batch.message_count": block.record_count})
+        request = large_field.join(self._request.SerializeToString(), BLOCK_FIELD, *block.parts())
+        self._blocks.append(
+            PendingBlock(
+                partition,
+                number,
+                sequence,
+                request,
+                block.record_count,
+                cost,
+                self._pace.now(),
+                waiters,
+                whole,
+                span=span,
+            )
+        )
+        self._sequences[partition] += 1
+        self.next_sequence += 1
+
+    # --- Out -----------------------------------------------------------------------------------
+
+    @property
+    def has_open_block(self) -> bool:
+        """Whether a block is still open."""
+        return bool(self._open)
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether cut blocks wait to be sent."""
+        return self.in_flight_count < len(self._blocks)
+
+    @property
+    def may_cut(self) -> bool:
+        """Whether blocks that are not full may be cut: they would be sent at once, and few are in flight."""
+        return (
+            bool(self._open)
+            and self.in_flight_count == len(self._blocks)
+            and self.in_flight_count < PARTIAL_IN_FLIGHT_MAX
+        )
+
+    def take_next(self) -> PendingBlock | None:
+        """Return the next block to send, and count it as in flight.  None if there is none, or too much is in flight."""
+        count = self.in_flight_count
+        if count == len(self._blocks) or count == IN_FLIGHT_COUNT_MAX or self._refused:
+            return None
+        block = self._blocks[count]
+        # A block larger than the limit is sent alone.
+        if count and self._in_flight_size + len(block.request) > IN_FLIGHT_SIZE_MAX:
+            return None
+        self.in_flight_count += 1
+        self._in_flight_size += len(block.request)
+        return block
+
+    @property
+    def unanswered_count(self) -> int:
+        """The number of blocks in flight without an answer."""
+        return self.in_flight_count - self._refused_count
+
+    def oldest(self) -> PendingBlock:
+        """Return the oldest unanswered block: the next answer of the stream belongs to it."""
+        assert self.unanswered_count, "an answer belongs to a block in flight"
+        return self._blocks[self._refused_count]
+
+    def take_answered(self) -> PendingBlock:
+        """Remove the oldest unanswered block, because it is acknowledged, and return it."""
+        block = self.oldest()
+        del self._blocks[self._refused_count]
+        self.in_flight_count -= 1
+        self._in_flight_size -= len(block.request)
+        self._cost -= block.cost
+        self.acknowledged_count += block.record_count
+        self._pace.acknowledged(block.cost, block.cut_at)
+        return block
+
+    def refuse(self, *, may_be_written: bool) -> None:
+        """Mark the oldest unanswered block as refused.  It keeps its place.
+
+        may_be_written: the log may hold the block in spite of the refusal.
+        """
+        block = self.oldest()
+        block.may_be_written = block.may_be_written or may_be_written
+        self._refused[block.partition] = self._refused.get(block.partition, False) or may_be_written
+        self._refused_count += 1
+
+    def is_refused(self, partition: int) -> bool:
+        """Return whether a block of this partition was refused on this stream.  The blocks behind it are then refused too."""
+        return partition in self._refused
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the remaining answers on this stream, after a refusal, carry no information."""
+        unanswered = range(self._refused_count, self.in_flight_count)
+        return all(self._blocks[index].partition in self._refused for index in unanswered)
+
+    def restart(self, *, may_be_written: bool) -> None:
+        """Reset the blocks in flight after the end of a stream.  The next stream starts at the oldest block.
+
+        may_be_written: whether the log may hold the unanswered blocks.  False is certain only for the partition of the first one of them.
+        """
+        unanswered = [self._blocks[i] for i in range(self._refused_count, self.in_flight_count)]
+        for block in unanswered:
+            is_unknown = may_be_written or block.partition != unanswered[0].partition
+            if self._refused.get(block.partition, is_unknown):
+                block.may_be_written = True
+        self.in_flight_count = self._refused_count = 0
+        self._in_flight_size = 0
+        self._refused.clear()
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the log may hold an unacknowledged block."""
+        return any(block.may_be_written for block in self._blocks)
+
+    def begin_anew(self, producer_id: int, epoch: int) -> None:
+        """Assign the unacknowledged blocks to a new producer identity, with sequences from 0."""
+        assert not self.in_flight_count, "its stream is gone before a producer begins anew"
+        assert not self.is_in_doubt, "a block could be written twice"
+        self._request.producer_id, self._request.producer_epoch = producer_id, epoch
+        self._sequences.clear()
+        for block in self._blocks:
+            request = log_pb2.ProduceBatchRequest.FromString(block.request)
+            request.producer_id, request.producer_epoch = producer_id, epoch
+            request.sequence = block.sequence = self._sequences[block.partition]
+            block.request = request.SerializeToString()
+            self._sequences[block.partition] += 1
+        self.next_sequence = len(self._blocks)
+
+    def take_all(self) -> list[PendingBlock]:
+        """Remove and return all blocks, because the producer stops.  `acknowledged_count` does not change."""
+        assert self.in_flight_count == 0, "its stream is gone before a producer stops"
+        self.cut()
+        blocks = list(self._blocks)
+        self.next_sequence = self.first_sequence
+        self.record_count = self.acknowledged_count
+        self._blocks.clear()
+        self._cost = 0
+        return blocks

@@ -1,0 +1,1 @@
+"""The client for programs without `async`.  It runs the async client on an event loop in a thread."""

@@ -1,0 +1,211 @@
+"""A consumer in a group for programs without `async`: an ordinary iterator.
+
+As with SyncConsumer, the program's thread takes the arrived records, and everything else runs in the event loop's thread.  Callbacks for
+assigned and revoked partitions run in the program's thread when it asks for the next record, so they may use the client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+from weakref import finalize
+
+from distlog.client.consuming.batches import Batch
+from distlog.client.group_values import (
+    IS_CALLED_BACK,
+    OnChange,
+    TopicPartition,
+    check_record_count_max,
+)
+from distlog.client.sync.loop_thread import LoopThread
+from distlog.client.values import Record
+from distlog.errors import DistlogError, InvalidRequest
+
+if TYPE_CHECKING:
+    from distlog.client.consuming.group_session import GroupSession
+    from distlog.client.sync.sync_client import SyncClient
+
+Result = TypeVar("Result")
+
+
+class SyncGroupConsumer:
+    """Returned by `SyncClient.consume` with a group.
+
+    An iterator of Record, for one thread at a time, and a context manager that leaves the group.
+    """
+
+    def __init__(self, client: SyncClient, thread: LoopThread, session: GroupSession) -> None:
+        self.group = session.group
+        self.topics = session.topics
+        # Keeps the client open while the consumer is in use.
+        self._client = client
+        self._thread = thread
+        self._session = session
+        self._is_in_block = False
+        self._callbacks = callbacks = Callbacks()
+        session.call = callbacks.hand_over
+        # Releases the partitions if the program drops the consumer without closing it.
+        finalize(self, thread.call_soon, session.abandon).atexit = False
+
+    @property
+    def assignment(self) -> frozenset[TopicPartition]:
+        """The partitions that this consumer reads now."""
+        return self._session.assignment
+
+    @property
+    def is_closed(self) -> bool:
+        return self._session.is_closed
+
+    def __iter__(self) -> Iterator[Record]:
+        """Begin a loop.  Its first record is the one that an earlier loop left in work, by `break` or an exception."""
+        self._session.begin_loop()
+        return iter(partial(self._next, self._session.take, True), None)
+
+    def __next__(self) -> Record:
+        """Wait for the next record and return it, like `GroupConsumer.__anext__`."""
+        record = self._next(self._session.take, False)
+        if record is None:
+            raise StopIteration
+        return record
+
+    def batches(self, record_count_max: int | None = None) -> Iterator[Batch]:
+        """Yield batches; see `GroupConsumer.batches`."""
+        check_record_count_max(record_count_max)
+        take = partial(self._session.take_batch, record_count_max=record_count_max)
+        self._session.begin_loop()
+        while (batch := self._next(take, True)) is not None:
+            yield batch
+
+    def commit(self) -> None:
+        """Commit the offsets of all returned records, including the last one; see `GroupConsumer.commit`."""
+        self._session.mark_processed()
+        self._thread.run(self._session.commit())
+        self._close_if_needless()
+
+    def close(self) -> None:
+        """Commit the processed records, unless `auto_commit` is off, and leave the group.  Further iteration ends at once."""
+        if not (self._session.has_left or self._thread.is_ended):
+            self._run(self._session.close())
+
+    def _next(self, take: Callable[[bool], Result | None], is_in_loop: bool) -> Result | None:
+        """Run the waiting callbacks, then wait for the next record or batch; None at the end."""
+        while self._callbacks.waiting or (found := take(is_in_loop)) is None:
+            if not self._wait():
+                return None
+        return found
+
+    def _wait(self) -> bool:
+        """Wait until there is something to take; return False at the end."""
+        self._session.mark_processed()
+        try:
+            if not self.is_closed and self._run(self._session.wait()):
+                return True
+        except DistlogError:
+            if not self._thread.is_ended:
+                raise
+            # Another thread closes the client, or the program is exiting.
+            self._session.check_complete(is_client_closed=True)
+        self._session.check_complete()
+        self._close_if_needless()
+        return False
+
+    def _close_if_needless(self) -> None:
+        if self._session.is_needless and not (self._is_in_block or self.is_closed):
+            self.close()
+
+    def __enter__(self) -> Self:
+        self._is_in_block = True
+        try:
+            self._run(self._session.join())
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self.close()
+
+    def _run(self, work: Coroutine[Any, Any, Result]) -> Result:
+        """Run `work` in the event loop, and callbacks in this thread meanwhile; return the result."""
+
+        async def begin() -> asyncio.Task[Result]:
+            return asyncio.create_task(work)
+
+        try:
+            task = self._thread.run(begin())
+        except BaseException:
+            work.close()
+            raise
+        try:
+            while not self._thread.run(self._callbacks.is_done(task)):
+                self._callbacks.call_next(self._thread)
+            return task.result()
+        finally:
+            self._thread.call_soon(task.cancel)
+
+
+class Callbacks:
+    """Callbacks that the event loop passes to the program's thread."""
+
+    def __init__(self) -> None:
+        self.waiting: deque[tuple[OnChange, frozenset[TopicPartition], asyncio.Future[None]]]
+        self.waiting = deque()
+        self._called = asyncio.Event()
+
+    async def hand_over(self, callback: OnChange, partitions: frozenset[TopicPartition]) -> None:
+        """Wait until the program's thread has run a callback.  Raises the callback's error."""
+        returned: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.waiting.append((callback, partitions, returned))
+        self._called.set()
+        await returned
+
+    async def is_done(self, task: asyncio.Task[Any]) -> bool:
+        """Wait until a task is done, and return True; or return False as soon as a callback is waiting."""
+        while not self.waiting:
+            self._called.clear()
+            called = asyncio.create_task(self._called.wait())
+            try:
+                await asyncio.wait((task, called), return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                called.cancel()
+            if task.done():
+                return True
+        return False
+
+    def call_next(self, thread: LoopThread) -> None:
+        """Run the first waiting callback in this thread, and report its result to the event loop of `thread`."""
+        try:
+            callback, partitions, returned = self.waiting.popleft()
+        except IndexError:
+            # Another thread, which closes the consumer, was faster.
+            return
+        problem: Exception | None = InvalidRequest("callback", "it was interrupted")
+
+        def report() -> None:
+            if returned.done():
+                return
+            if problem is None:
+                returned.set_result(None)
+            else:
+                returned.set_exception(problem)
+
+        before = IS_CALLED_BACK.set(True)
+        try:
+            # Closing cancels the callbacks that have not run yet.
+            if not returned.cancelled():
+                callback(partitions)
+            problem = None
+        except Exception as error:
+            problem = error
+        finally:
+            IS_CALLED_BACK.reset(before)
+            thread.call_soon(report)

@@ -1,0 +1,1 @@
+"""Connections to the nodes: finding the leader, streams, and retries."""

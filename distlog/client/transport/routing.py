@@ -1,0 +1,668 @@
+"""Routing: the known nodes, the connections to them, and the leader.
+
+A new client asks only one node (`GetServers`), so that many clients do not connect to all nodes.  It remembers the leader until a node
+refuses a call or does not answer.  Then it follows the hint in the refusal, or asks all known nodes at once.  The majority decides, because
+a partitioned node may still name itself.
+
+A client talks to one cluster, the one of most nodes at its addresses.  It ignores a node that lost its disk and formed a new cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from random import Random
+from typing import Any, NoReturn, Protocol, TypeVar
+
+import grpc
+import grpc.aio
+
+from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.api.wake_ups import all_wake_ups_read
+from distlog.base.addresses import host_and_port, split_address
+from distlog.client.forks import FORKS
+from distlog.client.responses import leader_of, servers_of, told_address
+from distlog.client.transport.attempts import (
+    AMBIGUOUS,
+    READ_ELSEWHERE,
+    RETRIED,
+    Deadline,
+    OnRetry,
+    RetryPauses,
+    read_error,
+    write_error,
+)
+from distlog.client.transport.connections import Connections, Login, channel_options
+from distlog.client.values import Server
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    RecordTooLarge,
+    Unreachable,
+)
+
+logger = logging.getLogger("distlog.client.routing")
+
+Answer = TypeVar("Answer")
+ADDRESS_COUNT_MAX = 64
+# Every node accepts messages of this size.  Limits for records are lower, unless they are the limit for messages.
+MESSAGE_SIZE_MIN = 12 << 20
+# The timeout of a call that a node answers without asking other nodes.
+ASK_TIMEOUT_S = 1.0
+# The timeout of one attempt.  A commit takes milliseconds in a healthy cluster.
+ATTEMPT_TIMEOUT_S = 5.0
+# The interval at which a client refreshes the list of nodes: while it is in use, and at most while it is idle.
+LOOK_INTERVAL_S, LOOK_INTERVAL_MAX_S = 0.8, 30.0
+# After this time without a refresh, the next call refreshes first: the addresses may belong to another cluster by now.
+LOOK_AGE_MAX_S = 4.0
+# The timeout of a refresh.  The pause after it is a multiple of the time that it took, so that hundreds of clients do not overload a busy
+# node.  A client in use pauses for at most LOOK_PAUSE_MAX_S.
+LOOK_TIMEOUT_S, LOOK_PAUSE_FACTOR, LOOK_PAUSE_MAX_S = 3.0, 20.0, 3.0
+PRODUCE_BATCH, CONSUME_BATCH = "/log.v1.Log/ProduceBatch", "/log.v1.Log/ConsumeBatch"
+
+
+def check_address(text: str) -> None:
+    """Raise InvalidRequest unless this is HOST:PORT.  gRPC accepts other texts, and connects to a default port."""
+    host, _ = split_address(text) or ("", 0)
+    is_bracketed = host.startswith("[") and host.endswith("]")
+    if host_and_port(text) is None or (":" in host and not is_bracketed):
+        raise InvalidRequest(
+            "addresses",
+            f"{text!r} is not HOST:PORT, for example 127.0.0.1:8400 or [::1]:8400",
+        )
+
+
+class Carrier(Protocol):
+    """Replaces gRPC for calls to a node in the same process (distlog.embedded)."""
+
+    async def start(self) -> None:
+        """Start the node."""
+
+    def channel(self) -> Any:
+        """Return an object with the methods of `grpc.aio.Channel`."""
+
+    async def close(self) -> None:
+        """Stop the node after all channels are closed.  Raises the error if it has failed before."""
+
+
+class RemoteNode:
+    """The connections to one node, with the generated stubs `log`, `cluster` and `groups`."""
+
+    def __init__(
+        self,
+        address: str,
+        credentials: grpc.ChannelCredentials | None = None,
+        known_as: str = "",
+        title: str = "",
+        carrier: Carrier | None = None,
+        login: Login = (),
+    ) -> None:
+        """credentials: TLS credentials; None: connections are not encrypted.  login: metadata of each call.
+
+        title: the name of the node in errors; "": its address.
+        known_as: the host that the certificate must name; "": the host of the address.
+        carrier: see `Client`.
+        """
+        self.address = address
+        self.title = title or address
+        options = channel_options()
+        if known_as:
+            options.append(("grpc.ssl_target_name_override", known_as))
+
+        def open_channel() -> Any:
+            if carrier is not None:
+                return carrier.channel()
+            with all_wake_ups_read():
+                if credentials is None:
+                    return grpc.aio.insecure_channel(address, options=options)
+                return grpc.aio.secure_channel(address, credentials, options=options)
+
+        self.connections = Connections(open_channel, login)
+        self.log: Any = log_pb2_grpc.LogStub(self.connections)
+        self.cluster: Any = log_pb2_grpc.ClusterStub(self.connections)
+        self.groups: Any = log_pb2_grpc.GroupsStub(self.connections)
+        # The calls with large messages take or return bytes, because the generated stubs would copy the messages more often.
+        self.produce_batch: Any = self.connections.stream_stream(
+            PRODUCE_BATCH, response_deserializer=log_pb2.ProduceBatchResponse.FromString
+        )
+        self.consume_batch: Any = self.connections.unary_stream(
+            CONSUME_BATCH, request_serializer=log_pb2.ConsumeBatchRequest.SerializeToString
+        )
+
+    async def close(self) -> None:
+        await self.connections.close()
+
+
+class Routing:
+    """The known nodes and the presumed leader; shared by all calls of one client."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        *,
+        retry_pause_s: float,
+        random: Random | None,
+        credentials: grpc.ChannelCredentials | None = None,
+        on_retry: OnRetry | None = None,
+        carrier: Carrier | None = None,
+        login: Login = (),
+    ) -> None:
+        """addresses: host:port of at least one node; it returns the others.  credentials, carrier, login: see `RemoteNode`.
+
+        on_retry: see `RetryPauses`.
+        """
+        if not addresses or len(addresses) > ADDRESS_COUNT_MAX:
+            raise InvalidRequest("addresses", f"1 to {ADDRESS_COUNT_MAX} of HOST:PORT are needed")
+        for address in addresses:
+            check_address(address)
+        self._given = tuple(dict.fromkeys(addresses))
+        FORKS.check()
+        # By address: the id of the node there, and the address of the node that announced it.
+        self._told_by: dict[str, tuple[str, str]] = {}
+        # The addresses that the nodes announce; empty until one has answered.
+        self._announced: tuple[str, ...] = ()
+        self._leader_address = ""
+        # The cluster that this client talks to; "" until a node has answered.
+        self._cluster_id = ""
+        # Addresses where a node of another cluster answered last, with the id of that cluster.
+        self._foreign: dict[str, str] = {}
+        # Whether the cluster is certain: one node's answer was clear, or all nodes were asked.
+        self._has_met = False
+        # By address: when a node of the cluster last answered there, or was connected to another member, on the loop's clock.
+        self._verified: dict[str, float] = {}
+        self._nodes: dict[str, RemoteNode] = {}
+        self._retry_pause_s = retry_pause_s
+        self._random = random
+        self._credentials = credentials
+        self._login = login
+        self._carrier = carrier
+        self._on_retry = on_retry
+        # Refreshes the list of nodes, from the first use on.
+        self._looking: asyncio.Task[None] | None = None
+        # Set by each use of a node.
+        self._use = asyncio.Event()
+        # The reason why the last answering node is not ready; "": it is ready.
+        self._node_problem = ""
+        # The largest record that the nodes accept, in bytes; 0: unknown.
+        self._record_size_max = 0
+        # Whether a node of the cluster has ever answered.
+        self.has_answered = False
+        # The event loop that the connections belong to: that of the first use.
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._is_closed = False
+
+    def copy(self, on_retry: OnRetry) -> Routing:
+        """Return a routing to the same cluster with its own connections, for another event loop."""
+        copy = Routing(
+            self._given,
+            retry_pause_s=self._retry_pause_s,
+            random=self._random,
+            credentials=self._credentials,
+            on_retry=on_retry,
+            login=self._login,
+        )
+        copy._announced, copy._cluster_id = self._announced, self._cluster_id
+        copy.has_answered = self.has_answered
+        return copy
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """Every known address, the given ones first."""
+        return tuple(dict.fromkeys((*self._given, *self._announced)))
+
+    def node(self, address: str) -> RemoteNode:
+        """Return the node at `address`.  The first call connects."""
+        node = self._connection(address)
+        self._use.set()
+        if self._looking is None or self._looking.done():
+            self._looking = asyncio.create_task(self._look_for_ever())
+        return node
+
+    def _connection(self, address: str) -> RemoteNode:
+        self._check_use()
+        if address not in self._nodes:
+            check_address(address)
+            title = address
+            if address not in self._given and address in self._told_by:
+                node_id, teller = self._told_by[address]
+                title = f"{address}, the --advertise address of {node_id} according to {teller}"
+            self._nodes[address] = RemoteNode(
+                address, self._credentials, title=title, carrier=self._carrier, login=self._login
+            )
+        return self._nodes[address]
+
+    def _check_use(self) -> None:
+        """Raise InvalidRequest if the client is closed or used in a second event loop, and ClientForked in a forked child process."""
+        FORKS.check()
+        loop = asyncio.get_running_loop()
+        if self._is_closed:
+            raise InvalidRequest("client", "it is closed: make another one")
+        if self._loop not in (None, loop):
+            problem = "it was used in another event loop before: make one in each `asyncio.run`"
+            raise InvalidRequest("client", problem)
+        self._loop = loop
+
+    async def verified_node(self, address: str, *, is_idle: bool = False) -> RemoteNode:
+        """Return the node at `address` after checking that it belongs to the cluster.
+
+        is_idle: the call is periodic, and does not count as a use of the client.
+        Raises Unreachable, also for a node of another cluster; InvalidRequest if all nodes belong to others; or the node's refusal.
+        """
+        await self._meet()
+        now = asyncio.get_running_loop().time()
+        if now - self._verified.get(address, float("-inf")) > LOOK_AGE_MAX_S:
+            await self.servers(address)
+        return self._connection(address) if is_idle else self.node(address)
+
+    def retry_pauses(self) -> RetryPauses:
+        return RetryPauses(self._retry_pause_s, self._random, self._on_retry)
+
+    @property
+    def is_of_this_loop(self) -> bool:
+        """Whether the running event loop owns the connections, if there are any."""
+        return self._loop in (None, asyncio.get_running_loop())
+
+    async def close(self) -> None:
+        self._is_closed = True
+        if not self.is_of_this_loop:
+            # The connections belonged to a loop that has ended, and ended with it.
+            return
+        if self._looking is not None:
+            self._looking.cancel()
+            await asyncio.gather(self._looking, return_exceptions=True)
+        await asyncio.gather(*(node.close() for node in self._nodes.values()))
+        if self._carrier is not None:
+            await self._carrier.close()
+
+    # --- The nodes ---
+
+    async def _look_for_ever(self) -> None:
+        """Refresh the announced addresses, so that the client survives the replacement of all nodes that it was given.
+
+        An idle client refreshes less and less often, so that many of them are no load.
+        """
+        is_leader_silent = False
+        idle_s = took_s = 0.0
+        now = asyncio.get_running_loop().time
+        for turn in itertools.count():
+            busy_s = min(LOOK_PAUSE_FACTOR * took_s, LOOK_INTERVAL_MAX_S)
+            await asyncio.sleep(max(LOOK_INTERVAL_S, min(busy_s, LOOK_PAUSE_MAX_S)))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(max(idle_s, busy_s)):
+                    await self._use.wait()
+            longer_s = min(2 * idle_s + LOOK_INTERVAL_S, LOOK_INTERVAL_MAX_S - LOOK_INTERVAL_S)
+            idle_s = 0.0 if self._use.is_set() else longer_s
+            self._use.clear()
+            addresses = self._announced or self._given
+            # The leader has the newest configuration.  A silent one may have lost its leadership.
+            address = "" if is_leader_silent else self._leader_address
+            began_at = now()
+            try:
+                asked = address or addresses[turn % len(addresses)]
+                answer = await self._question(asked, LOOK_TIMEOUT_S)
+                self._announce([self._taken(asked, answer)])
+                is_leader_silent = False
+            except InvalidRequest:
+                # The next call asks all nodes, and raises the error.
+                self._leader_address = ""
+                self._verified.clear()
+            except DistlogError:
+                is_leader_silent = bool(address)
+                if address in self._foreign:
+                    self._leader_address = ""
+            took_s = now() - began_at
+
+    def _announce(self, answers: Sequence[Sequence[Server]]) -> None:
+        announced = dict.fromkeys(
+            server.address for servers in answers for server in servers if server.address
+        )
+        self._announced = tuple(announced)[:ADDRESS_COUNT_MAX] or self._announced
+        now = asyncio.get_running_loop().time()
+        for server in (server for servers in answers for server in servers):
+            # The address of a disconnected member may belong to another cluster by now.
+            if server.address and server.is_connected:
+                self._verified[server.address] = now
+                self._foreign.pop(server.address, None)
+
+    # --- The leader ---
+
+    async def leader(self, *, is_idle: bool = False) -> RemoteNode:
+        """Return the presumed leader.  Raises NoLeader or Unreachable: retry after a pause.
+
+        is_idle: see `verified_node`.
+        """
+        await self._meet()
+        if not self._leader_address:
+            answers = await self.ask_all()
+            self._leader_address = leader_of(answers)
+            if not self._leader_address:
+                nodes = "1 node" if len(answers) == 1 else f"{len(answers)} nodes"
+                problem = f"{nodes} answered and none knows one"
+                if self._node_problem:
+                    problem += f"; one of them says: {self._node_problem}"
+                raise NoLeader(problem=problem, retry_delay_s=self._retry_pause_s)
+        return await self.verified_node(self._leader_address, is_idle=is_idle)
+
+    def note_failure(self, error: DistlogError) -> None:
+        """Forget the leader after a failed write, or take the new one from the refusal.
+
+        If gRPC refused a record, the error names the limit for messages.  This replaces it by the limit for records.
+        """
+        if isinstance(error, RecordTooLarge) and error.size_max >= MESSAGE_SIZE_MIN:
+            error.size_max = self.record_size_max(error.size_max)
+        self._leader_address = (
+            told_address(error.leader_address) if isinstance(error, NotLeader) else ""
+        )
+        if self._leader_address:
+            self._verified[self._leader_address] = asyncio.get_running_loop().time()
+
+    def record_size_max(self, otherwise: int) -> int:
+        """Return the nodes' limit for records, or `otherwise` if that is lower or the limit is unknown."""
+        return min(self._record_size_max or otherwise, otherwise)
+
+    async def _meet(self) -> None:
+        """Find the cluster and its leader at the first use: from one node, or from all if its answer is not clear.
+
+        Raises the errors of `ask_all`.
+        """
+        if self._has_met or len(self._given) == 1:
+            return
+        address = self._given[0]
+        answer = await self._patient_question(address)
+        if self._has_met:
+            # A concurrent call has already done it.
+            return
+        if not self._is_clear(answer):
+            await self.ask_all()
+            return
+        servers = self._taken(address, answer)
+        self._announce([servers])
+        self._leader_address = leader_of([servers])
+        self._has_met = True
+
+    async def _patient_question(self, address: str) -> log_pb2.GetServersResponse:
+        """Ask a node, with more patience if it is connected but busy.  Returns an empty answer if the node is unreachable."""
+        asked = asyncio.ensure_future(self._question(address, LOOK_TIMEOUT_S))
+        try:
+            await asyncio.wait([asked], timeout=ASK_TIMEOUT_S)
+            if asked.done() or self._connection(address).connections.is_ready:
+                return await asked
+        except DistlogError:
+            pass
+        finally:
+            asked.cancel()
+        return log_pb2.GetServersResponse()
+
+    def _is_clear(self, answer: log_pb2.GetServersResponse) -> bool:
+        """Return whether the answering node names a leader, and is connected to a majority of the members and of the given addresses.
+
+        This excludes a partitioned node, and a node that lost its disk and formed a new cluster.
+        """
+        servers = servers_of(answer)
+        connected = {server.address for server in servers if server.is_connected}
+        return (
+            leader_of([servers]) in connected
+            and 2 * len(connected) > len(servers)
+            and 2 * len(connected.intersection(self._given)) > len(self._given)
+        )
+
+    async def ask_all(self) -> list[list[Server]]:
+        """Ask all nodes for the members; return the answers as soon as a majority agrees on a leader, or all have answered.
+
+        Raises Unreachable if no node of the cluster answers, and InvalidRequest if the addresses belong equally to two clusters.
+        """
+        answers, problems = await self._ask(self._announced)
+        if not answers:
+            answers, problems = await self._ask(self._given)
+        if not answers:
+            raise Unreachable(addresses=", ".join(self.addresses), problem="; ".join(problems))
+        self._has_met = True
+        self._announce(answers)
+        return answers
+
+    async def learn(self) -> None:
+        """Ask the given nodes for the others, once, so that the client can continue without the given ones."""
+        if not self._announced:
+            with contextlib.suppress(DistlogError):
+                await self.ask_all()
+
+    async def _ask(self, addresses: Sequence[str]) -> tuple[list[list[Server]], list[str]]:
+        self._check_use()
+        answers: dict[str, log_pb2.GetServersResponse] = {}
+        problems: list[str] = []
+        votes: Counter[str] = Counter()
+
+        async def ask(address: str) -> tuple[str, log_pb2.GetServersResponse]:
+            return address, await self._question(address)
+
+        asked = [asyncio.ensure_future(ask(address)) for address in addresses]
+        try:
+            for answered in asyncio.as_completed(asked):
+                try:
+                    address, answer = await answered
+                except DistlogError as error:
+                    problems.append(str(getattr(error, "problem", error)))
+                    continue
+                answers[address] = answer
+                votes.update(
+                    server.rpc_addr
+                    for server in answer.servers
+                    if server.is_leader and server.rpc_addr
+                )
+                # If the nodes belong to several clusters, wait for all answers.
+                clusters = {each.cluster_id for each in answers.values() if each.cluster_id}
+                is_clear = bool(self._cluster_id) or len(clusters) <= 1
+                if is_clear and votes and votes.most_common(1)[0][1] * 2 > len(addresses):
+                    break
+        finally:
+            for task in asked:
+                task.cancel()
+            await asyncio.gather(*asked, return_exceptions=True)
+        self._choose_cluster(answers, is_complete=len(answers) == len(addresses))
+        servers = []
+        for address, answer in answers.items():
+            try:
+                servers.append(self._taken(address, answer))
+            except Unreachable as error:
+                problems.append(error.problem)
+        return servers, list(dict.fromkeys(problems))
+
+    def _choose_cluster(
+        self, answers: Mapping[str, log_pb2.GetServersResponse], *, is_complete: bool
+    ) -> None:
+        """Choose the cluster of most nodes, unless it is known.
+
+        On a tie, raises InvalidRequest if all nodes have answered, and otherwise Unreachable, since the missing answers may decide.
+        """
+        nodes = {answer.cluster_id: address for address, answer in answers.items()}
+        counts = Counter(answer.cluster_id for answer in answers.values() if answer.cluster_id)
+        if self._cluster_id or not counts:
+            return
+        (chosen, count), *others = counts.most_common(2)
+        if others and others[0][1] == count:
+            other = others[0][0]
+            problem = f"{nodes[other]} belongs to cluster {other}, and {nodes[chosen]} to {chosen}: name nodes of one cluster"
+            if is_complete:
+                raise InvalidRequest("addresses", problem)
+            raise Unreachable(addresses=", ".join(self.addresses), problem=problem)
+        self._cluster_id = chosen
+
+    async def servers(self, address: str) -> list[Server]:
+        """Return the members as the node at `address` sees them.
+
+        Raises Unreachable, also for a node of another cluster; InvalidRequest if all nodes belong to others; or the node's refusal.
+        """
+        return self._taken(address, await self._question(address))
+
+    async def _question(
+        self, address: str, timeout_s: float = ASK_TIMEOUT_S
+    ) -> log_pb2.GetServersResponse:
+        node = self._connection(address)
+        try:
+            answer = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=timeout_s)
+        except grpc.aio.AioRpcError as error:
+            raise read_error(error, node.title) from None
+        assert isinstance(answer, log_pb2.GetServersResponse)
+        return answer
+
+    def _taken(self, address: str, answer: log_pb2.GetServersResponse) -> list[Server]:
+        """Store a node's answer and return the members in it.  Raises the errors of `servers`."""
+        # A node without a cluster id is accepted: it has not joined yet, or its version does not send one.
+        self._cluster_id = self._cluster_id or answer.cluster_id
+        if answer.cluster_id not in ("", self._cluster_id):
+            self._leave_out(address, answer.cluster_id)
+        self._foreign.pop(address, None)
+        self._verified[address] = asyncio.get_running_loop().time()
+        self.has_answered = True
+        self._node_problem = answer.problem
+        self._record_size_max = answer.record_size_max or self._record_size_max
+        servers = servers_of(answer)
+        self._told_by.update({server.address: (server.node_id, address) for server in servers})
+        return servers
+
+    def _leave_out(self, address: str, cluster_id: str) -> NoReturn:
+        is_new = self._foreign.get(address) != cluster_id
+        self._foreign[address] = cluster_id
+        self._verified.pop(address, None)
+        problem = f"{address} belongs to cluster {cluster_id}, and this client speaks with {self._cluster_id}"
+        if all(each in self._foreign for each in self.addresses):
+            raise InvalidRequest("addresses", f"{problem}: name nodes of one cluster")
+        if is_new:
+            logger.warning(
+                "ignoring a node that belongs to another cluster than the others: if it lost its disk, stop it, empty its "
+                "directory and start it with --join address=%s cluster=%s others=%s",
+                address,
+                cluster_id,
+                self._cluster_id,
+            )
+        raise Unreachable(addresses=address, problem=problem)
+
+    # --- Calls with an overall deadline ---
+
+    def _known_leader(self) -> RemoteNode | None:
+        """Return the leader if it was verified recently; None: ask first."""
+        looking = self._looking
+        verified_at = self._verified.get(self._leader_address)
+        if looking is None or looking.done() or verified_at is None:
+            return None
+        self._check_use()
+        if looking.get_loop().time() - verified_at > LOOK_AGE_MAX_S:
+            return None
+        self._use.set()
+        return self._nodes.get(self._leader_address)
+
+    async def write(
+        self,
+        call: Callable[[RemoteNode, float], Awaitable[Answer]],
+        deadline: Deadline,
+        *,
+        attempt_s: float = 0.0,
+        is_idle: bool = False,
+        failed: Callable[[DistlogError], object] | None = None,
+    ) -> Answer:
+        """Return the leader's answer to `call(node, timeout_s)`, which must be safe to retry.
+
+        attempt_s: the timeout of one attempt; 0: ATTEMPT_TIMEOUT_S.  is_idle: see `verified_node`.
+        failed: called with the error of each attempt that reached a node.
+        Raises a final error at once.  At the deadline it raises OutcomeUnknown if an attempt may have taken effect, otherwise the last
+        refusal.
+        """
+        pauses: RetryPauses | None = None
+        unknown: DistlogError | None = None
+        last: DistlogError | None = None
+        while True:
+            known = None if is_idle else self._known_leader()
+            try:
+                node = known or await self.leader(is_idle=is_idle)
+            except DistlogError as failure:
+                # Nothing was sent.
+                error = failure
+            else:
+                if known is None and not deadline.allows():
+                    too_late = Unreachable(node.title, "no time was left when it was found to lead")
+                    raise unknown or last or too_late
+                try:
+                    timeout_s = min(attempt_s or ATTEMPT_TIMEOUT_S, deadline.remaining_s())
+                    return await call(node, timeout_s)
+                except grpc.aio.AioRpcError as failure:
+                    error = write_error(failure, node.title)
+                except DistlogError as failure:
+                    error = failure
+                if isinstance(error, AMBIGUOUS):
+                    unknown = OutcomeUnknown(cause=str(getattr(error, "cause", error)))
+                if failed is not None:
+                    failed(error)
+            last = error
+            self.note_failure(error)
+            pauses = pauses or self.retry_pauses()
+            pause_s = pauses.next_pause_s(error)
+            if not isinstance(error, RETRIED) or not deadline.allows(pause_s):
+                raise unknown or error
+            await asyncio.sleep(pause_s)
+
+    async def change(
+        self,
+        call: Callable[[RemoteNode, float], Awaitable[Answer]],
+        deadline: Deadline,
+        *,
+        done: type[DistlogError],
+    ) -> Answer | None:
+        """Like `write`, for a change that a node refuses with `done` if it is already made.
+
+        Returns None if an earlier attempt with an unknown outcome has made the change.
+        """
+        failures: list[DistlogError] = []
+        try:
+            return await self.write(call, deadline, failed=failures.append)
+        except DistlogError:
+            was_unknown = any(isinstance(each, AMBIGUOUS) for each in failures[:-1])
+            if was_unknown and isinstance(failures[-1], done):
+                return None
+            raise
+
+    # --- Reads, from any node ---
+
+    def read_order(self, prefer: str) -> tuple[str, ...]:
+        """Return the addresses to read from in order: the preferred one, the given ones, then the announced ones."""
+        addresses = dict.fromkeys((prefer, *self.addresses) if prefer else self.addresses)
+        return tuple(each for each in addresses if each not in self._foreign) or self.addresses
+
+    async def read(
+        self,
+        call: Callable[[RemoteNode, float], Awaitable[Answer]],
+        deadline: Deadline,
+        prefer: str = "",
+    ) -> Answer:
+        """Return the first answer of any node to `call(node, timeout_s)`, starting with `prefer`.
+
+        Raises a final error at once.  At the deadline it raises the last refusal, or Unreachable if there was none.
+        """
+        pauses = self.retry_pauses()
+        refusal: DistlogError | None = None
+        for attempt in itertools.count():
+            addresses = self.read_order(prefer)
+            address = addresses[attempt % len(addresses)]
+            try:
+                node = await self.verified_node(address)
+                return await call(node, min(ATTEMPT_TIMEOUT_S, deadline.remaining_s()))
+            except grpc.aio.AioRpcError as failure:
+                error = read_error(failure, self._connection(address).title)
+            except DistlogError as failure:
+                error = failure
+            if not isinstance(error, Unreachable):
+                refusal = error
+            pause_s = pauses.next_pause_s(error)
+            if not isinstance(error, READ_ELSEWHERE):
+                raise error
+            if not deadline.allows(pause_s):
+                # The last attempt had little time, so an earlier refusal says more.
+                raise refusal or error
+            await asyncio.sleep(pause_s)
+        raise AssertionError("attempts do not run out")

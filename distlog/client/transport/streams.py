@@ -1,0 +1,268 @@
+"""The two gRPC streams between a client and a node: `ProduceStream` sends blocks, and `BatchStream` receives batches.
+
+A stream ends once, with an error that states what the client knows of the outcome.  The caller decides what to do next.  gRPC does not end
+a stream whose node is silent, so `Patience` does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.consuming.batches import Batch, PartitionCount, batch_of
+from distlog.client.transport.attempts import read_error, write_error
+from distlog.client.transport.connections import CONNECT_TIMEOUT_S
+from distlog.client.transport.routing import RemoteNode
+from distlog.errors import OutcomeUnknown, Unreachable
+
+
+class Patience:
+    """Cancels a stream if a message is due and none arrives for one to two times `timeout_s`.
+
+    One timer serves many messages, because a timer for each message would cost more than reading it.
+    """
+
+    def __init__(
+        self,
+        timeout_s: float,
+        *,
+        progress: Callable[[], int],
+        is_waiting: Callable[[], bool],
+        cut: Callable[[], object],
+    ) -> None:
+        """progress: returns a number that grows with every message.  cut: cancels the call."""
+        self._timeout_s = timeout_s
+        self._progress = progress
+        self._is_waiting = is_waiting
+        self._cut = cut
+        self._timer: asyncio.TimerHandle | None = None
+
+    def watch(self) -> None:
+        """Start the timer unless it runs.  Cheap enough to call for every message."""
+        if self._timer is None:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(self._timeout_s, self._look, self._progress())
+
+    def stop(self) -> None:
+        """Stop the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _look(self, progress: int) -> None:
+        self._timer = None
+        # No message is due.  The next call of `watch` starts the timer again.
+        if not self._is_waiting():
+            return
+        if self._progress() != progress:
+            self.watch()
+        else:
+            self._cut()
+
+
+class ProduceStream:
+    """One ProduceBatch call.  Takes serialized requests; each answer belongs to the oldest unanswered request."""
+
+    def __init__(self, node: RemoteNode) -> None:
+        self.node = node
+        self._call: Any = node.produce_batch()
+        self._is_connected = False
+        # Why the client ended the stream; None while it has not.
+        self._problem: str | None = None
+        # Locks serve waiters in order, so each `call` reads the answer to its own request.
+        self._writing, self._reading = asyncio.Lock(), asyncio.Lock()
+
+    @property
+    def is_over(self) -> bool:
+        """Tell whether the stream has ended."""
+        return self._problem is not None or self._call.done()
+
+    async def connect(self) -> None:
+        """Wait until the stream is open.  Raises Unreachable or the node's refusal; then nothing was sent."""
+        if self._is_connected:
+            return
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                await self._call.wait_for_connection()
+        except TimeoutError:
+            self.cut("it does not accept the connection")
+            raise Unreachable(self.node.title, "it does not accept the connection") from None
+        except grpc.aio.AioRpcError as failure:
+            self.node.connections.learn_from(self._call, failure)
+            raise read_error(failure, self.node.title) from None
+        self._is_connected = True
+
+    async def write(self, request: bytes) -> bool:
+        """Send a request.  Returns False if the stream has ended; `read` raises the reason."""
+        try:
+            await self._call.write(request)
+        except (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
+            return False
+        return True
+
+    async def read(self) -> log_pb2.ProduceBatchResponse:
+        """Return the next answer.  If the stream has ended, raises the node's refusal or OutcomeUnknown."""
+        title = self.node.title
+        try:
+            # After the client ended the stream, the next answer may belong to a request that was given up.
+            answer = grpc.aio.EOF if self._problem is not None else await self._call.read()
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if task is None or task.cancelling():
+                raise
+            # The gRPC call was cancelled, not this task.
+            problem = self._problem or "somebody cancelled the task of the call"
+            raise OutcomeUnknown(f"{title}: {problem}") from None
+        except grpc.aio.AioRpcError as failure:
+            self.node.connections.learn_from(self._call, failure)
+            raise write_error(failure, title) from None
+        if answer is grpc.aio.EOF:
+            raise OutcomeUnknown(f"{title}: {self._problem or 'it ended the stream'}")
+        self.node.connections.heard(self._call)
+        found: log_pb2.ProduceBatchResponse = answer
+        return found
+
+    async def call(self, request: bytes, timeout_s: float) -> log_pb2.ProduceBatchResponse:
+        """Send a request and return its answer.  Calls may overlap.  Raises the errors of `connect` and `read`."""
+        is_answered = False
+        try:
+            async with asyncio.timeout(timeout_s):
+                async with self._writing:
+                    await self.connect()
+                    await self.write(request)
+                async with self._reading:
+                    answer = await self.read()
+                    is_answered = True
+                    return answer
+        except TimeoutError:
+            problem = f"no answer within {timeout_s:.2g} s"
+            self.cut(problem, timeout_s)
+            raise OutcomeUnknown(f"{self.node.title}: {problem}") from None
+        finally:
+            if not is_answered:
+                # Otherwise the next request would get the answer to this one.
+                self.cancel()
+
+    def cut(self, problem: str, silent_s: float = 0.0) -> None:
+        """End the stream because the node was silent for `silent_s`.  New calls use another connection."""
+        if self._problem is None:
+            self.node.connections.doubt(self._call, silent_s)
+        self.cancel(problem)
+
+    def cancel(self, problem: str = "the stream was cancelled") -> None:
+        """End the stream without waiting for answers."""
+        self._problem = self._problem or problem
+        self._call.cancel()
+
+
+class BatchStream:
+    """One ConsumeBatch call with read-ahead: while the caller processes a batch, the next ones arrive, up to `prefetch_size`."""
+
+    def __init__(
+        self,
+        node: RemoteNode,
+        request: log_pb2.ConsumeBatchRequest,
+        *,
+        end: int | None,
+        prefetch_size: int,
+        silence_max_s: float,
+    ) -> None:
+        """end: the offset to stop before; None: no end.
+
+        prefetch_size: the bytes to hold at most; a single batch may be larger.
+        silence_max_s: how long the node may stay silent while the caller waits for a record before `end`.
+        """
+        self._address = node.title
+        self._connections = node.connections
+        self._call: Any = node.consume_batch(request)
+        # The offset after the last batch that has arrived.
+        self._next_offset = request.offset
+        self._partition = request.partition
+        self._end = end
+        self._prefetch_size = prefetch_size
+        self._silence_max_s = silence_max_s
+        self._batches: deque[Batch | PartitionCount] = deque()
+        # Bytes of their frames.
+        self._size = 0
+        # Why the stream ended; None while it is open.
+        self._failure: BaseException | None = None
+        # `_ready` is set when there is a batch or a failure, and `_room` when there is room for another batch.
+        self._ready = asyncio.Event()
+        self._room = asyncio.Event()
+        self._is_waiting = self._is_cut = False
+        self._patience = Patience(
+            silence_max_s,
+            progress=lambda: self._next_offset,
+            is_waiting=lambda: self._is_waiting,
+            cut=self._cut,
+        )
+        self._task = asyncio.create_task(self._read_all(), name=f"consume {node.address}")
+
+    async def next(self) -> Batch | PartitionCount:
+        """Wait for the next batch, or for a new number of partitions, and return it.  Raises the reason if the stream has ended."""
+        while not self._batches:
+            if self._failure is not None:
+                raise self._failure
+            if self._end is not None:
+                self._patience.watch()
+            self._ready.clear()
+            self._is_waiting = True
+            try:
+                await self._ready.wait()
+            finally:
+                self._is_waiting = False
+        found = self._batches.popleft()
+        if isinstance(found, Batch):
+            self._size -= len(found.frames)
+            self._room.set()
+        return found
+
+    def close(self) -> None:
+        """End the call and drop the prefetched batches."""
+        self._patience.stop()
+        self._task.cancel()
+        self._call.cancel()
+
+    def _cut(self) -> None:
+        self._is_cut = True
+        self._connections.doubt(self._call, self._silence_max_s)
+        self._call.cancel()
+
+    async def _read_all(self) -> None:
+        try:
+            while self._end is None or self._next_offset < self._end:
+                while self._batches and self._size >= self._prefetch_size:
+                    self._room.clear()
+                    await self._room.wait()
+                self._take(await self._call.read())
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if not self._is_cut or task is None or task.cancelling():
+                # If the consumer did not close the stream itself, it continues with another one.
+                self._failure = Unreachable(self._address, "somebody cancelled the task that reads")
+                raise
+            problem = f"it did not send offset {self._next_offset} within {self._silence_max_s:g} s"
+            self._failure = Unreachable(self._address, problem)
+        except grpc.aio.AioRpcError as failure:
+            self._connections.learn_from(self._call, failure)
+            self._failure = read_error(failure, self._address)
+        except BaseException as failure:
+            self._failure = failure
+        finally:
+            self._ready.set()
+
+    def _take(self, data: Any) -> None:
+        if data is grpc.aio.EOF:
+            raise Unreachable(self._address, "it ended the stream")
+        found = batch_of(data, self._address, self._next_offset, self._end, self._partition)
+        self._batches.append(found)
+        if isinstance(found, Batch):
+            self._size += len(found.frames)
+            self._next_offset = found.next_offset
+        self._ready.set()

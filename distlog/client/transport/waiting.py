@@ -1,0 +1,53 @@
+"""A warning in the program's log when calls keep failing: the cause, and what to do about it.
+
+Calls retry until their deadline, half a minute by default.  Without this warning, a program that cannot reach its cluster would seem to
+hang.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from distlog.errors import DistlogError, NoLeader
+
+logger = logging.getLogger("distlog.client.waiting")
+
+# Failures are logged after this time.  An election takes less.
+SILENCE_MAX_S = 3.0
+# The longest time between two failures of one series: longer than an attempt and a pause.
+SERIES_GAP_S = 8.0
+
+
+class Waiting:
+    """Logs one warning for each series of failures that can be retried."""
+
+    def __init__(self, hint: str = "") -> None:
+        """hint: another possible cause, appended to the warning."""
+        self._hint = hint
+        # The first and the last failure of the current series, on the loop's clock.
+        self._began_at = self._failed_at = float("-inf")
+        self._is_said = False
+
+    def failed(self, error: DistlogError) -> None:
+        """Note a failure that can be retried, and log the warning if it is due."""
+        now = asyncio.get_running_loop().time()
+        if now - self._failed_at > SERIES_GAP_S:
+            self._began_at, self._is_said = now, False
+        self._failed_at = now
+        if self._is_said or now - self._began_at < SILENCE_MAX_S:
+            return
+        self._is_said = True
+        if isinstance(error, NoLeader):
+            logger.warning(
+                "calls wait for a leader, which needs most of the nodes: start those that are down, or see `distlog cluster status` "
+                "problem=%s%s",
+                error.problem,
+                self._hint,
+            )
+        else:
+            logger.warning(
+                "calls fail and are repeated: see that the nodes run, and that this machine reaches them problem=%s%s",
+                error,
+                self._hint,
+            )

@@ -1,0 +1,219 @@
+"""Finds the nodes behind a DNS name, such as the name of a headless service in Kubernetes.
+
+    NAME -> addresses -> ask the node at each address, at PORT for clients, who it is -> the view
+
+DNS cannot tell that a node has left.  A node whose address is gone, or that does not answer, counts as failed.  If the name cannot be
+resolved, or no address answers, the view stays as it is and only its age grows.  The certificates of the nodes must contain NAME, because
+the addresses change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Protocol
+
+from distlog.base.runtime import Clock
+from distlog.cluster.discovery.gossip_table import check_readable
+from distlog.cluster.discovery.view import (
+    DiscoveryBase,
+    Liveness,
+    NodeDescription,
+    Sighting,
+    two_nodes,
+)
+from distlog.errors import DistlogError
+
+logger = logging.getLogger("distlog.discovery")
+
+
+@dataclass(frozen=True, slots=True)
+class DnsSettings:
+    """Settings of the DNS backend.  Times are in seconds."""
+
+    # Time between two searches, plus or minus a tenth.
+    interval_s: float = 10.0
+    # Time until the next search after one that failed.
+    retry_s: float = 1.0
+    resolve_timeout_s: float = 5.0
+    ask_timeout_s: float = 2.0
+    # How many addresses to ask.  The node logs that it ignores the others.
+    address_count_max: int = 64
+    asked_at_once_max: int = 16
+    # Forget a node that has not answered for this long.
+    forget_after_s: float = 86_400.0
+
+
+DEFAULT_SETTINGS = DnsSettings()
+Address = tuple[str, int]
+# Returns the addresses of a name.  Raises OSError.
+Resolve = Callable[[str], Awaitable[Sequence[str]]]
+
+
+class AskNode(Protocol):
+    """Asks a node who it is."""
+
+    async def __call__(self, address: Address, known_as: str = "") -> tuple[NodeDescription, int]:
+        """Return the description and the run number of the node at a client address.  Raises OSError, DistlogError.
+
+        known_as: the host name that its certificate must contain if nodes have certificates; "": the host of the address.
+        """
+
+
+class DnsDiscovery(DiscoveryBase):
+    """Shows the nodes at the addresses of a DNS name."""
+
+    def __init__(
+        self,
+        own: NodeDescription,
+        name: str,
+        port: int,
+        *,
+        resolve: Resolve,
+        ask: AskNode,
+        clock: Clock,
+        random: Random,
+        run: int,
+        settings: DnsSettings = DEFAULT_SETTINGS,
+    ) -> None:
+        """port: the client port of every node.  run: the run number of this node."""
+        super().__init__(clock)
+        self._own = own
+        self._run = run
+        self._name, self._port = name, port
+        self._resolve, self._ask = resolve, ask
+        self._random = random
+        self._settings = settings
+        # All other nodes that were ever found, and when each answered last.
+        self._found: dict[str, Sighting] = {}
+        self._answered_at: dict[str, float] = {}
+        self._task: asyncio.Task[None] | None = None
+        # The last logged problem, so that it is not logged again.
+        self._problem = ""
+
+    # --- Life ------------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Show this node, and start searching for the others."""
+        self._show()
+        self._task = asyncio.create_task(self._run_for_ever())
+
+    async def leave(self) -> None:
+        """Close.  A DNS name cannot tell the others that this node leaves."""
+        await self.close()
+
+    async def close(self) -> None:
+        """Stop searching."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+            self._task = None
+
+    async def _run_for_ever(self) -> None:
+        while True:
+            is_found = await self.look()
+            delay_s = self._settings.interval_s if is_found else self._settings.retry_s
+            await asyncio.sleep(delay_s * self._random.uniform(0.9, 1.1))
+
+    # --- The view --------------------------------------------------------------------------------
+
+    def announce(self, description: NodeDescription) -> None:
+        """Show the new description here.  The others see it when they ask this node."""
+        self._own = description
+        self._show()
+
+    def forget(self, node_id: str) -> None:
+        """Show a failed node as left until it answers again.  The other nodes do not hear of this."""
+        known = self._found.get(node_id)
+        if known is not None and known.status is Liveness.FAILED:
+            self._found[node_id] = Sighting(known.description, Liveness.LEFT, known.run)
+            self._show()
+
+    def _show(self) -> None:
+        own = Sighting(self._own, Liveness.ALIVE, self._run)
+        self._view.show({self._own.node_id: own, **self._found})
+
+    # --- Search ----------------------------------------------------------------------------------
+
+    async def look(self) -> bool:
+        """Resolve the name, ask all addresses, and show the result.  Return False if there was none."""
+        try:
+            async with asyncio.timeout(self._settings.resolve_timeout_s):
+                hosts = await self._resolve(self._name)
+        except TimeoutError:
+            return self._complain("the name was not resolved in time")
+        except OSError as error:
+            return self._complain(f"the name cannot be resolved: {error.strerror or error}")
+        hosts = sorted(set(hosts))
+        if not hosts:
+            return self._complain("the name has no address")
+        count_max = self._settings.address_count_max
+        self._complain(
+            f"the name has {len(hosts)} addresses: only the first {count_max} are asked"
+            if len(hosts) > count_max
+            else ""
+        )
+        answers = await self._ask_all([(host, self._port) for host in hosts[:count_max]])
+        if not answers:
+            return self._complain(
+                f"none of its {len(hosts)} addresses answers at port {self._port}"
+            )
+        self._take(answers)
+        self._view.confirm()
+        return True
+
+    async def _ask_all(self, addresses: Sequence[Address]) -> list[Sighting]:
+        slots = asyncio.Semaphore(self._settings.asked_at_once_max)
+        answers = await asyncio.gather(*(self._ask_one(each, slots) for each in addresses))
+        return [each for each in answers if each is not None]
+
+    async def _ask_one(self, address: Address, slots: asyncio.Semaphore) -> Sighting | None:
+        async with slots:
+            try:
+                async with asyncio.timeout(self._settings.ask_timeout_s):
+                    description, run = await self._ask(address, self._name)
+                check_readable(description, run)
+            except (DistlogError, OSError, TimeoutError):
+                return None
+        return Sighting(description, Liveness.ALIVE, run)
+
+    def _take(self, answers: Sequence[Sighting]) -> None:
+        """Show the nodes that answered as alive, and all others as failed."""
+        now = self._clock.monotonic()
+        alive = {self._own.node_id: Sighting(self._own, Liveness.ALIVE, self._run)}
+        conflicts = {}
+        for each in answers:
+            node_id = each.description.node_id
+            other = alive.setdefault(node_id, each)
+            # A node with two addresses answers twice, with the same directory and run.
+            if (other.description.directory_id, other.run) != (
+                each.description.directory_id,
+                each.run,
+            ):
+                conflicts[node_id] = two_nodes(node_id, other.description, each.description)
+                if node_id != self._own.node_id and each.run > other.run:
+                    alive[node_id] = each
+        del alive[self._own.node_id]
+        for node_id, known in list(self._found.items()):
+            if node_id not in alive and known.status is Liveness.ALIVE:
+                self._found[node_id] = Sighting(known.description, Liveness.FAILED, known.run)
+            elif now - self._answered_at[node_id] > self._settings.forget_after_s:
+                del self._found[node_id], self._answered_at[node_id]
+        self._found.update(alive)
+        self._answered_at.update(dict.fromkeys(alive, now))
+        self._show()
+        self._view.show_conflicts(conflicts)
+
+    def _complain(self, problem: str) -> bool:
+        """Log a problem unless it was the last one; "" clears it.  Return False."""
+        if problem and problem != self._problem:
+            logger.warning(
+                "DNS discovery has a problem: check the name in --discovery, and that it resolves here name=%s problem=%s",
+                self._name,
+                problem,
+            )
+        self._problem = problem
+        return False

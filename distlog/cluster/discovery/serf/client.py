@@ -1,0 +1,434 @@
+"""An asyncio client for the RPC of a Serf agent, with any number of concurrent requests and streams on one connection.
+
+The agent handles the requests of one connection one after the other.  A slow command, such as a join of an absent member, delays those
+behind it.  Open a second connection for quick answers in the meantime.
+
+A request that has timed out stays registered until its answer arrives, so that a late answer is not taken for that of another request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Self, TypeVar, cast
+
+from distlog.base.addresses import address_text
+from distlog.base.runtime import Network
+from distlog.cluster.discovery.serf.errors import (
+    AgentAnswerInvalid,
+    AgentNotAuthenticated,
+    AgentRefused,
+    AgentSilent,
+    AgentUnreachable,
+)
+from distlog.cluster.discovery.serf.values import (
+    AgentMember,
+    Coordinate,
+    DroppedRecords,
+    KeyAnswer,
+    MapReader,
+    QueryAcknowledged,
+    QueryAnswered,
+    Record,
+    coordinate_of,
+    key_answer_of,
+    members_of,
+    record_of,
+    stats_of,
+)
+from distlog.cluster.discovery.serf.wire import (
+    OUT_OF_STEP,
+    Answer,
+    AnswerDecoder,
+    AnswerMalformed,
+    encode_request,
+)
+from distlog.errors import DistlogError, InvalidRequest, Overloaded
+
+Value = TypeVar("Value")
+
+VERSION = 1
+TIMEOUT_S = 5.0
+# Commands for which the agent contacts other members before it answers.
+SLOW_TIMEOUT_S = 30.0
+# Limit of unanswered requests, including those that have timed out.
+IN_FLIGHT_COUNT_MAX = 64
+# Limit of the streams that one connection ever opens.  Records of a stopped stream may still arrive, so none is forgotten.
+STREAM_COUNT_MAX = 1024
+WITH_BODY = frozenset(
+    {
+        "members", "members-filtered", "join", "stats", "get-coordinate",
+        "install-key", "use-key", "remove-key", "list-keys",
+    }
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class AgentAddress:
+    """The address and the key of an agent's RPC.  `repr` does not show the key."""
+
+    host: str
+    port: int
+    auth_key: str = ""
+
+    def __str__(self) -> str:
+        return address_text(self.host, self.port)
+
+    def __repr__(self) -> str:
+        return f"AgentAddress({self})"
+
+
+@dataclass(slots=True)
+class _Request:
+    command: str
+    answered: asyncio.Future[Any]
+    # The stream that the request opens.
+    stream: SerfStream | None
+
+
+class SerfClient(asyncio.Protocol):
+    """One connection.  When it is lost, all waiting and later calls raise AgentUnreachable: open a new one."""
+
+    def __init__(self, address: AgentAddress) -> None:
+        self._address = address
+        self._transport: asyncio.Transport | None = None
+        self._decoder = AnswerDecoder(self._expects_body)
+        self._last_seq = 0
+        # Requests without an answer, by Seq.
+        self._requests: dict[int, _Request] = {}
+        # Streams by Seq; None for those that have ended.
+        self._streams: dict[int, SerfStream | None] = {}
+        # Why the connection is unusable.
+        self._failure: DistlogError | None = None
+
+    @classmethod
+    async def open(
+        cls, network: Network, address: AgentAddress, timeout_s: float = TIMEOUT_S
+    ) -> Self:
+        """Connect, shake hands and authenticate.
+
+        Raises AgentUnreachable, AgentSilent, AgentAnswerInvalid, or AgentNotAuthenticated if the agent has another key.
+        """
+        client = cls(address)
+        try:
+            async with asyncio.timeout(timeout_s):
+                await network.connect(lambda: client, address.host, address.port)
+        except TimeoutError:
+            client.close()
+            raise AgentUnreachable(str(address), f"no connection within {timeout_s} s") from None
+        except OSError as error:
+            raise AgentUnreachable(str(address), error.strerror or str(error)) from error
+        try:
+            await client._call("handshake", {"Version": VERSION}, timeout_s)
+            if address.auth_key:
+                await client._call("auth", {"AuthKey": address.auth_key}, timeout_s)
+        except BaseException:
+            client.close()
+            raise
+        return client
+
+    @property
+    def is_open(self) -> bool:
+        return self._failure is None
+
+    def close(self) -> None:
+        self._fail(AgentUnreachable(str(self._address), "this node has closed the connection"))
+
+    # --- Members ---------------------------------------------------------------------------------
+
+    async def members(self) -> list[AgentMember]:
+        return self._read(members_of, await self._call("members"))
+
+    async def members_filtered(
+        self, *, name: str = "", status: str = "", tags: Mapping[str, str] | None = None
+    ) -> list[AgentMember]:
+        """Return the members that match all regular expressions completely.  The agent closes the connection for an invalid one."""
+        body = {"Tags": dict(tags or {}), "Status": status, "Name": name}
+        return self._read(members_of, await self._call("members-filtered", body))
+
+    async def join(self, addresses: Iterable[str], *, replay: bool = False) -> int:
+        """Make the agent join the members at these HOST:PORT; return how many it reached.  Raises AgentRefused if none."""
+        body = {"Existing": list(addresses), "Replay": replay}
+        answer = await self._call("join", body, SLOW_TIMEOUT_S)
+        return self._read(lambda body: MapReader(body).count("Num"), answer)
+
+    async def leave(self) -> None:
+        """Make the agent leave the gossip and exit, perhaps before it answers."""
+        if self._failure is not None:
+            raise self._failure
+        with contextlib.suppress(AgentUnreachable):
+            await self._call("leave", None, SLOW_TIMEOUT_S)
+
+    async def force_leave(self, name: str, *, prune: bool = False) -> None:
+        """Mark a member as left, or with `prune` remove it.  A live member corrects this; an unknown one is no error.
+
+        Use `prune` only for members that have left everywhere.  If the agent sees the member as alive, it answers nobody for six seconds.
+        """
+        await self._call("force-leave", {"Node": name, "Prune": prune}, SLOW_TIMEOUT_S)
+
+    async def set_tags(self, tags: Mapping[str, str], delete: Iterable[str] = ()) -> None:
+        """Set and delete tags of the agent's own member.  The agent loses them when it exits."""
+        await self._call("tags", {"Tags": dict(tags), "DeleteTags": list(delete)}, SLOW_TIMEOUT_S)
+
+    async def coordinate(self, name: str) -> Coordinate | None:
+        return self._read(coordinate_of, await self._call("get-coordinate", {"Node": name}))
+
+    async def stats(self) -> dict[str, dict[str, str]]:
+        return self._read(stats_of, await self._call("stats"))
+
+    # --- Events and queries ----------------------------------------------------------------------
+
+    async def send_event(self, name: str, payload: bytes = b"", *, coalesce: bool = True) -> None:
+        await self._call("event", {"Name": name, "Payload": payload, "Coalesce": coalesce})
+
+    async def stream(self, kinds: str = "*") -> SerfStream:
+        """Open a stream of events: "*", or a comma-separated list of member-join, member-failed, user:NAME, query and others."""
+        return await self._open("stream", {"Type": kinds})
+
+    async def monitor(self, level: str = "INFO") -> SerfStream:
+        """Open a stream of the agent's log."""
+        return await self._open("monitor", {"LogLevel": level})
+
+    async def query(
+        self,
+        name: str,
+        payload: bytes = b"",
+        *,
+        members: Iterable[str] = (),
+        tags: Mapping[str, str] | None = None,
+        acknowledge: bool = False,
+        timeout_s: float = 0.0,
+    ) -> SerfStream:
+        """Send a query to all or some members.  The stream ends after the timeout (0: the agent's default)."""
+        body = {
+            "FilterNodes": list(members),
+            "FilterTags": dict(tags or {}),
+            "RequestAck": acknowledge,
+            "RelayFactor": 0,
+            "Timeout": int(timeout_s * 1e9),
+            "Name": name,
+            "Payload": payload,
+        }
+        return await self._open("query", body)
+
+    async def respond(self, number: int, payload: bytes) -> None:
+        """Answer a QueryReceived."""
+        await self._call("respond", {"ID": number, "Payload": payload})
+
+    async def stop(self, seq: int) -> None:
+        """Close the stream with this number, like its `close`.  Closing the connection closes all streams."""
+        if self.is_open:
+            self._streams[seq] = None
+            await self._call("stop", {"Stop": seq})
+
+    # --- Keys of the gossip ----------------------------------------------------------------------
+
+    async def install_key(self, key: str) -> KeyAnswer:
+        return await self._change_keys("install-key", key)
+
+    async def use_key(self, key: str) -> KeyAnswer:
+        return await self._change_keys("use-key", key)
+
+    async def remove_key(self, key: str) -> KeyAnswer:
+        return await self._change_keys("remove-key", key)
+
+    async def list_keys(self) -> KeyAnswer:
+        return self._read(key_answer_of, await self._call("list-keys", None, SLOW_TIMEOUT_S))
+
+    async def _change_keys(self, command: str, key: str) -> KeyAnswer:
+        try:
+            answer = await self._call(command, {"Key": key}, SLOW_TIMEOUT_S)
+        except AgentRefused as refused:
+            # The error may appear in logs, and a key must not.
+            problem = refused.problem.replace(key, "[key]") if key else refused.problem
+            raise AgentRefused(refused.address, command, problem) from None
+        return self._read(key_answer_of, answer)
+
+    # --- Requests and answers --------------------------------------------------------------------
+
+    async def _open(self, command: str, body: Mapping[str, object]) -> SerfStream:
+        if len(self._streams) >= STREAM_COUNT_MAX:
+            raise Overloaded("streams of a connection to the Serf agent", STREAM_COUNT_MAX)
+        stream = SerfStream(self._last_seq + 1, self.stop)
+        await self._call(command, body, TIMEOUT_S, stream)
+        return stream
+
+    async def _call(
+        self,
+        command: str,
+        body: Mapping[str, object] | None = None,
+        timeout_s: float = TIMEOUT_S,
+        stream: SerfStream | None = None,
+    ) -> Any:
+        """Send a request; return the body of the answer, or None."""
+        if self._failure is not None:
+            raise self._failure
+        assert self._transport is not None
+        if len(self._requests) >= IN_FLIGHT_COUNT_MAX:
+            raise Overloaded("requests to the Serf agent", IN_FLIGHT_COUNT_MAX)
+        seq = self._last_seq + 1
+        try:
+            data = encode_request(command, seq, body)
+        except ValueError as error:
+            raise InvalidRequest(command, str(error)) from None
+        answered = asyncio.get_running_loop().create_future()
+        self._last_seq, self._requests[seq] = seq, _Request(command, answered, stream)
+        self._transport.write(data)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await answered
+        except TimeoutError:
+            raise AgentSilent(str(self._address), command, timeout_s) from None
+
+    def _expects_body(self, seq: int, error: str) -> bool:
+        request = self._requests.get(seq)
+        if request is not None:
+            return request.command in WITH_BODY and error not in OUT_OF_STEP
+        if seq in self._streams:
+            return True
+        raise AnswerMalformed("to an unknown request")
+
+    def _answered(self, answer: Answer) -> None:
+        request = self._requests.pop(answer.seq, None)
+        if request is None:
+            self._stream_answered(answer)
+            return
+        if answer.error:
+            failure = self._refusal(request.command, answer.error)
+            if not request.answered.done():
+                request.answered.set_exception(failure)
+            if answer.error in OUT_OF_STEP:
+                self._fail(failure)
+            return
+        if request.stream is not None:
+            # The stream has timed out and nobody reads it, so its records are dropped.
+            self._streams[answer.seq] = None if request.answered.done() else request.stream
+        if not request.answered.done():
+            request.answered.set_result(answer.body)
+
+    def _stream_answered(self, answer: Answer) -> None:
+        stream = self._streams[answer.seq]
+        if stream is None:
+            return
+        record = record_of(answer.body)
+        if isinstance(record, QueryAcknowledged | QueryAnswered) and not record.member:
+            # When the time of a query is over, an agent may send answers of nobody until it says so.
+            return
+        if record is not None:
+            stream.put(record)
+            return
+        self._streams[answer.seq] = None
+        stream.end()
+
+    def _refusal(self, command: str, problem: str) -> DistlogError:
+        if command == "auth" or problem == "Authentication required":
+            return AgentNotAuthenticated(str(self._address))
+        # The text may have several lines, but a log entry has one.
+        return AgentRefused(str(self._address), command, " ".join(problem.split()))
+
+    def _read(self, read: Callable[[object], Value], body: object) -> Value:
+        try:
+            return read(body)
+        except AnswerMalformed as error:
+            failure = AgentAnswerInvalid(str(self._address), str(error))
+            self._fail(failure)
+            raise failure from None
+
+    def _fail(self, failure: DistlogError) -> None:
+        """Give up the connection.  The first reason is kept."""
+        if self._failure is not None:
+            return
+        self._failure = failure
+        if self._transport is not None:
+            self._transport.abort()
+        for request in self._requests.values():
+            if not request.answered.done():
+                request.answered.set_exception(failure)
+        self._requests.clear()
+        for stream in self._streams.values():
+            if stream is not None:
+                stream.end(failure)
+        self._streams.clear()
+
+    # --- asyncio.Protocol ------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        if self._failure is not None:
+            self._transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        if self._failure is not None:
+            return
+        try:
+            for answer in self._decoder.receive(data):
+                self._answered(answer)
+                if self._failure is not None:
+                    return
+        except AnswerMalformed as error:
+            self._fail(AgentAnswerInvalid(str(self._address), str(error)))
+
+    def connection_lost(self, error: Exception | None) -> None:
+        problem = (
+            f"the connection was lost: {error}" if error else "the agent has closed the connection"
+        )
+        self._fail(AgentUnreachable(str(self._address), problem))
+
+
+# --- Streams --------------------------------------------------------------------------------------
+
+
+# How many records may wait for the reader of a stream.
+WAITING_COUNT_MAX = 1024
+
+
+class SerfStream:
+    """An iterator over the records of a stream.  A slow reader gets a DroppedRecords in place of the records that it has missed."""
+
+    def __init__(self, seq: int, stop: Callable[[int], Awaitable[None]]) -> None:
+        """stop: tells the agent to stop sending, by the number of the request that opened the stream."""
+        self._seq = seq
+        self._stop = stop
+        self._records: deque[Record] = deque()
+        # Number of dropped records since the reader last took one.
+        self._dropped_count = 0
+        self._has_ended = False
+        self._failure: DistlogError | None = None
+        self._woken = asyncio.Event()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Record:
+        while True:
+            if self._records:
+                return self._records.popleft()
+            if self._dropped_count:
+                dropped, self._dropped_count = DroppedRecords(self._dropped_count), 0
+                return dropped
+            if self._failure is not None:
+                raise self._failure
+            if self._has_ended:
+                raise StopAsyncIteration
+            self._woken.clear()
+            await self._woken.wait()
+
+    async def close(self) -> None:
+        """Tell the agent to stop sending.  The reader can still take the records that have arrived."""
+        if not self._has_ended:
+            self.end()
+            await self._stop(self._seq)
+
+    def put(self, record: Record) -> None:
+        if self._dropped_count or len(self._records) >= WAITING_COUNT_MAX:
+            self._dropped_count += 1
+        else:
+            self._records.append(record)
+        self._woken.set()
+
+    def end(self, failure: DistlogError | None = None) -> None:
+        self._has_ended, self._failure = True, failure
+        self._woken.set()

@@ -1,0 +1,341 @@
+"""The Serf backend: shows the members that the agent of this node knows, and announces this node.
+
+    agent --members, each second--> sightings --> view --> changed()
+    own tags, seeds that are not alive, names to forget --> requests --> agent
+
+The backend polls all members, and compares them with what it wants: its own tags, the seeds, and the names to forget.  It then requests
+whatever is missing.  So nothing is lost if the agent restarts.  Events of the agent only start the next poll earlier, because they may be
+late, repeated or lost.  Requests have a connection of their own: the agent handles those of one connection one after the other, and a
+join of an absent member takes ten seconds.
+
+While there is no agent, the view stays as it is, and its age grows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from distlog.base.addresses import host_and_port
+from distlog.base.runtime import Clock, Network
+from distlog.base.task_group import RecoverableTaskGroup
+from distlog.cluster.discovery.serf.agent import Agent, log_mistake
+from distlog.cluster.discovery.serf.client import SerfClient, SerfStream
+from distlog.cluster.discovery.serf.errors import AgentRefused, AgentSilent
+from distlog.cluster.discovery.serf.sightings import Sightings, sightings_of
+from distlog.cluster.discovery.serf.tags import ALL_TAGS, NodeState, TaggedNode, check_room, tags_of
+from distlog.cluster.discovery.serf.values import AgentMember, AgentStatus
+from distlog.cluster.discovery.view import (
+    REPEAT_S,
+    DiscoveryBase,
+    Liveness,
+    NodeDescription,
+    Sighting,
+)
+from distlog.errors import DistlogError
+
+logger = logging.getLogger("distlog.discovery.serf")
+
+# How many names to clean up in one round.
+CLEAN_UP_COUNT_MAX = 16
+EVENTS = "member-join,member-leave,member-failed,member-update,member-reap"
+
+
+@dataclass(frozen=True, slots=True)
+class SerfSettings:
+    """Settings of the Serf backend.  Times are in seconds."""
+
+    # Time between two polls.
+    interval_s: float = 1.0
+    # The shortest time between two polls.
+    pause_s: float = 0.05
+    # Time between two attempts to reach the agent.
+    retry_s: float = 0.5
+    # Time between two joins of seeds that are not alive.  The agent itself only searches for members that it has seen alive.
+    rejoin_interval_s: float = 30.0
+    # Time limits for the agent when the node stops, and when it leaves.
+    stop_timeout_s: float = 1.0
+    leave_timeout_s: float = 8.0
+
+
+DEFAULT_SETTINGS = SerfSettings()
+
+
+class SerfDiscovery(DiscoveryBase):
+    """Discovery with the Serf agent of one node."""
+
+    def __init__(
+        self,
+        own: NodeDescription,
+        agent: Agent,
+        *,
+        join: Sequence[str] = (),
+        network: Network,
+        clock: Clock,
+        run: int,
+        settings: SerfSettings = DEFAULT_SETTINGS,
+    ) -> None:
+        """join: HOST:PORT of other agents.  run: greater than the run number of earlier processes, if the clock allows it.
+
+        Raises InvalidRequest if the description is too long for the tags of an agent.
+        """
+        super().__init__(clock)
+        self._own = TaggedNode(own, run)
+        check_room(self._own)
+        self._agent = agent
+        self._join = tuple(join)
+        self._network = network
+        self._settings = settings
+        # The result of the last poll, and the nodes in it.
+        self._members: Sequence[AgentMember] = ()
+        self._found = Sightings()
+        # The gossip name of the present agent.
+        self._agent_name = ""
+        # Node ids to mark as left as soon as the agent is available.
+        self._to_forget: set[str] = set()
+        # Monotonic time of the last joins of seeds; None: the present agent has not joined them.
+        self._joined_at: float | None = None
+        # Set to start the next poll, or the next requests, early.
+        self._look_soon, self._errands_soon = asyncio.Event(), asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._is_closing = False
+        # The last logged problem, so that it is not logged again.
+        self._problem = ""
+
+    # --- Life ------------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Start, or connect to, the agent.  Raises DistlogError if it does not start, or does not fit the settings."""
+        self._show()
+        await self._agent.start(tags_of(self._own))
+        self._agent.changed = self._look_soon.set
+        self._task = asyncio.create_task(self._run_for_ever())
+        self._task.add_done_callback(log_mistake)
+
+    async def leave(self) -> None:
+        """Make the node's own agent leave the gossip and exit.  An external agent reports that this node has left."""
+        await self._end(NodeState.LEFT, self._settings.leave_timeout_s)
+
+    async def close(self) -> None:
+        """Stop the node's own agent without leaving.  An external agent reports that this node has stopped."""
+        await self._end(NodeState.STOPPED, self._settings.stop_timeout_s)
+
+    async def _end(self, state: NodeState, timeout_s: float) -> None:
+        if self._task is None:
+            return
+        self._is_closing = True
+        self._task.cancel()
+        await asyncio.wait([self._task])
+        self._task = None
+        self._own = replace(self._own, state=state)
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._say_last_words(state)
+        except (DistlogError, TimeoutError) as error:
+            logger.warning(
+                "the Serf agent did not get the last state of this node, so the others see it as failed: nothing to do state=%s problem=%s",
+                state.value,
+                error,
+            )
+        await self._agent.close()
+
+    async def _say_last_words(self, state: NodeState) -> None:
+        address = self._agent.address
+        # The end of the node's own agent already means that the node has stopped.
+        if address is None or (self._agent.is_own and state is NodeState.STOPPED):
+            return
+        client = await SerfClient.open(self._network, address)
+        try:
+            if self._agent.is_own:
+                await client.leave()
+            else:
+                await client.set_tags(tags_of(self._own))
+        finally:
+            client.close()
+
+    # --- The view --------------------------------------------------------------------------------
+
+    @property
+    def stranger_count(self) -> int:
+        """Return the number of gossip members that are not nodes."""
+        return self._found.stranger_count
+
+    @property
+    def other_cluster_count(self) -> int:
+        """Return the number of gossip members that are nodes of another cluster."""
+        return self._found.other_cluster_count
+
+    def announce(self, description: NodeDescription) -> None:
+        """Tell the others as soon as the agent is available.  Raises InvalidRequest if the description is too long for its tags."""
+        own = replace(self._own, description=description)
+        tags = tags_of(own)
+        self._own = own
+        self._agent.keep_tags(tags)
+        self._take(self._members)
+        self._errands_soon.set()
+
+    def forget(self, node_id: str) -> None:
+        member = self._view.members.get(node_id)
+        if member is not None and member.status is Liveness.FAILED:
+            self._to_forget.add(node_id)
+            self._errands_soon.set()
+
+    def _show(self) -> None:
+        own = self._own
+        alive = Sighting(own.description, Liveness.ALIVE, own.run)
+        self._view.show({own.description.node_id: alive, **self._found.nodes})
+        self._view.show_conflicts(self._found.conflicts)
+
+    def _take(self, members: Sequence[AgentMember]) -> None:
+        before, self._members = self._found, members
+        self._found = sightings_of(members, self._own)
+        self._agent.keep_peers(self._found.addresses)
+        for what, count, count_before in (
+            ("not a node", self._found.stranger_count, before.stranger_count),
+            ("of another cluster", self._found.other_cluster_count, before.other_cluster_count),
+        ):
+            if count != count_before:
+                logger.info(
+                    "discovery ignores members of the gossip count=%d since=%s", count, what
+                )
+        self._show()
+
+    # --- The agent -------------------------------------------------------------------------------
+
+    async def _run_for_ever(self) -> None:
+        # A cancellation can get lost: if a task of a group fails at the same moment, the group raises only that error.
+        while not self._is_closing:
+            address = self._agent.address
+            if address is not None:
+                try:
+                    async with contextlib.AsyncExitStack() as stack:
+                        clients = []
+                        for _ in range(2):
+                            client = await SerfClient.open(self._network, address)
+                            stack.callback(client.close)
+                            clients.append(client)
+                        await self._follow(*clients)
+                except* DistlogError as group:
+                    self._complain(group.exceptions[0])
+            if not self._is_closing:
+                self._look_soon.clear()
+                await _set_within(self._look_soon, self._settings.retry_s)
+
+    async def _follow(self, looking: SerfClient, running: SerfClient) -> None:
+        """Poll the members and send requests until a connection fails."""
+        self._agent_name = (await looking.stats()).get("agent", {}).get("name", "")
+        self._joined_at = None
+        events = await looking.stream(EVENTS)
+        async with RecoverableTaskGroup() as group:
+            group.create_task(self._listen(events))
+            group.create_task(self._look(looking))
+            group.create_task(self._run_errands(running))
+
+    async def _listen(self, events: SerfStream) -> None:
+        async for _ in events:
+            self._look_soon.set()
+
+    async def _look(self, client: SerfClient) -> None:
+        while True:
+            # Cleared before the poll: a change during the poll needs another one.
+            self._look_soon.clear()
+            members = await client.members()
+            self._view.confirm()
+            self._take(members)
+            self._errands_soon.set()
+            if self._problem:
+                logger.info("the Serf agent answers again")
+                self._problem = ""
+            await asyncio.sleep(self._settings.pause_s)
+            await _set_within(self._look_soon, self._settings.interval_s)
+
+    def _complain(self, problem: BaseException) -> None:
+        """Log a problem, once."""
+        if str(problem) != self._problem:
+            logger.warning(
+                "the view of the nodes is not updated: check the Serf agent problem=%s",
+                problem,
+            )
+        self._problem = str(problem)
+
+    # --- Requests --------------------------------------------------------------------------------
+
+    async def _run_errands(self, client: SerfClient) -> None:
+        complained_at = -REPEAT_S
+        while True:
+            await self._errands_soon.wait()
+            self._errands_soon.clear()
+            try:
+                await self._keep_tags(client)
+                await self._clean_up(client)
+                await self._rejoin(client)
+            except (AgentRefused, AgentSilent) as problem:
+                # The connection is still usable, and the next poll finds again what is missing.
+                if self._clock.monotonic() - complained_at >= REPEAT_S:
+                    complained_at = self._clock.monotonic()
+                    logger.warning(
+                        "the Serf agent refused a request: read its log problem=%s",
+                        problem,
+                    )
+
+    async def _keep_tags(self, client: SerfClient) -> None:
+        wanted = tags_of(self._own)
+        member = self._own_member()
+        if member is None:
+            return
+        present = {name: value for name, value in member.tags.items() if name in ALL_TAGS}
+        if present != wanted:
+            await client.set_tags(wanted, sorted(present.keys() - wanted.keys()))
+            self._look_soon.set()
+
+    def _own_member(self) -> AgentMember | None:
+        return next((each for each in self._members if each.name == self._agent_name), None)
+
+    async def _clean_up(self, client: SerfClient) -> None:
+        """Mark the nodes to forget, and the old names of restarted nodes, as left.
+
+        Never with `prune`: if the agent sees the member as alive, it waits for six seconds, and answers nobody in that time.
+        """
+        for node_id in sorted(self._to_forget):
+            for name in self._found.failed_names.get(node_id, []):
+                await client.force_leave(name)
+                self._look_soon.set()
+            self._to_forget.discard(node_id)
+        for name in self._found.superseded_names[:CLEAN_UP_COUNT_MAX]:
+            await client.force_leave(name)
+            self._look_soon.set()
+
+    async def _rejoin(self, client: SerfClient) -> None:
+        """Join the seeds that are not alive, one after the other; more often while no other member is alive."""
+        alive = {
+            (member.host, member.port)
+            for member in self._members
+            if member.status is AgentStatus.ALIVE
+        }
+        missing = [each for each in self._join if host_and_port(each) not in alive]
+        settings, now = self._settings, self._clock.monotonic()
+        interval_s = settings.rejoin_interval_s if len(alive) > 1 else settings.interval_s
+        is_due = self._joined_at is None or now - self._joined_at >= interval_s
+        if not missing or not is_due:
+            return
+        problem: DistlogError | None = None
+        for each in missing:
+            try:
+                await client.join([each])
+                self._look_soon.set()
+            except (AgentRefused, AgentSilent) as refused:
+                problem = refused
+        self._joined_at = self._clock.monotonic()
+        # Missing seeds are no problem while other members are alive.
+        if problem is not None and len(alive) <= 1:
+            raise problem
+
+
+async def _set_within(event: asyncio.Event, timeout_s: float) -> None:
+    """Return when `event` is set, or after the timeout."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()

@@ -1,0 +1,122 @@
+"""Converts the members of the gossip to nodes: finds the nodes of this cluster, and the latest run of each."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from distlog.cluster.discovery.serf.client import AgentAddress
+from distlog.cluster.discovery.serf.tags import NodeState, TaggedNode, gossip_name, node_of
+from distlog.cluster.discovery.serf.values import AgentMember, AgentStatus
+from distlog.cluster.discovery.view import Liveness, NodeDescription, Sighting, two_nodes
+
+STATUSES = {
+    AgentStatus.ALIVE: Liveness.ALIVE,
+    # A member can stay in this state although it is alive, after two quick restarts.
+    AgentStatus.LEAVING: Liveness.ALIVE,
+    AgentStatus.LEFT: Liveness.LEFT,
+    AgentStatus.FAILED: Liveness.FAILED,
+    AgentStatus.NONE: Liveness.FAILED,
+}
+# The state that a node has reported itself overrides that of its agent, which may outlive the node.
+STATES = {NodeState.STOPPED: Liveness.FAILED, NodeState.LEFT: Liveness.LEFT}
+
+
+@dataclass(slots=True)
+class Sightings:
+    """The nodes among the members.  `nodes` does not include this node."""
+
+    nodes: dict[str, Sighting] = field(default_factory=dict)
+    conflicts: dict[str, str] = field(default_factory=dict)
+    # Gossip names of failed nodes, by node id.
+    failed_names: dict[str, list[str]] = field(default_factory=dict)
+    # Failed names that a later run of the same node has replaced, including names of this node.
+    superseded_names: list[str] = field(default_factory=list)
+    # HOST:PORT of the agents of other live nodes, sorted.
+    addresses: list[str] = field(default_factory=list)
+    # Members that are ignored: those without tags of distlog, and nodes of another cluster.
+    stranger_count: int = 0
+    other_cluster_count: int = 0
+
+
+def sightings_of(members: Iterable[AgentMember], own: TaggedNode) -> Sightings:
+    """Return the nodes among the members."""
+    found = Sightings()
+    described = own.description
+    candidates: dict[str, list[Sighting]] = {}
+    named: list[tuple[str, Sighting]] = []
+    for member in members:
+        node = node_of(member.tags)
+        if node is None:
+            found.stranger_count += 1
+            continue
+        theirs = node.description
+        # A node without a cluster may still join this one; if this node has no cluster, it may join theirs.
+        if theirs.cluster_id and described.cluster_id and theirs.cluster_id != described.cluster_id:
+            found.other_cluster_count += 1
+            continue
+        seen = _sighting(member, node)
+        candidates.setdefault(theirs.node_id, []).append(seen)
+        is_own = theirs.node_id == described.node_id
+        if seen.status is Liveness.FAILED:
+            found.failed_names.setdefault(theirs.node_id, []).append(member.name)
+        if seen.status is Liveness.ALIVE and not is_own and member.host:
+            found.addresses.append(str(AgentAddress(member.host, member.port)))
+        if _is_own_agent(member, node):
+            named.append((member.name, seen))
+    found.addresses.sort()
+    found.superseded_names = _superseded(named)
+    for node_id, all_seen in candidates.items():
+        is_own = node_id == described.node_id
+        up = [each.description for each in all_seen if each.status is Liveness.ALIVE]
+        conflict = _conflict(node_id, [described, *up] if is_own else up)
+        if conflict:
+            found.conflicts[node_id] = conflict
+        if not is_own:
+            found.nodes[node_id] = max(all_seen, key=_rank)
+    return found
+
+
+def _superseded(named: Sequence[tuple[str, Sighting]]) -> list[str]:
+    """Return the failed names whose data directory has a later run."""
+    latest: dict[str, int] = {}
+    for _, seen in named:
+        directory_id = seen.description.directory_id
+        latest[directory_id] = max(seen.run, latest.get(directory_id, 0))
+    return [
+        name
+        for name, seen in named
+        if seen.status is Liveness.FAILED and seen.run < latest[seen.description.directory_id]
+    ]
+
+
+def _sighting(member: AgentMember, node: TaggedNode) -> Sighting:
+    status = STATES.get(node.state, STATUSES[member.status])
+    if (
+        status is Liveness.LEFT
+        and node.state is not NodeState.LEFT
+        and not _is_own_agent(member, node)
+    ):
+        # Only its agent has left, for example with its machine.  The node itself has not, and must not be removed for that.
+        status = Liveness.FAILED
+    return Sighting(node.description, status, node.run)
+
+
+def _is_own_agent(member: AgentMember, node: TaggedNode) -> bool:
+    """Tell whether the node has started this agent, for one run only: then the agent leaves when the node does."""
+    return member.name == gossip_name(node.description.node_id, node.run)
+
+
+def _rank(sighting: Sighting) -> tuple[bool, int, str]:
+    """Return the sort key that selects one sighting per node: alive first, then the latest run.  The directory id breaks ties."""
+    is_alive = sighting.status is Liveness.ALIVE
+    return is_alive, sighting.run, sighting.description.directory_id
+
+
+def _conflict(node_id: str, up: Sequence[NodeDescription]) -> str:
+    """Describe the conflict if nodes with different data directories run under one id; "" if there is none."""
+    first = up[0] if up else None
+    for other in up[1:]:
+        if first is not None and other.directory_id != first.directory_id:
+            return two_nodes(node_id, first, other)
+    return ""

@@ -1,0 +1,200 @@
+"""The values of discovery, and the protocol of all backends."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Protocol
+
+from distlog.base.runtime import Clock
+
+logger = logging.getLogger("distlog.discovery")
+
+# The log repeats a lasting error after this time.
+REPEAT_S = 60.0
+
+
+class Liveness(StrEnum):
+    """The state of a node, as far as discovery can tell."""
+
+    ALIVE = "alive"
+    # Silent for a while; it may come back.
+    FAILED = "failed"
+    # It has left for good, or an operator has said so.
+    LEFT = "left"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeDescription:
+    """What a node tells the others about itself."""
+
+    node_id: str
+    # Random, made once with the data directory; "" if a backend does not know it.
+    directory_id: str
+    # HOST:PORT for other nodes and for clients; "" if unknown.
+    peer_address: str
+    client_address: str
+    # "" until the node belongs to a cluster.
+    cluster_id: str = ""
+    # The number of nodes with which it would form a cluster; 0: it forms none.
+    expect: int = 0
+    version: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoveredNode:
+    """A node as discovery on this node sees it."""
+
+    description: NodeDescription
+    status: Liveness
+    # Number of the node's process: a later process has a greater one.
+    run: int
+    # Clock.monotonic() of this node when the status last changed.
+    since: float
+
+
+@dataclass(frozen=True, slots=True)
+class Sighting:
+    """A node as a backend finds it, without the time of the last change."""
+
+    description: NodeDescription
+    status: Liveness
+    run: int
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoverySnapshot:
+    """All nodes that discovery sees at one moment."""
+
+    # By node id, including this node.
+    members: Mapping[str, DiscoveredNode]
+    # Seconds since the view was last confirmed.
+    age_s: float
+    # Clock.monotonic() of this node, to compare with `since` of a node.
+    now: float
+
+
+NOTHING_SEEN = DiscoverySnapshot({}, float("inf"), 0.0)
+
+
+class Discovery(Protocol):
+    """The protocol of the backends.  All calls happen on the event loop of `start`."""
+
+    # Called when members() has changed.  Extra calls are allowed, missing ones are not.
+    changed: Callable[[], None]
+
+    async def start(self) -> None:
+        """Start the backend.  Raises DistlogError if that is impossible."""
+
+    def members(self) -> Mapping[str, DiscoveredNode]:
+        """Return all nodes by node id, including this one.  Never blocks."""
+
+    def age_s(self) -> float:
+        """Return the seconds since the view was last confirmed.  It grows while the source is unavailable."""
+
+    def conflicts(self) -> Mapping[str, str]:
+        """Return the node ids that more than one running node uses, each with a description of the problem."""
+
+    def announce(self, description: NodeDescription) -> None:
+        """Tell the others the new description of this node."""
+
+    def forget(self, node_id: str) -> None:
+        """Show a failed node as left, because it will not come back."""
+
+    async def leave(self) -> None:
+        """Tell the others that this node leaves for good, then close."""
+
+    async def close(self) -> None:
+        """Stop.  After a while, the others see this node as failed, because it may only restart."""
+
+
+class NodeTracker:
+    """The nodes that one backend has found.  Records when they changed, and reports changes."""
+
+    def __init__(self, clock: Clock, changed: Callable[[], None]) -> None:
+        """changed(): called after each complete change."""
+        self._clock = clock
+        self._changed = changed
+        self._members: dict[str, DiscoveredNode] = {}
+        self._conflicts: dict[str, str] = {}
+        # When the log last reported each conflict.
+        self._said_at: dict[str, float] = {}
+        # When the source last answered.
+        self._confirmed_at = clock.monotonic()
+
+    @property
+    def members(self) -> Mapping[str, DiscoveredNode]:
+        """Return the present nodes.  A change replaces this mapping."""
+        return self._members
+
+    @property
+    def conflicts(self) -> Mapping[str, str]:
+        return self._conflicts
+
+    def age_s(self) -> float:
+        return self._clock.monotonic() - self._confirmed_at
+
+    def confirm(self) -> None:
+        """Record that the view is up to date now."""
+        self._confirmed_at = self._clock.monotonic()
+
+    def show(self, found: Mapping[str, Sighting]) -> None:
+        """Replace the shown nodes by these."""
+        now, before = self._clock.monotonic(), self._members
+        self._members = {
+            node_id: _member(each, before.get(node_id), now) for node_id, each in found.items()
+        }
+        if self._members != before:
+            self._changed()
+
+    def show_conflicts(self, found: Mapping[str, str]) -> None:
+        """Replace the conflicting node ids by these.  The log reports each of them once a minute."""
+        now = self._clock.monotonic()
+        for node_id, problem in found.items():
+            if now - self._said_at.get(node_id, -REPEAT_S) >= REPEAT_S:
+                self._said_at[node_id] = now
+                logger.error(
+                    "two nodes have one id: stop the wrong one node_id=%s problem=%s",
+                    node_id,
+                    problem,
+                )
+        is_new = self._conflicts.keys() != found.keys()
+        self._conflicts = dict(found)
+        self._said_at = {each: at for each, at in self._said_at.items() if each in found}
+        if is_new:
+            self._changed()
+
+
+class DiscoveryBase:
+    """The common part of all backends: the nodes found so far, and the listener."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.changed: Callable[[], None] = lambda: None
+        self._clock = clock
+        self._view = NodeTracker(clock, lambda: self.changed())
+
+    def members(self) -> Mapping[str, DiscoveredNode]:
+        return self._view.members
+
+    def age_s(self) -> float:
+        return self._view.age_s()
+
+    def conflicts(self) -> Mapping[str, str]:
+        return self._view.conflicts
+
+
+def _member(found: Sighting, before: DiscoveredNode | None, now: float) -> DiscoveredNode:
+    is_same = before is not None and before.status is found.status
+    since = before.since if before is not None and is_same else now
+    return DiscoveredNode(found.description, found.status, found.run, since)
+
+
+def two_nodes(node_id: str, one: NodeDescription, other: NodeDescription) -> str:
+    """Describe the conflict of two running nodes with one id."""
+    return (
+        f"two nodes have the id {node_id}: one at {one.peer_address} with data directory {one.directory_id}, one at "
+        f"{other.peer_address} with data directory {other.directory_id}. Stop the one that was started last, and give it another "
+        "--node-id and an empty data directory"
+    )

@@ -1,0 +1,248 @@
+"""The leader's view of each follower's progress (`Followers`), and any node's view of its peers (`Replicas`).
+
+Progress belongs to one term and comes from that term's acknowledgements.  A change of leader clears it.  An acknowledgement counts only
+while its connection lasts: with durability OS, a follower can lose acknowledged entries in a power cut.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+
+from distlog.cluster.raft.messages import AppendReply
+from distlog.cluster.raft.pysyncobj_adapter import Library
+from distlog.cluster.raft.rules import Rules
+from distlog.state.configuration import Configuration
+
+
+class Followers:
+    """The other members, as one leader sees them."""
+
+    def __init__(self) -> None:
+        # The next entry to send to each follower.  A follower without a key has been sent nothing in this term.
+        self.next_index: dict[str, int] = {}
+        # The highest raft index that each follower has acknowledged on its current connection.
+        self.matched: dict[str, int] = {}
+        # The last value of `matched`, kept after a disconnect.  It only says where to resume, and never counts towards a commit.
+        self.last_matched: dict[str, int] = {}
+        # When each follower last replied.
+        self._heard: dict[str, float] = {}
+        # The commit index last sent to each connected follower.
+        self.told: dict[str, int] = {}
+        # Followers that last reported a full disk.  The leader sends them no entries.
+        self.full: set[str] = set()
+        # Followers that last reported enough space to accept writes as a leader, and followers that reported too little.
+        self.with_space: set[str] = set()
+        self.lacking_space: set[str] = set()
+        # Followers whose last rejection asked for entries that the journal has compacted.
+        self._far_behind: set[str] = set()
+        # Followers that seem to need compacted entries, and so must copy a checkpoint.  The leader's view may be stale, so it first probes
+        # with a heartbeat.  The value is True once it has sent that heartbeat.
+        self.stranded: dict[str, bool] = {}
+
+    def heard(self, follower: str, now: float, reply: AppendReply) -> None:
+        """Record the time of a follower's reply, and the disk space that it reports."""
+        self._heard[follower] = now
+        if reply.lacks_space:
+            self.lacking_space.add(follower)
+            self.with_space.discard(follower)
+        elif follower not in self.with_space:
+            self.with_space.add(follower)
+            self.lacking_space.discard(follower)
+        if reply.is_full:
+            self.full.add(follower)
+        elif self.full:
+            self.full.discard(follower)
+
+    def heard_since(self, followers: Collection[str], since: float) -> set[str]:
+        """Return those of `followers` that have answered since then."""
+        return {each for each in followers if self._heard.get(each, since - 1) >= since}
+
+    def untold(self, connected: Iterable[str], commit_index: int) -> list[str]:
+        """Return those of `connected` that were not told of this commit index, in a fixed order."""
+        return sorted(each for each in connected if self.told.get(each, 0) < commit_index)
+
+    def matched_at(self, follower: str, raft_index: int) -> None:
+        """Record a follower's acknowledgement.  This never lowers its match index."""
+        self._far_behind.discard(follower)
+        if raft_index > self.matched.get(follower, 0):
+            self.matched[follower] = self.last_matched[follower] = raft_index
+        if self.next_index.get(follower, 0) <= raft_index:
+            self.next_index[follower] = raft_index + 1
+
+    def rewound(self, follower: str, reply: AppendReply, first_index: int) -> None:
+        """Rewind the next index to the follower's hint, after it rejected some or all of the entries.
+
+        first_index: the first entry in the leader's journal.
+        """
+        next_index = reply.next_index
+        if next_index <= first_index and not reply.success and follower not in self._far_behind:
+            # The hint may go too far back, so try once from the start of the journal.
+            self._far_behind.add(follower)
+            next_index = first_index + 1
+        # A stale rejection must not rewind past entries that the follower has acknowledged since.
+        self.next_index[follower] = max(next_index, self.matched.get(follower, 0) + 1)
+
+    def came_back(self, follower: str, next_index: int) -> None:
+        """Resume after the last entry that a reconnected follower acknowledged.
+
+        next_index: where to start with a follower that is new in this term.
+        """
+        if follower in self.last_matched:
+            self.next_index[follower] = self.last_matched[follower] + 1
+        else:
+            self.next_index.setdefault(follower, next_index)
+
+    def drop(self, follower: str) -> None:
+        """Forget the state that is valid only while the follower's connection lasts."""
+        self._far_behind.discard(follower)
+        self.full.discard(follower)
+        self.with_space.discard(follower)
+        self.lacking_space.discard(follower)
+        self.stranded.pop(follower, None)
+        self.told.pop(follower, None)
+        # The follower may restart and come back without the entries that it had written but not synced.
+        self.matched.pop(follower, None)
+
+    def forget(self, follower: str) -> None:
+        """Forget all state of a node that is no longer a member."""
+        self.drop(follower)
+        self.next_index.pop(follower, None)
+        self.last_matched.pop(follower, None)
+        self._heard.pop(follower, None)
+
+    def clear(self) -> None:
+        """Forget everything: the leadership or the term changed."""
+        Followers.__init__(self)
+
+
+# --- The other nodes ------------------------------------------------------------------------------
+#
+# `Replicas` tracks which peers are connected and which of them are members, and keeps the library informed.
+#
+# The newest configuration in the journal defines the members (`ConfigurationLog`).  When it changes, `Replicas` updates the library's
+# voters in the same step, without the library's own membership commands.  Learners receive all entries but count towards no quorum, so
+# the library sees them only while it sends.
+
+
+class Replicas:
+    """The other nodes of one group."""
+
+    def __init__(self, node_id: str, directory_id: str, rules: Rules) -> None:
+        self.node_id = node_id
+        self.directory_id = directory_id
+        self._rules = rules
+        self._library: Library | None = None
+        # The directory id of each connected node, in connection order.
+        self.connected: dict[str, str] = {}
+        # The highest cluster level that each of them knows.
+        self.levels: dict[str, int] = {}
+        # The connected nodes whose node id and directory id match a member, in the same order.
+        self.reachable: dict[str, None] = {}
+        # The other voters and learners.  The library knows only the voters.
+        self.voters: frozenset[str] = frozenset()
+        self.learners: frozenset[str] = frozenset()
+        # The union of `voters` and `learners`.
+        self.others: frozenset[str] = frozenset()
+        # Called after each change with the nodes that were removed, or whose directory id changed.
+        self.changed: Callable[[frozenset[str]], None] = lambda _gone: None
+        # The configuration that `voters` and `learners` come from.
+        self._known = self.configuration
+        self._take(self._known)
+
+    def steer(self, library: Library) -> None:
+        """Keep the voters of `library` up to date from now on.  It must have been created with `self.voters`."""
+        self._library = library
+
+    @property
+    def configuration(self) -> Configuration:
+        """Return the configuration in force on this node, committed or not."""
+        return self._rules.configuration_log.newest
+
+    @property
+    def is_candidate(self) -> bool:
+        """Tell whether this node is eligible to campaign."""
+        return self._rules.candidacy.may_campaign(
+            self.configuration, self.node_id, self.directory_id
+        )
+
+    @property
+    def counting(self) -> dict[str, None]:
+        """Return the reachable voters, in the order in which they connected."""
+        return {each: None for each in self.reachable if each in self.voters}
+
+    def counts(self, node_id: str) -> bool:
+        """Tell whether a node counts towards a quorum: it is a connected voter with the expected directory id."""
+        return node_id in self.voters and node_id in self.reachable
+
+    # --- Events --------------------------------------------------------------------------------
+
+    def connect(self, node_id: str, directory_id: str, level: int) -> None:
+        """Record a connection to a node that supports cluster levels up to `level`."""
+        self.connected[node_id] = directory_id
+        self.levels[node_id] = level
+        if self._is_member(node_id):
+            self.reachable[node_id] = None
+            self._tell_connected(node_id)
+
+    def disconnect(self, node_id: str) -> None:
+        """Record that the connection to a node is lost."""
+        self.connected.pop(node_id, None)
+        self.levels.pop(node_id, None)
+        self._lose(node_id)
+
+    def configuration_changed(self) -> None:
+        """Bring the library's voters in line with the newest configuration."""
+        assert self._library is not None, "the library is made before anything changes"
+        before, self._known = self._known, self.configuration
+        kept = {
+            each
+            for each in self._known.members
+            if self._role(before, each) == self._role(self._known, each)
+        }
+        gone = self.others - kept
+        for node_id in sorted(gone):
+            self._lose(node_id)
+            if node_id in self.voters:
+                self._library.remove_voter(node_id)
+        self._take(self._known)
+        for node_id in sorted(self.others - kept):
+            if node_id in self.voters:
+                self._library.add_voter(node_id)
+        # Rebuilding from `connected` preserves the connection order.
+        self.reachable = {each: None for each in self.connected if self._is_member(each)}
+        for node_id in self.reachable:
+            if node_id not in kept:
+                self._tell_connected(node_id)
+        moved = {
+            each for each in gone if before.directory_of(each) == self._known.directory_of(each)
+        }
+        self.changed(frozenset(gone - moved))
+
+    def _take(self, configuration: Configuration) -> None:
+        own = {self.node_id}
+        self.voters = frozenset(configuration.voters.keys() - own)
+        self.learners = frozenset(configuration.learners.keys() - own)
+        self.others = self.voters | self.learners
+
+    def _is_member(self, node_id: str) -> bool:
+        return node_id in self.others and self._rules.identity.is_member(
+            directory_id=self.connected[node_id],
+            known_directory_id=self._known.directory_of(node_id),
+        )
+
+    def _role(self, configuration: Configuration, node_id: str) -> tuple[bool, str | None]:
+        return node_id in configuration.voters, configuration.directory_of(node_id)
+
+    def _tell_connected(self, node_id: str) -> None:
+        assert self._library is not None
+        # The library's voters include no learners.
+        if node_id in self.voters:
+            self._library.connected(node_id)
+
+    def _lose(self, node_id: str) -> None:
+        """Mark a node as unreachable, here and in the library."""
+        if self.reachable.pop(node_id, self) is self:
+            return
+        assert self._library is not None
+        if node_id in self.voters:
+            self._library.disconnected(node_id)

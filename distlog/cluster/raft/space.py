@@ -1,0 +1,294 @@
+"""Disk space accounting: checks the cost of unapplied entries against the node's reserve.
+
+A node must be able to apply every entry in its journal, even if the disk fills up meanwhile.  So it keeps the cost of its unapplied entries
+within the reserve.  The reserve is *whole* while none of it is used.  Otherwise the node is *full*:
+
+- A full leader proposes only commands that free space, and only while half of the reserve remains.
+- A full follower accepts entries while half of the reserve remains.  After that it accepts only the no-op that begins a leader's term,
+  so that a leader can confirm reads even when all disks are full.
+- A full node continues to vote, read, apply and compact.  The other half of the reserve is kept for this.
+
+base/reserve.py implements the reserve and the writes that draw on it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable, Sized
+
+from distlog.base.reserve import Reserve
+from distlog.base.runtime import Clock, Worker
+from distlog.errors import DescriptorsExhausted, DistlogError
+from distlog.state.commands import COMMAND_HEADER, ENTRY_HEADER, NO_OP
+
+# These limits bound the cost of an entry: the partitions that it writes to, and the partitions whose files it creates.  Creating a topic
+# creates the files of partition 0.  Any other partition gets its files with its first append.
+ENTRY_TOPIC_COUNT_MAX = 256
+ENTRY_CREATED_COUNT_MAX = 16
+# How often an entry may start another batch for a partition instead of extending the last.  With small segments, each batch is a segment.
+ENTRY_SPLIT_COUNT_MAX = 16
+# The three files of a partition or of its next segment: up to one disk block of slack each, plus their directory entries.
+TOPIC_SIZE = 32 << 10
+# The journal's header and padding around the payload, and the entry's share of a disk block.
+ENTRY_SIZE = 4 << 10
+# A row of the batch table for each command.
+COMMAND_SIZE = 64
+# The payload is written to the journal and to a log.  The third copy covers the index row of each record, which matters for small ones.
+COPIES = 3
+
+
+def entry_cost(payload: bytes, topic_count: int) -> int:
+    """Return the most disk space in bytes that an entry can take in the journal and the logs, if `topic_count` partitions exist."""
+    command_count = 0
+    if len(payload) >= ENTRY_HEADER.size:
+        # The count is zero for a configuration entry, which only the journal stores.
+        command_count = ENTRY_HEADER.unpack_from(payload)[4]
+    return commands_cost(len(payload), command_count, topic_count)
+
+
+def commands_cost(size: int, command_count: int, topic_count: int) -> int:
+    """Return the maximum cost of an entry with `size` bytes and `command_count` commands."""
+    # A header may claim more commands than fit in the payload.  Applying the entry detects that corruption.
+    command_count = min(command_count, size // COMMAND_HEADER.size)
+    most = topic_count + ENTRY_CREATED_COUNT_MAX + ENTRY_SPLIT_COUNT_MAX
+    touched = min(command_count, most, ENTRY_TOPIC_COUNT_MAX)
+    return COPIES * size + COMMAND_SIZE * command_count + TOPIC_SIZE * touched + ENTRY_SIZE
+
+
+class Space:
+    """The costs of the entries in the journal that are not applied, in order."""
+
+    def __init__(self, reserve: Reserve, partitions: Sized) -> None:
+        """partitions: a live view of all partitions."""
+        self._reserve = reserve
+        self._partitions = partitions
+        # (raft index, cost) of each entry that is not applied, ascending; and the sum.
+        self._unapplied: deque[tuple[int, int]] = deque()
+        self.promised = 0
+        # Whether this node has refused entries since the reserve was last whole.
+        self._has_refused = False
+
+    @property
+    def is_full(self) -> bool:
+        """Tell whether the reserve is no longer whole.  The node may then propose only commands that free space."""
+        return not self._reserve.is_whole
+
+    @property
+    def is_refusing(self) -> bool:
+        """Tell whether the leader should stop sending entries to this node for lack of space."""
+        if self._has_refused and self._reserve.is_whole:
+            self._has_refused = False
+        return self._has_refused
+
+    def look(self) -> None:
+        """Refresh the state of the reserve.  The other methods use the state from the last refresh."""
+        self._reserve.look()
+
+    def refusal(self) -> DistlogError:
+        """Return the error with which a full node refuses writes: StorageFull or DescriptorsExhausted."""
+        return self._reserve.refusal()
+
+    def room(self) -> int:
+        """Refresh the state of the reserve, and return how many bytes further entries may cost."""
+        reserve = self._reserve
+        reserve.look()
+        if reserve.is_whole:
+            return max(0, reserve.size - self.promised)
+        return max(0, reserve.held - reserve.size // 2 - self.promised)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Tell whether unapplied entries cost over half of the reserve.  The node should then apply entries before it accepts more."""
+        return 2 * self.promised > self._reserve.size
+
+    def cost(self, payload: bytes) -> int:
+        """Return the maximum cost of an entry, given the current number of partitions."""
+        return entry_cost(payload, len(self._partitions))
+
+    def commands_cost(self, size: int, command_count: int) -> int:
+        """Return the maximum cost of an entry with `size` bytes and `command_count` commands."""
+        return commands_cost(size, command_count, len(self._partitions))
+
+    def pays_for(self, size: int) -> bool:
+        """Tell whether the reserve covers one more entry with a single command and `size` bytes, even on a full disk."""
+        return self.commands_cost(size, 1) <= self.room()
+
+    def admissible(self, payloads: Iterable[bytes], older_count: int = 0) -> int:
+        """Return how many of these entries, counted from the first, the journal may accept now.
+
+        older_count: how many leading entries are from terms before the leader's.  While the reserve is whole, the node accepts these at any
+        cost.  They commit only with the leader's own first entry, which follows them, so waiting to apply some would deadlock.
+        """
+        room, count = self.room(), 0
+        older_count = older_count if self._reserve.is_whole else 0
+        for payload in payloads:
+            room -= self.cost(payload)
+            if room < 0 and not (
+                payload == NO_OP or count < older_count or (count == 0 and self.may_exceed)
+            ):
+                self._has_refused = self._has_refused or self.is_full
+                break
+            count += 1
+        return count
+
+    @property
+    def may_exceed(self) -> bool:
+        """Tell whether the next entry may be accepted at any cost: a whole, unclaimed reserve covers any entry that a leader builds."""
+        return self._reserve.is_whole and not self._unapplied
+
+    def taken(self, raft_index: int, payload: bytes) -> None:
+        """Add the cost of an entry that is now in the journal."""
+        cost = entry_cost(payload, len(self._partitions))
+        self._unapplied.append((raft_index, cost))
+        self.promised += cost
+
+    def truncated(self, raft_index: int) -> None:
+        """Release the cost of the truncated entries from `raft_index` on."""
+        while self._unapplied and self._unapplied[-1][0] >= raft_index:
+            self.promised -= self._unapplied.pop()[1]
+
+    def applied(self, raft_index: int) -> None:
+        """Release the cost of an applied entry, which needs no further disk space."""
+        first, cost = self._unapplied.popleft()
+        assert first == raft_index, "entries are applied in order"
+        self.promised -= cost
+
+    def applicable(self, count_max: int) -> int:
+        """Return how many entries, up to `count_max`, the remaining reserve allows the node to apply now.
+
+        The result is `count_max` while the reserve is whole.  It can be less if the node started on a full disk, or if other writes have
+        used up the reserve.
+        """
+        held = self._reserve.held
+        if self.promised <= held or self._reserve.is_whole:
+            # A whole reserve cannot grow, so waiting would not help.
+            return count_max
+        for number, (_, cost) in enumerate(self._unapplied):
+            held -= cost
+            if held < 0:
+                return min(number, count_max)
+        return count_max
+
+
+# --- Handling a full disk -------------------------------------------------------------------------
+#
+# A full node logs a warning, tries to restore its reserve, and transfers leadership to a voter that has space.
+
+
+logger = logging.getLogger("distlog.consensus.space_watch")
+
+# Pauses between two attempts.
+RESTORE_INTERVAL_S = 0.5
+DESCRIPTORS_INTERVAL_S = 0.25
+HAND_OVER_INTERVAL_S = 3.0
+
+
+class SpaceWatch:
+    """Monitors the disk space and file descriptors of one group.  The group's timer calls `look`."""
+
+    def __init__(
+        self,
+        *,
+        space: Space,
+        reserve: Reserve,
+        worker: Worker,
+        clock: Clock,
+        is_leader: Callable[[], bool],
+        hand_over: Callable[[], None],
+        changed: Callable[[], None],
+        guarded: Callable[[Callable[[], object]], None],
+    ) -> None:
+        """hand_over() gives leadership to another voter if one has space; changed() is called when the node becomes full and
+        when it has space again; guarded(action) stops the node if `action` raises.
+        """
+        self._space = space
+        self._reserve = reserve
+        self._worker = worker
+        self._clock = clock
+        self._is_leader = is_leader
+        self._hand_over = hand_over
+        self._changed = changed
+        self._guarded = guarded
+        # The state that was last logged.
+        self._was_full = False
+        self._is_restoring = False
+        self._restore_at = self._hand_over_at = self._descriptors_at = 0.0
+        self._was_short = False
+        # Whether the warning was logged that the file system does not preallocate the reserve.
+        self._has_warned = False
+
+    def look(self) -> None:
+        """Log changes of state.  On a full node, also try to restore the reserve and to transfer leadership, when due."""
+        self._reserve.look()
+        if not self._reserve.is_allocated and not self._has_warned:
+            self._has_warned = True
+            self._warn_of_file_system()
+        self._look_at_descriptors()
+        is_full = self._space.is_full
+        if is_full != self._was_full:
+            self._was_full = is_full
+            self._say(is_full)
+            self._changed()
+        if not is_full:
+            return
+        now = self._clock.monotonic()
+        if now >= self._restore_at and not self._is_restoring:
+            self._is_restoring = True
+            self._restore_at = now + RESTORE_INTERVAL_S
+            restored = self._worker.submit(self._reserve.restore)
+            restored.add_done_callback(lambda done: self._restored(done.cancelled(), done.result))
+        if self._is_leader() and now >= self._hand_over_at:
+            self._hand_over_at = now + HAND_OVER_INTERVAL_S
+            self._hand_over()
+
+    def _warn_of_file_system(self) -> None:
+        logger.warning(
+            "this file system reserves no space for files, so other programs can take what this node needs for records that it has "
+            "accepted: give its data directory space of its own (zfs set refreservation=SIZE DATASET); "
+            "this node takes no writes while less than free_min is free reserve=%s free_min=%d",
+            self._reserve.path,
+            2 * self._reserve.size,
+        )
+
+    def _look_at_descriptors(self) -> None:
+        spares = self._reserve.spares
+        if spares is None or self._clock.monotonic() < self._descriptors_at:
+            return
+        self._descriptors_at = self._clock.monotonic() + DESCRIPTORS_INTERVAL_S
+        is_short = not spares.refresh()
+        if is_short and not self._was_short:
+            logger.warning(
+                "this process may open no more files, and spare ones are in use: raise its limit (prlimit --nofile while it runs, "
+                "ulimit -n or LimitNOFILE permanently), or close connections to it spares=%d of=%d",
+                spares.held,
+                spares.count,
+            )
+        elif self._was_short and not is_short:
+            logger.info("this process may open files again spares=%d", spares.held)
+        self._was_short = is_short
+
+    def _restored(self, cancelled: bool, result: Callable[[], object]) -> None:
+        self._is_restoring = False
+        if not cancelled:
+            self._guarded(result)
+
+    def _say(self, is_full: bool) -> None:
+        if isinstance(self._reserve.refusal(), DescriptorsExhausted) and is_full:
+            # This ensures that the recovery is logged too, however soon it comes.
+            self._was_short = True
+            logger.warning(
+                "no file can be opened, so this node refuses writes: raise its limit (prlimit --nofile)"
+            )
+        elif is_full:
+            logger.warning(
+                "the disk is full: this node refuses writes; free disk space, or trim or delete topics "
+                "reserve=%s size=%d held=%d",
+                self._reserve.path,
+                self._reserve.size,
+                self._reserve.held,
+            )
+        else:
+            logger.info(
+                "there is space again: this node takes writes reserve=%s", self._reserve.path
+            )

@@ -1,0 +1,805 @@
+"""One Raft voter: pysyncobj, and the rules around it.
+
+    receive   messages from peers -> rules -> library
+    tick      the library campaigns and commits -> applies -> appends proposals -> sends
+
+The library replicates and applies the entries.  `Raft` tells it which followers have room (`_replicate`), and how many entries fit into
+one step (`_applicable`).  It sends the heartbeats itself.  A follower accepts and acknowledges only the entries that it has space for
+(`Following`).  Each message waits for the journal operations that it depends on (`PersistenceGate`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Any
+
+import msgspec
+
+from distlog.base.runtime import Clock
+from distlog.cluster.raft.elections import Elections
+from distlog.cluster.raft.entry_traces import EntryTraces
+from distlog.cluster.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    CheckpointNeeded,
+    EntryTuple,
+    Message,
+    PreVoteReply,
+    PreVoteRequest,
+    TermNotice,
+    TimeoutNow,
+    VoteReply,
+    VoteRequest,
+)
+from distlog.cluster.raft.progress import Followers, Replicas
+from distlog.cluster.raft.pysyncobj_adapter import (
+    NOT_LEADER,
+    Done,
+    Library,
+    ProposedEntry,
+    RaftSettings,
+)
+from distlog.cluster.raft.rules import AppendFilter, ConsensusViolated, Rules
+from distlog.cluster.raft.space import Space
+from distlog.state.commands import NO_OP
+from distlog.state.configuration import (
+    CONFIGURATION_START,
+    Configuration,
+    decode_configuration_entry,
+)
+from distlog.storage.journal.journal import Journal, JournalEntry
+
+# The maximum number of replies that wait for an fsync.
+HELD_MAX = 10_000
+# Limits per message and per step, in bytes and entries.  A larger backlog takes several messages or steps.
+MESSAGE_SIZE_MAX = 1 << 20
+APPLY_SIZE_MAX = 2 << 20
+ENTRY_COUNT_MAX = 1000
+# A step stops applying entries after this time.  Some entries are slow because they create files.
+APPLY_TIME_MAX_S = 0.02
+
+
+@dataclass(frozen=True, slots=True)
+class RestorePoint:
+    """The checkpoint's two raw entries: everything up to `last` is applied already."""
+
+    previous: JournalEntry
+    last: JournalEntry
+
+
+class Raft:
+    """One voter of one group.  Single-threaded; nothing here blocks except reads of old journal entries."""
+
+    def __init__(
+        self,
+        *,
+        node_id: str,
+        directory_id: str,
+        configuration: Configuration,
+        journal: Journal,
+        restore_point: RestorePoint | None,
+        clock: Clock,
+        random: Random,
+        settings: RaftSettings,
+        rules: Rules,
+        space: Space,
+        apply: Callable[[int, int, bytes], Any],
+        traces: EntryTraces | None = None,
+    ) -> None:
+        """configuration: the restore point's configuration, or the cluster's initial one.  The journal may hold newer ones.
+
+        `apply(raft_index, term, payload)` is called for every committed entry once, in order.
+
+        Raises ConsensusViolated if the journal does not fit the restore point.
+        """
+        self.journal = journal
+        self._clock = clock
+        self._settings = settings
+        self._rules, self._space = rules, space
+        self._apply = apply
+        self._traces = traces or EntryTraces()
+        # Written by the library's adapter (`Owner`).
+        self.term = 0
+        self.commit_index = 0
+        self.is_leader = False
+        self.leader: str | None = None
+        # Everything up to here is applied.
+        self.last_applied = _first_applied(journal, restore_point)
+        # Whether this node leads and has applied an entry of its own term.  Only then does it know the commit index.
+        self.is_ready_leader = False
+        self.configurations = log = rules.configuration_log
+        log.begin(configuration)
+        # The newest configuration in the journal, committed or not.
+        self.configuration = configuration
+        self.replicas = replicas = Replicas(node_id, directory_id, rules)
+        self.followers = Followers()
+        self._following = Following(journal, rules.append_filter, space)
+        # The number of the last AppendEntries that this process built, for any follower.
+        self.sent_count = 0
+        self._heartbeat_is_due = False
+        # Called with the leader's first retained index, repeatedly, while this node needs older entries.
+        self.checkpoint_needed: Callable[[int], None] = lambda _first_index: None
+        # Every voter has acknowledged every entry below this one, as far as this node knows.  Never falls.
+        self.retain_from = 1
+        # The commit index when this node first heard a leader or became one (0 until then), and whether it has applied that far.
+        self.catch_up_target = 0
+        self.has_caught_up = False
+        # Whether an event since the last tick may give the next tick work to do.
+        self._stirred = False
+        # The proposals that the next tick appends.
+        self._proposals: list[ProposedEntry] = []
+        # The messages of the running send loop, by their first index: most followers need the same entries.
+        self._made: dict[int, AppendEntries] = {}
+        self._library = self._make_library(clock, random)
+        replicas.steer(self._library)
+        self._take_over_journal()
+        self._elections = self._make_elections(random)
+        replicas.changed = self._configuration_changed
+
+    def _make_library(self, clock: Clock, random: Random) -> Library:
+        return Library(
+            owner=self,
+            node_id=self.replicas.node_id,
+            other_voters=sorted(self.replicas.voters),
+            journal=self.journal,
+            applied_index=self.last_applied,
+            clock=clock,
+            random=random,
+            settings=self._settings,
+        )
+
+    def _make_elections(self, random: Random) -> Elections:
+        return Elections(
+            voter=self,
+            library=self._library,
+            replicas=self.replicas,
+            journal=self.journal,
+            pre_vote=self._rules.pre_vote,
+            random=random,
+            settings=self._settings,
+            send=self._send,
+        )
+
+    def _take_over_journal(self) -> None:
+        """Account for the disk space of the journal's unapplied entries, and restore the configurations among them."""
+        for raft_index in range(self.last_applied + 1, self.journal.last_index + 1):
+            payload = self.journal.entry(raft_index).payload
+            if payload.startswith(CONFIGURATION_START):
+                self.configurations.restored(decode_configuration_entry(payload, raft_index)[0])
+                self._configuration_moved()
+            self._space.taken(raft_index, payload)
+
+    # --- State ---------------------------------------------------------------------------------
+
+    @property
+    def now(self) -> float:
+        """Return the library's time.  It is frozen during a step, and counts a stall of the process as `step_time_max_s` at most."""
+        return self._library.now
+
+    @property
+    def voters(self) -> frozenset[str]:
+        """Return the other voters."""
+        return self.replicas.voters
+
+    @property
+    def is_in_touch(self) -> bool:
+        """Tell whether a majority has replied to this leader within three heartbeats, which makes another leader unlikely.
+
+        This is only a hint.  Correctness must not depend on it.
+        """
+        # Compare only times from the library's clock, which falls behind the node's clock whenever the process stalls.
+        since = self._library.now - 3 * self._settings.heartbeat_interval_s
+        recent = 1 + len(self.followers.heard_since(self.voters, since))
+        return self.is_leader and 2 * recent > len(self.voters) + 1
+
+    @property
+    def is_led(self) -> bool:
+        """Tell whether this node leads and can take writes, or has heard its leader lately and is connected to it."""
+        if self.is_leader:
+            return self.is_ready_leader
+        return self.leader in self.replicas.connected and self._elections.has_leader
+
+    @property
+    def campaign_count(self) -> int:
+        """How often this node has campaigned."""
+        return self._elections.campaign_count
+
+    @property
+    def leader_id(self) -> str | None:
+        """Return the leader's id if it is this node or a connected one.  A disconnected leader is most likely gone."""
+        return self.leader if self.is_leader or self.leader in self.replicas.connected else None
+
+    @property
+    def role(self) -> str:
+        """One of "leader", "candidate", "follower"."""
+        return self._library.role
+
+    @property
+    def matched(self) -> Mapping[str, int]:
+        """Return the highest raft index that each other voter has acknowledged to this leader in this term."""
+        return self.followers.matched
+
+    @property
+    def stranded(self) -> frozenset[str]:
+        """Return the connected followers that need compacted entries, and so must copy a checkpoint."""
+        return frozenset(self.followers.stranded)
+
+    @property
+    def connected(self) -> frozenset[str]:
+        return frozenset(self.replicas.connected)
+
+    @property
+    def has_work(self) -> bool:
+        """Tell whether a tick now would commit, apply, propose or send something, and not just check timers."""
+        if not self.replicas.voters and self._must_sync_first:
+            return False
+        if self._stirred or self._proposals:
+            return True
+        return self.commit_index > self.last_applied and self.can_apply
+
+    @property
+    def can_apply(self) -> bool:
+        """Tell whether there is a committed entry to apply, and space for it."""
+        return self.commit_index > self.last_applied and self._space.applicable(1) > 0
+
+    @property
+    def must_wait(self) -> bool:
+        """Tell whether incoming messages should wait until this node has applied entries or sent its held replies.
+
+        Committed entries claim reserve space until they are applied, and at most HELD_MAX replies may wait for the current fsync.
+        """
+        is_answering = len(self._rules.persistence_gate.held) >= HELD_MAX
+        return is_answering or (self._space.is_crowded and self.can_apply)
+
+    @property
+    def _must_sync_first(self) -> bool:
+        # A sole voter has no acknowledgements for the commit gate to hold back, so it must not tick before its journal is promisable.
+        return not self.replicas.voters and (
+            self.journal.promisable_sequence < self.journal.sequence
+        )
+
+    # --- The step ------------------------------------------------------------------------------
+
+    def tick(self, *, is_due: bool = True) -> None:
+        """Campaign if it is time, commit, apply, append the proposals, and send.
+
+        is_due: False if only an event triggered this tick, and no timer is due.
+        """
+        if self._must_sync_first:
+            return
+        self._library.enter()
+        if is_due or self._stirred:
+            self._stirred = False
+            if not self.is_leader:
+                self._elections.tick()
+            self._library.tick()
+        self._apply_committed()
+        self._append_proposed()
+        if self.is_leader:
+            self._replicate()
+        if not self.has_caught_up:
+            if self.is_ready_leader:
+                self.catch_up_target = self.last_applied
+            self.has_caught_up = 0 < self.catch_up_target <= self.last_applied
+
+    def _apply_committed(self) -> None:
+        """Let the library apply committed entries, and call their proposers' callbacks."""
+        count = min(self.commit_index - self.last_applied, ENTRY_COUNT_MAX)
+        if count <= 0:
+            return
+        self._space.look()
+        self._library.apply(self._applicable(count))
+
+    def _applicable(self, count: int) -> Iterator[JournalEntry]:
+        """Yield the next committed entries while the step has time and the disk has space.  Each is applied before the next is read."""
+        size, until = 0, self._clock.monotonic() + APPLY_TIME_MAX_S
+        for number in range(self._space.applicable(count)):
+            entry = self.journal.entry(self.last_applied + 1)
+            size += len(entry.payload)
+            if number and (size > APPLY_SIZE_MAX or self._clock.monotonic() >= until):
+                return
+            yield entry
+
+    def apply_entry(self, payload: bytes) -> Any:
+        raft_index = self.last_applied + 1
+        term = self.journal.term_at(raft_index)
+        assert term is not None
+        if self._traces.is_following:
+            with self._traces.applying(raft_index, term):
+                result = self._apply(raft_index, term, payload)
+        else:
+            result = self._apply(raft_index, term, payload)
+        self._space.applied(raft_index)
+        self.last_applied = raft_index
+        self.is_ready_leader = self.is_leader and term == self.term
+        return result
+
+    def propose(self, payload: bytes, done: Done) -> None:
+        """Put an entry into the journal at the next tick, if this node leads then.
+
+        The library calls done(result of apply, 0) when it has applied the entry, and done(None, reason) when the entry will certainly
+        never be applied.  It does not call `done` if the outcome is unknown.
+        """
+        assert len(payload) <= self._settings.entry_size_max, "the entry is larger than its limit"
+        self._proposals.append((payload, done))
+
+    def _append_proposed(self) -> None:
+        if not self._proposals:
+            return
+        proposals, self._proposals = self._proposals, []
+        if not self.is_leader:
+            for _, done in proposals:
+                done(None, NOT_LEADER)
+            return
+        if self._traces.is_following:
+            self._traces.numbered(proposals, self.journal.last_index + 1, self.term)
+        self._library.propose(proposals)
+
+    def append(self, payload: bytes, raft_index: int, term: int) -> None:
+        """Put an entry at the end of the journal: one that this leader proposes, or one that its leader sent."""
+        self.journal.append(payload, raft_index, term)
+        self._space.taken(raft_index, payload)
+        if payload.startswith(CONFIGURATION_START):
+            self.configurations.appended(decode_configuration_entry(payload, raft_index)[0])
+            self._configuration_moved()
+
+    def truncate(self, raft_index: int) -> None:
+        """Remove the entries from `raft_index` on, because they conflict with the leader's."""
+        if raft_index > self.journal.last_index:
+            return
+        if raft_index <= self.last_applied:
+            raise ConsensusViolated(f"the library deletes applied entry {raft_index}")
+        self.journal.truncate_from(raft_index)
+        self._space.truncated(raft_index)
+        if self.configurations.truncated(raft_index):
+            self._configuration_moved()
+
+    # --- Sending --------------------------------------------------------------------------------
+
+    def heartbeat_due(self) -> None:
+        self._heartbeat_is_due = True
+
+    def _replicate(self) -> None:
+        """Let the library send entries to the followers that lack some and have room.  Send the others a heartbeat when one is due.
+
+        A follower with a full disk gets only heartbeats.  Its replies report when it has space again.
+        """
+        journal, followers, window = self.journal, self.followers, self._rules.send_window
+        if self._heartbeat_is_due:
+            self._look_what_all_have()
+        ready: dict[str, int] = {}
+        for follower in self.replicas.reachable:
+            next_index = followers.next_index[follower]
+            if next_index <= journal.last_index and follower not in followers.full:
+                if next_index <= journal.first_index:
+                    followers.stranded.setdefault(follower, False)
+                if follower not in followers.stranded and window.has_room(follower):
+                    ready[follower] = next_index
+                    continue
+            if self._heartbeat_is_due:
+                self._send_heartbeat(follower)
+        self._heartbeat_is_due = False
+        if ready:
+            self._library.replicate(ready)
+            self._made.clear()
+
+    def entries_to_send(self, first: int) -> Sequence[EntryTuple]:
+        if first in self._made:
+            return self._made[first].entries
+        stop = min(self.journal.last_index + 1, first + ENTRY_COUNT_MAX)
+        return self.journal.entries(first, stop, MESSAGE_SIZE_MAX)
+
+    def send_entries(self, follower: str, built: dict[str, Any]) -> bool:
+        first, entries, window = built["prevLogIdx"] + 1, built["entries"], self._rules.send_window
+        message = self._made.get(first)
+        if message is None:
+            self.sent_count += 1
+            message = self._made[first] = AppendEntries(
+                sender_term=built["term"],
+                number=self.sent_count,
+                commit_index=built["commit_index"],
+                previous_index=built["prevLogIdx"],
+                previous_term=built["prevLogTerm"],
+                retain_from=self.retain_from,
+                entries=entries,
+            )
+        if self._traces.is_following:
+            traces = self._traces.sending(follower, entries)
+            message = msgspec.structs.replace(message, traces=traces)
+        self._send_append(follower, message)
+        next_index = self.followers.next_index[follower] = first + len(entries)
+        window.sent(follower, next_index, sum([len(entry[0]) for entry in entries]))
+        return next_index <= self.journal.last_index and window.has_room(follower)
+
+    def _send_append(self, follower: str, message: AppendEntries) -> None:
+        self.followers.told[follower] = message.commit_index
+        self._send(follower, message)
+
+    def _send_heartbeat(self, follower: str) -> None:
+        """Send an AppendEntries without entries.
+
+        The previous index is the last entry sent, which the follower confirms or rejects.  If that entry is compacted or the follower is
+        stranded, it is the follower's match index (`retain_from` if unknown), but at least the journal's first index.  A follower that
+        lacks this entry rejects the heartbeat, but still learns who leads.
+        """
+        followers, first_index = self.followers, self.journal.first_index
+        previous_index = followers.next_index[follower] - 1
+        if previous_index < first_index or follower in followers.stranded:
+            confirmed = followers.matched.get(follower, self.retain_from)
+            previous_index = max(confirmed, first_index)
+        previous_term = self.journal.term_at(previous_index)
+        assert previous_term is not None, "the journal has the entry that a heartbeat names"
+        self.sent_count += 1
+        heartbeat = AppendEntries(
+            sender_term=self.term,
+            number=self.sent_count,
+            commit_index=self.commit_index,
+            previous_index=previous_index,
+            previous_term=previous_term,
+            retain_from=self.retain_from,
+            entries=[],
+        )
+        self._send_append(follower, heartbeat)
+        if follower in followers.stranded:
+            if followers.stranded[follower]:
+                # Repeat this with every heartbeat: a follower forgets it after a restart or a change of leader.  Ask for at least
+                # `retain_from`, because a copy triggers a checkpoint, and each checkpoint compacts the journal up to there.
+                self._send(
+                    follower, CheckpointNeeded(self.term, max(first_index, self.retain_from))
+                )
+            followers.stranded[follower] = True
+
+    @property
+    def has_news(self) -> bool:
+        """Tell whether this leader has a commit index that it has not yet sent to some connected member."""
+        if self.is_leader:
+            for follower in self.replicas.reachable:
+                if self.followers.told.get(follower, 0) < self.commit_index:
+                    return True
+        return False
+
+    def announce_commit(self) -> None:
+        """Send the commit index in a heartbeat to each connected member that has not been sent it yet."""
+        if self.is_leader:
+            for follower in self.followers.untold(self.replicas.reachable, self.commit_index):
+                self._send_heartbeat(follower)
+
+    def _send(self, receiver: str, message: Message) -> None:
+        """Send a message as soon as the journal operations that it depends on are promisable."""
+        journal = self.journal
+        self._rules.persistence_gate.send(
+            receiver,
+            message,
+            sequence=journal.sequence,
+            vote_sequence=journal.vote_sequence,
+            promisable=journal.promisable_sequence,
+        )
+
+    def synced(self) -> None:
+        """Release the messages and acknowledgements that waited for the journal.  Call when `promisable_sequence` advances."""
+        self._library.enter()
+        # A sole voter skipped its ticks while it waited for the journal.
+        self._stirred = self._stirred or not self.replicas.voters
+        if self._traces.is_following:
+            self._traces.synced(self.journal.promisable_index)
+        self._rules.persistence_gate.release(self.journal.promisable_sequence)
+        for voter, reply in self._rules.commit_gate.release(self.journal.promisable_index):
+            if self.is_leader and reply.sender_term == self.term:
+                self._count(voter, reply)
+
+    # --- Receiving ------------------------------------------------------------------------------
+
+    def receive(self, sender: str, message: Message) -> None:
+        """Handle a message from another node.  A non-member may act as leader or candidate, but counts towards no quorum."""
+        if sender not in self.replicas.connected:
+            return
+        self._library.enter()
+        if isinstance(message, AppendReply):
+            self._receive_reply(sender, message)
+            return
+        # An AppendEntries need not set the flag: `has_work` already notices newly committed entries.
+        if not isinstance(message, AppendEntries) or not self.has_caught_up:
+            self._stirred = True
+        if message.sender_term < self.term and isinstance(
+            message, AppendEntries | VoteRequest | PreVoteRequest
+        ):
+            # Tell the sender that its term is stale.  Otherwise a voter in a newer term would ignore its leader for ever.
+            self._send(sender, TermNotice(self.term))
+            return
+        match message:
+            case AppendEntries():
+                self._elections.leader_heard()
+                self._receive_append(sender, message)
+            case VoteRequest():
+                self._library.receive(sender, message)
+            case VoteReply():
+                if self._rules.vote_filter.admits(
+                    sender, message, term=self.term, voters=self.replicas.counting.keys()
+                ):
+                    self._library.receive(sender, message)
+            case PreVoteRequest():
+                self._elections.receive_request(sender, message)
+            case PreVoteReply():
+                self._elections.receive_reply(sender, message)
+            case TermNotice():
+                if message.sender_term > self.term:
+                    self._library.adopt_term(sender, message.sender_term)
+                    self._elections.term_adopted()
+            case CheckpointNeeded():
+                if message.sender_term == self.term and sender == self.leader:
+                    self.checkpoint_needed(message.first_index)
+            case TimeoutNow():
+                self._elections.receive_timeout_now(sender, message)
+            case _:
+                raise AssertionError("reads are answered elsewhere")
+
+    def _receive_append(self, sender: str, message: AppendEntries) -> None:
+        """Append the leader's entries, and reply."""
+        if self.is_leader and message.sender_term == self.term:
+            raise ConsensusViolated(f"{sender} leads term {self.term}, and so does this node")
+        if not self.catch_up_target:
+            self.catch_up_target = message.commit_index
+        if message.traces and self._traces.is_on:
+            self._traces.received(sender, message)
+        admitted = self._following.admit(message, self.last_applied)
+        self._library.receive(sender, admitted)
+        self._following.done()
+        # Entries that every voter has are committed, so cap the value at the commit index in case the message is wrong.
+        self.retain_from = max(self.retain_from, min(message.retain_from, self.commit_index))
+
+    def _receive_reply(self, sender: str, message: AppendReply) -> None:
+        """Update a follower's progress from its reply."""
+        if not self.is_leader or not 0 < message.next_index <= self.journal.last_index + 1:
+            return
+        followers, window = self.followers, self._rules.send_window
+        reply = self._rules.acknowledgements.admit(
+            sender,
+            message,
+            term=self.term,
+            voters=self.replicas.reachable.keys(),
+            sent=self.sent_count,
+        )
+        if reply is None:
+            return
+        followers.heard(sender, self._library.now, reply)
+        if reply.success:
+            window.acknowledged(sender, reply.next_index)
+            if self._traces.is_following:
+                self._traces.acknowledged(sender, reply.next_index)
+            followers.matched_at(sender, reply.next_index - 1)
+        if reply.reset:
+            followers.rewound(sender, reply, self.journal.first_index)
+            window.drop(sender)
+        has_told = reply.success or reply.reset
+        if (
+            has_told
+            and sender in followers.stranded
+            and message.next_index > self.journal.first_index
+        ):
+            # The follower needs no compacted entries after all.
+            del followers.stranded[sender]
+            followers.next_index[sender] = message.next_index
+        # The next tick may be able to send this follower more entries.
+        self._stirred = self._stirred or (
+            followers.next_index[sender] <= self.journal.last_index and sender not in followers.full
+        )
+        self._count(
+            sender, self._rules.commit_gate.admit(sender, reply, self.journal.promisable_index)
+        )
+
+    def _count(self, voter: str, reply: AppendReply) -> None:
+        """Report a reply that has passed the commit gate to the library."""
+        if not reply.success:
+            self._library.heard(voter)
+            return
+        self._library.acknowledged(voter, reply.next_index - 1)
+        # Most acknowledgements cover only committed entries, and need no tick.
+        self._stirred = self._stirred or reply.next_index > self.commit_index + 1
+
+    def _look_what_all_have(self) -> None:
+        # This node counts too: a crash loses its unsynced entries, and it then needs them from the others.
+        voters = self.replicas.others
+        if self.configuration.raft_index > self.last_applied:
+            # A removed node becomes a member again if the uncommitted entry that removes it is truncated.
+            before = self.configurations.at(self.last_applied).members.keys()
+            voters = voters | (before - {self.replicas.node_id})
+        everywhere = min(self.journal.durable_index, self.commit_index)
+        for voter in voters:
+            everywhere = min(everywhere, self.followers.matched.get(voter, 0))
+        self.retain_from = max(self.retain_from, everywhere)
+
+    # --- Peers and membership -------------------------------------------------------------------
+
+    def peer_connected(self, node_id: str, directory_id: str, level: int) -> None:
+        """Record a connection to a node that supports cluster levels up to `level`."""
+        self._library.enter()
+        self.replicas.connect(node_id, directory_id, level)
+        if node_id in self.replicas.reachable:
+            self.followers.came_back(node_id, self.journal.last_index + 1)
+
+    def peer_disconnected(self, node_id: str) -> None:
+        self._library.enter()
+        self.followers.drop(node_id)
+        self._rules.drop(node_id)
+        if self._traces.is_following:
+            self._traces.disconnected(node_id)
+        self._library.forget_match(node_id)
+        self.replicas.disconnect(node_id)
+        if node_id == self.leader:
+            self._elections.leader_lost()
+
+    def _configuration_moved(self) -> None:
+        """Put the journal's newest configuration into force."""
+        self.configuration = self.configurations.newest
+        self.replicas.configuration_changed()
+        self._stirred = True
+
+    def _configuration_changed(self, gone: frozenset[str]) -> None:
+        """Adapt to a new configuration.  `gone` holds the nodes that were removed, or whose directory id changed."""
+        for node_id in sorted(gone):
+            self._rules.drop(node_id)
+            self.followers.forget(node_id)
+        for node_id in self.replicas.reachable:
+            self.followers.came_back(node_id, self.journal.last_index + 1)
+        self._elections.voters_changed()
+        # The quorum may have shrunk, even to this node alone, so more entries may commit.
+        self._stirred = True
+
+    def successors(self) -> list[str]:
+        """Return the connected voters, with the best target for a leadership transfer first.
+
+        The best target has the most committed entries.  In a tie, the longest-connected voter wins, because clients have had the most time
+        to reconnect to it.
+        """
+        return sorted(
+            self.replicas.counting,
+            key=lambda voter: min(self.matched.get(voter, 0), self.commit_index),
+            reverse=True,
+        )
+
+    def has_everything(self, voter: str) -> bool:
+        """Tell whether `voter` has acknowledged all of this leader's proposals, and this leader has applied them.
+
+        A leader that has no space to apply entries skips the second condition.  Its waiting clients retry on the next leader.
+        """
+        last_index = self.journal.last_index
+        is_applied = self.last_applied == last_index or self._space.applicable(1) == 0
+        return not self._proposals and is_applied and self.matched.get(voter) == last_index
+
+    def send_timeout_now(self, voter: str) -> None:
+        """Tell a voter that has caught up to start an election."""
+        self._send(voter, TimeoutNow(self.term))
+
+    # --- The library's callbacks ----------------------------------------------------------------
+
+    def send_from_library(self, voter: str, message: dict[str, Any]) -> None:
+        if voter not in self.replicas.connected:
+            return
+        match message["type"]:
+            case "next_node_idx":
+                # All voters agree on the entries below `retain_from`, and the leader may have compacted them.
+                lowest = max(self.last_applied, self.retain_from)
+                self._send(voter, self._following.reply(message, term=self.term, lowest=lowest))
+            case "request_vote":
+                last = message["last_log_index"], message["last_log_term"]
+                self._send(voter, VoteRequest(message["term"], *last))
+            case "response_vote":
+                self._send(voter, VoteReply(message["term"]))
+                self._elections.wait_for_leader()
+            case kind:
+                raise ConsensusViolated(f"the library wants to send {kind!r}")
+
+    def state_changed(self) -> None:
+        self._rules.clear()
+        if self._traces.is_following:
+            self._traces.role_changed()
+        self.is_ready_leader = False
+        self.followers.clear()
+        for node_id in self.replicas.reachable:
+            self.followers.came_back(node_id, self.journal.last_index + 1)
+        self._elections.wait_for_leader()
+
+
+def _first_applied(journal: Journal, restore_point: RestorePoint | None) -> int:
+    """Return the applied index at startup.  An empty journal gets the no-op entry that begins every log.
+
+    Raises ConsensusViolated if the journal does not have the entries of the checkpoint.
+    """
+    if restore_point is None:
+        if not len(journal):
+            journal.append(NO_OP, 1, 0)
+        return 1
+    for entry in (restore_point.previous, restore_point.last):
+        if journal.term_at(entry.raft_index) is None or journal.entry(entry.raft_index) != entry:
+            raise ConsensusViolated("the journal does not hold the checkpoint's entries")
+    return restore_point.last.raft_index
+
+
+# --- The follower's side of AppendEntries ---------------------------------------------------------
+#
+# `Following` decides which entries a follower accepts, and which it acknowledges.
+#
+# AppendEntries -> skip matching entries -> drop entries that exceed the disk space -> the library -> correct its reply
+
+
+class Following:
+    """Handles one AppendEntries at a time, from its arrival to the reply."""
+
+    def __init__(self, journal: Journal, append_filter: AppendFilter, space: Space) -> None:
+        self._journal = journal
+        self._append_filter = append_filter
+        self._space = space
+        # The number of the current AppendEntries, and the `next_index` that its acknowledgement may report.
+        self._answering = 0
+        self._verified_next_index: int | None = None
+        # Whether entries of the current AppendEntries were dropped for lack of space.
+        self._takes_part = False
+
+    def admit(self, message: AppendEntries, last_applied: int) -> AppendEntries:
+        """Return the part of a message that is safe to pass to the library.
+
+        Raises ConsensusViolated if the leader disagrees about an entry that is applied here.
+        """
+        journal = self._journal
+        filtered = self._append_filter.admit(
+            message,
+            first_index=journal.first_index,
+            last_index=journal.last_index,
+            last_applied=last_applied,
+            term_at=journal.term_at,
+        )
+        self._answering = message.number
+        self._verified_next_index = filtered.verified_next_index
+        admitted = self._with_space(filtered.message)
+        self._takes_part = admitted is not filtered.message
+        return admitted
+
+    def _with_space(self, message: AppendEntries) -> AppendEntries:
+        """Shorten an AppendEntries to the entries that fit on the disk.  The follower acknowledges only those."""
+        if not message.entries:
+            return message
+        older_count = sum([entry[2] < message.sender_term for entry in message.entries])
+        count = self._space.admissible([entry[0] for entry in message.entries], older_count)
+        if count == len(message.entries):
+            return message
+        return msgspec.structs.replace(
+            message,
+            entries=message.entries[:count],
+            commit_index=min(message.commit_index, message.previous_index + count),
+        )
+
+    def reply(self, answer: dict[str, Any], *, term: int, lowest: int) -> AppendReply:
+        """Convert the library's answer to an AppendReply that acknowledges only verified entries.
+
+        lowest: entries up to this index cannot conflict.
+        """
+        next_index, success = answer["next_node_idx"], answer["success"]
+        if success and self._verified_next_index is not None:
+            next_index = self._verified_next_index
+        elif not success and answer["reset"] and next_index <= self._journal.last_index:
+            next_index = self._start_of_conflict(next_index, lowest)
+        return AppendReply(
+            sender_term=term,
+            number=self._answering,
+            next_index=next_index,
+            success=success,
+            reset=answer["reset"] or self._takes_part,
+            is_full=self._space.is_refusing,
+            lacks_space=self._space.is_full,
+        )
+
+    def _start_of_conflict(self, raft_index: int, lowest: int) -> int:
+        """Return the first index of the conflicting term, so that the leader skips the whole term in one round trip."""
+        term_at = self._journal.term_at
+        lowest = max(lowest, self._journal.first_index) + 1
+        term = term_at(raft_index)
+        while raft_index > lowest and term_at(raft_index - 1) == term:
+            raft_index -= 1
+        return raft_index
+
+    def done(self) -> None:
+        """Reset the state for the next message.  Call after the library has processed the current one."""
+        self._verified_next_index = None
+        self._takes_part = False

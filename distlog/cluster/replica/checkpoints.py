@@ -1,0 +1,381 @@
+"""Writes checkpoints, deletes the files that a durable checkpoint makes obsolete, and recovers a group at startup.
+
+    due -> capture the state (loop) -> sync the logs, sync the journal if needed, write the file (worker)
+        -> compact the journal, unlink obsolete files (workers)
+
+None of this runs inside a Raft tick, and only one checkpoint is in progress at a time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from distlog.base.disk import Disk
+from distlog.base.runtime import Clock, Worker
+from distlog.cluster.raft.space import Space
+from distlog.cluster.raft.voter import Raft
+from distlog.errors import (
+    CorruptBatch,
+    CorruptCheckpoint,
+    CorruptJournal,
+    DescriptorsExhausted,
+    StorageFull,
+)
+from distlog.state.checkpoint import CheckpointImage, read_checkpoint, write_checkpoint
+from distlog.state.machine import StateMachine
+from distlog.storage.journal.durability import Durability
+from distlog.storage.journal.journal import FILE_SIZE_MAX, Journal, JournalEntry
+
+logger = logging.getLogger("distlog.consensus.checkpoints")
+
+# Minimum interval between checkpoints that are written to free disk space or file descriptors.
+RELIEF_INTERVAL_S = 5.0
+# The number of log syncs started in one step of the event loop.  Starting them takes about 3 ms.
+SYNCS_PER_STEP = 500
+
+
+@dataclass(frozen=True, slots=True)
+class CheckpointPorts:
+    """The disk, clock, workers and callbacks that `Checkpoints` uses."""
+
+    disk: Disk
+    path: str
+    clock: Clock
+    # Syncs logs, writes checkpoints, and unlinks the files that only an older checkpoint needed.
+    worker: Worker
+    # Removes journal files.  It also writes the journal's blocks, so removals and writes stay in order.
+    journal_worker: Worker
+    # Waits until all entries that this node may acknowledge are durable.
+    flush_journal: Callable[[], Awaitable[None]]
+    # Runs an action and stops the node if it raises.
+    guarded: Callable[[Callable[[], object]], None]
+
+
+class Checkpoints:
+    """The checkpoints of one group."""
+
+    def __init__(
+        self,
+        *,
+        raft: Raft,
+        state_machine: StateMachine,
+        space: Space,
+        index: int,
+        interval_s: float,
+        journal_size: int,
+        journal_size_max: int,
+        ports: CheckpointPorts,
+    ) -> None:
+        """index: the raft index of the checkpoint that this node started from; 1 if there is none.
+
+        A checkpoint is due after interval_s seconds, or when the journal has grown by journal_size bytes since the last one.  It is due
+        earlier if that is needed to keep the journal below journal_size_max.
+        """
+        self._raft = raft
+        self._state_machine = state_machine
+        self._space = space
+        # Raft index of the newest durable checkpoint.
+        self.index = index
+        self._interval_s = interval_s
+        self._journal_size = journal_size
+        # The journal keeps at most this many bytes of its newest entries for lagging voters.
+        self._journal_kept_size = journal_size_max // 4 * 3
+        # Limit on the journal bytes after the checkpoint, because compaction cannot remove those.
+        self._journal_behind_max = journal_size_max // 2
+        self._ports = ports
+        # The latest checkpoint or cleanup task; it may still be running.
+        self._task: asyncio.Task[None] | None = None
+        self._begun_at = ports.clock.monotonic()
+        # The size of the journal after the last checkpoint.
+        self._journal_size_then = raft.journal.size
+        # The newest durable checkpoint, without its large fields.  Set only while readers hold obsolete files open.
+        self._held: CheckpointImage | None = None
+        # A node that copies this node's state has asked for a checkpoint at or after this index.
+        self._requested_index = 0
+        # The latest checkpoint has rules or users.  After a restart, a node knows only its checkpoint until it hears a leader.  So the
+        # first rule or user causes a checkpoint at once: otherwise the node would take its cluster for open.
+        self._has_access_control = state_machine.has_access_control
+        self._is_closed = False
+
+    @property
+    def _journal(self) -> Journal:
+        return self._raft.journal
+
+    def write_if_due(self) -> None:
+        """Start a checkpoint if one is due.  Call it on every timer tick."""
+        if self._task is not None and not self._task.done():
+            return
+        elapsed = self._ports.clock.monotonic() - self._begun_at
+        if self._raft.last_applied <= self.index:
+            # A node with a full disk accepts no writes, so there may be no next checkpoint to delete the obsolete files.
+            if self._held is not None and elapsed >= RELIEF_INTERVAL_S:
+                self._begun_at = self._ports.clock.monotonic()
+                self._start(self._let_go(self._held))
+            return
+        due = (
+            elapsed >= self._interval_s
+            or self._journal.size - self._journal_size_then >= self._journal_size
+            or self._holds_up_journal()
+            or (self._state_machine.has_access_control and not self._has_access_control)
+            or self.index < self._requested_index <= self._raft.last_applied
+            or (elapsed >= RELIEF_INTERVAL_S and self._gives_relief())
+        )
+        if due and self._is_possible():
+            self._begin()
+
+    def _holds_up_journal(self) -> bool:
+        """Tell whether the entries after the checkpoint are so large that the journal would soon exceed its size limit."""
+        journal = self._journal
+        if journal.size < self._journal_behind_max:
+            return False
+        first = min(max(self.index, journal.first_index), journal.last_index)
+        return journal.size_from(first) >= self._journal_behind_max
+
+    def _gives_relief(self) -> bool:
+        """Tell whether the node is short of disk space or file descriptors.  A checkpoint frees both by deleting obsolete files."""
+        return self._space.is_full or self._state_machine.is_short_of_files
+
+    def _is_possible(self) -> bool:
+        # The journal must not end before the checkpoint, or recovery could not tell whether the journal has lost its tail.
+        applied = self._raft.last_applied
+        return applied >= 2 and self._journal.promisable_index >= applied > self.index
+
+    def _begin(self) -> asyncio.Task[None]:
+        applied = self._raft.last_applied
+        self._has_access_control = self._state_machine.has_access_control
+        image = self._state_machine.capture(
+            previous=self._journal.entry(applied - 1),
+            last=self._journal.entry(applied),
+            configuration=self._raft.configurations.at(applied),
+            durable_sequence=self._journal.durable_sequence,
+        )
+        return self._start(self._write(image))
+
+    def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        self._task = asyncio.get_running_loop().create_task(work)
+        self._task.add_done_callback(lambda done: self._ports.guarded(done.result))
+        return self._task
+
+    async def _let_go(self, image: CheckpointImage) -> None:
+        """Unlink the files that the durable checkpoint `image` has made obsolete, except those that readers still hold."""
+        unlink = self._state_machine.checkpointed(image)
+        is_held = self._state_machine.are_files_held
+        self._held = replace(image, producer_rows=(), syncs=()) if is_held else None
+        await self._ports.worker.submit(unlink)
+
+    async def _write(self, image: CheckpointImage) -> None:
+        ports = self._ports
+        self._begun_at = ports.clock.monotonic()
+        try:
+            for first in range(0, len(image.syncs), SYNCS_PER_STEP):
+                # Logs may have grown since the capture.  Syncing the extra records is harmless.
+                begun = [begin() for begin in image.syncs[first : first + SYNCS_PER_STEP]]
+                await ports.worker.submit(_run_all, begun)
+            if self._journal.durable_index < image.raft_index:
+                # The entries are written but not synced.  All entries that a checkpoint covers must survive any crash.
+                await ports.flush_journal()
+                image = replace(image, durable_sequence=self._journal.durable_sequence)
+            await ports.worker.submit(write_checkpoint, ports.disk, ports.path, image)
+        except (StorageFull, DescriptorsExhausted) as error:
+            # The previous checkpoint is intact, so the node can continue.  The journal grows meanwhile.
+            logger.warning(
+                "checkpoint not written, trying again later: free space on the disk, or raise the limit of open files problem=%s",
+                error,
+            )
+            self._journal_size_then = self._journal.size
+            return
+        if self._is_closed:
+            return
+        self.index = image.raft_index
+        self._raft.configurations.forget_before(self.index)
+        self.compact()
+        self._journal_size_then = self._journal.size
+        logger.info(
+            "checkpoint written raft_index=%d journal_size=%d", self.index, self._journal.size
+        )
+        with contextlib.suppress(DescriptorsExhausted):
+            # The next startup deletes any leftover files.
+            await self._let_go(image)
+
+    def compact(self) -> None:
+        """Drop the journal entries that no voter needs.  If the journal is too large, also drop the oldest that other voters need.
+
+        Call it regularly, not only after a checkpoint: a voter for which the entries were kept may have caught up.
+        """
+        # A single voter needs nothing older than its checkpoint.  Other members still need the entries that they lack.
+        kept = self._raft.retain_from if self._raft.replicas.others else self.index
+        if self._journal.size > self._journal_kept_size:
+            # A member that lags further must copy a checkpoint: an absent member must not block the others.
+            kept = max(kept, self._journal.index_within(self._journal_kept_size))
+        first_kept = min(self.index - 1, kept)
+        if first_kept <= self._journal.first_index:
+            return
+        remove_files = self._journal.compact(first_kept)
+        if remove_files is not None:
+            removed = self._ports.journal_worker.submit(remove_files)
+            removed.add_done_callback(lambda done: self._ports.guarded(lambda: _removed(done)))
+
+    def request(self, raft_index: int) -> None:
+        """Request a checkpoint at or after `raft_index`, as soon as possible."""
+        self._requested_index = max(self._requested_index, raft_index)
+
+    async def write_last(self, *, another: bool = True) -> None:
+        """Wait for the checkpoint in progress.  With `another`, write one more if entries were applied since."""
+        if self._task is not None:
+            await asyncio.wait([self._task])
+        if another and self._is_possible() and not self._is_closed:
+            await asyncio.wait([self._begin()])
+
+    def close(self) -> None:
+        """Cancel the checkpoint in progress."""
+        self._is_closed = True
+        if self._task is not None:
+            self._task.cancel()
+
+
+def _removed(done: asyncio.Future[None]) -> None:
+    """Check the result of removing journal files.  If file descriptors ran out, the files stay, which is harmless."""
+    with contextlib.suppress(DescriptorsExhausted):
+        done.result()
+
+
+def _run_all(actions: Sequence[Callable[[], None]]) -> None:
+    for action in actions:
+        action()
+
+
+# --- Recovery -------------------------------------------------------------------------------------
+#
+# Recovery opens the checkpoint, the journal and the topic logs of a data directory, in that order.
+#
+# The checkpoint records the state that was applied and durable, and recovery cuts every topic log back to it.  The journal must hold the
+# checkpoint's last entry and all later ones.  The node applies the later ones again when a leader confirms that they are committed.
+#
+# If journal and checkpoint do not match, the node may have lost entries that it acknowledged.  It then refuses to start as this member, and
+# keeps its files.  Recovery does not need sealed segments: other nodes also have the committed records, and the node fetches them from
+# there.
+
+
+@dataclass(frozen=True, slots=True)
+class Recovered:
+    """The recovered state from which a group starts."""
+
+    journal: Journal
+    state_machine: StateMachine
+    image: CheckpointImage | None
+    # Findings and repairs of the recovery, for the node's log output.
+    notes: tuple[str, ...]
+
+
+def recover(
+    disk: Disk,
+    *,
+    journal_path: str,
+    checkpoint_path: str,
+    topics_path: str,
+    journal_file_size_max: int = FILE_SIZE_MAX,
+    durability: Durability = Durability.FSYNC,
+    is_checkpoint_copied: bool = False,
+    tell: Callable[[str], None] = lambda _words: None,
+) -> Recovered:
+    """Open the checkpoint, journal and topic logs of one group.  Blocks.
+
+    journal_file_size_max: bytes.  Compaction removes whole files, so this should be a small part of the journal's size limit.
+    tell(words): reports the current phase and its progress, on the calling thread.
+    is_checkpoint_copied: the checkpoint was copied from another node after the journal was written.  A journal that does not match it is
+    reset to start at the checkpoint, with the same term and vote.
+
+    A missing or truncated sealed segment does not keep the node from starting: its log sets it aside, and the notes report it.  Raises
+    CorruptJournal, CorruptCheckpoint, DiskFailed, StorageFull; a failed attempt loses no data.
+    """
+    if disk.exists(checkpoint_path):
+        # After a kill, the rename of the new checkpoint may not be durable yet.  The code below deletes files that the old one needs.
+        disk.sync_directory(checkpoint_path.rpartition("/")[0] or ".")
+    image = read_checkpoint(disk, checkpoint_path)
+    tell("reading the journal")
+    journal = Journal.open(
+        disk,
+        journal_path,
+        known_durable_sequence=image.durable_sequence if image is not None else 0,
+        file_size_max=journal_file_size_max,
+        durability=durability,
+    )
+    if image is not None and is_checkpoint_copied:
+        _begin_anew_unless_fit(journal, image)
+    if image is not None:
+        _require_fit(journal, image, journal_path)
+    try:
+        state_machine = StateMachine.open(
+            disk, topics_path, image, journal_first_index=journal.first_index, tell=tell
+        )
+    except CorruptBatch as error:
+        # The damage is in an active segment, which the node needs: the journal continues exactly where the checkpoint ends.
+        problem = f"corrupt at byte {error.position} ({error.problem}), in the active segment"
+        raise CorruptCheckpoint(path=error.path, problem=problem) from error
+    notes = list(journal.recovery)
+    for topic in state_machine.partitions():
+        notes += topic.log.recovery
+    return Recovered(journal, state_machine, image, tuple(notes))
+
+
+def _require_fit(journal: Journal, image: CheckpointImage, journal_path: str) -> None:
+    problem = misfit(journal.first_index, journal.last_index, image, partial(_is_held, journal))
+    if problem:
+        raise CorruptJournal(path=journal_path, position=0, problem=problem)
+
+
+def _begin_anew_unless_fit(journal: Journal, image: CheckpointImage) -> None:
+    """Replace the journal's entries with the checkpoint's two, unless the journal already holds them.  Blocks; durable on return.
+
+    All dropped entries are obsolete: the checkpoint covers those up to its index, and later ones follow an entry that conflicts with the
+    committed one.  Term and vote are kept, because they are this node's promises.
+    """
+    is_held = partial(_is_held, journal)
+    if not misfit(journal.first_index, journal.last_index, image, is_held) or is_held(image.last):
+        # This node may have acknowledged the entries after a matching one, so it must never drop them.
+        return
+    if len(journal):
+        journal.truncate_from(journal.first_index)
+    if image.term > journal.term:
+        # This node cannot have voted in a term that it has not seen.
+        journal.set_term_vote(image.term, None)
+    for entry in (image.previous, image.last):
+        journal.append(*entry)
+    ticket = journal.begin_sync()
+    assert ticket is not None, "two entries wait for it"
+    ticket.run()
+    journal.finish_sync(ticket)
+    remove_files = journal.compact(image.previous.raft_index)
+    if remove_files is not None:
+        remove_files()
+
+
+def _is_held(journal: Journal, entry: JournalEntry) -> bool:
+    # Comparing terms is enough: the entry's checksum was verified when the journal was read.
+    return journal.term_at(entry.raft_index) == entry.term
+
+
+def misfit(
+    first_index: int,
+    last_index: int,
+    image: CheckpointImage,
+    is_held: Callable[[JournalEntry], bool],
+) -> str:
+    """Return why a node cannot start from this journal and checkpoint; "" if it can.
+
+    first_index, last_index: the range of the journal; both are 0 if it is empty.
+    is_held(entry): whether the journal holds this entry of the checkpoint.  Called only for indexes within the range.
+    """
+    if last_index < image.raft_index:
+        return f"it ends before the checkpoint at entry {image.raft_index}"
+    if first_index > image.previous.raft_index:
+        return f"it begins at entry {first_index}, after the checkpoint at {image.raft_index}"
+    for entry in (image.previous, image.last):
+        if entry.raft_index and not is_held(entry):
+            return f"its entry {entry.raft_index} does not match the checkpoint"
+    return ""

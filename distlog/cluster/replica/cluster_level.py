@@ -1,0 +1,143 @@
+"""The cluster level: which parts of the replicated format the members may write.
+
+A node stops when it applies a command that its version does not support.  So the leader proposes a newer kind of command only when every
+member has reported support for it, and proposes `RaiseLevel` first.  The level never falls, and it rises only when a client uses a new
+feature.  Until then every node can be downgraded.  Consumer groups work at level 3, but lose their offsets early there.  So their commands
+raise the level to 4 as soon as all members support it.
+
+    command -> check: a member is too old or not connected -> UpgradeNeeded
+                      all members support it               -> RaiseLevel, then the command
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from distlog.errors import UpgradeNeeded
+from distlog.records.block import ATTRIBUTE_KAFKA
+from distlog.security.policy import Action, Permission, Rule
+from distlog.state.commands import (
+    FIRST_LEVEL,
+    GROUP_LIFETIME_LEVEL,
+    AddPartitions,
+    Append,
+    ChangePolicy,
+    Command,
+    CommitOffsets,
+    CreateTopic,
+    ExpireGroups,
+    ForgetOffsets,
+    OpenProducer,
+    RemoveUser,
+    SetOffsetLifetime,
+    SetTopicSettings,
+    SetUser,
+    StoreGroup,
+)
+from distlog.state.machine import StateMachine
+from distlog.state.settings import NO_SETTINGS
+
+
+class Need(NamedTuple):
+    """The cluster level that a command requires."""
+
+    level: int
+    # The feature that requires the level, worded as the start of a sentence.
+    feature: str
+
+
+NOTHING_NEW = Need(FIRST_LEVEL, "")
+KAFKA_BATCHES = Need(2, "Kafka record batches")
+KAFKA_PRODUCERS = Need(2, "Kafka producers")
+NAMES_WITH_BLANKS = Need(2, "Subjects and roles with a space in their name")
+PARTITIONS = Need(2, "Topics with several partitions")
+GROUPS = Need(3, "Consumer groups")
+CONDITIONS = Need(3, "Appends with an expected offset")
+TOPIC_SETTINGS = Need(3, "Per-topic record limits and changes to segment limits")
+NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
+USERS = Need(3, "Users with passwords")
+GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
+
+
+def need_of(command: Command) -> Need:
+    """Return the level that the cluster must have before `command` is applied."""
+    match command:
+        case Append(expected_offset=int()):
+            return CONDITIONS
+        case Append(block=block, producer=stamp):
+            if block.attributes & ATTRIBUTE_KAFKA:
+                return KAFKA_BATCHES
+            return KAFKA_PRODUCERS if stamp is not None and stamp.is_kafka else NOTHING_NEW
+        case OpenProducer(is_kafka=True):
+            return KAFKA_PRODUCERS
+        case ChangePolicy(added=added) if any(map(_is_newer, added)):
+            return NEWER_RULES
+        case ChangePolicy(added=added) if any(" " in text for rule in added for text in rule.row):
+            # Nodes of the first release would reject this change, while newer nodes apply it.
+            return NAMES_WITH_BLANKS
+        case SetTopicSettings():
+            return TOPIC_SETTINGS
+        case CreateTopic(settings=settings) if settings != NO_SETTINGS:
+            return TOPIC_SETTINGS
+        case CreateTopic(partition_count=count) if count != 1:
+            return PARTITIONS
+        case AddPartitions():
+            return PARTITIONS
+        case CommitOffsets() | StoreGroup() | ForgetOffsets():
+            return GROUPS
+        case ExpireGroups() | SetOffsetLifetime():
+            return GROUP_LIFETIME
+        case SetUser() | RemoveUser():
+            return USERS
+        case _:
+            return NOTHING_NEW
+
+
+def _is_newer(rule: Rule) -> bool:
+    """Tell whether nodes below level 3 would reject a rule.  A resource with a colon is new: topic names have none."""
+    return isinstance(rule, Permission) and (":" in rule.topic or rule.action == Action.CREATE)
+
+
+class ClusterLevel:
+    """The leader's view of the cluster level: the applied level, the proposed level, and the members that block a higher one."""
+
+    def __init__(
+        self, state_machine: StateMachine, lacking: Callable[[int], Sequence[str]]
+    ) -> None:
+        """lacking(level): returns the members that have not reported support for the level, each with the reason."""
+        self._state_machine = state_machine
+        self._lacking = lacking
+        # The level that this node has proposed as leader, whether or not it is applied yet.
+        self._proposed = FIRST_LEVEL
+
+    @property
+    def reached(self) -> int:
+        """The level that holds for everything that is proposed from now on."""
+        return max(self._state_machine.level, self._proposed)
+
+    def missing(self, command: Command) -> int:
+        """Return the level that must be reached before `command` is proposed; 0: it may be proposed now."""
+        need = need_of(command)
+        better = GROUP_LIFETIME_LEVEL
+        if need is GROUPS and self.reached < better and not self._lacking(better):
+            return better
+        return need.level if need.level > FIRST_LEVEL and need.level > self.reached else 0
+
+    def check(self, command: Command) -> UpgradeNeeded | None:
+        """Return an error if the cluster cannot reach the level that `command` needs; otherwise None."""
+        missing = self.missing(command)
+        nodes = self.lacking(missing) if missing else ""
+        return UpgradeNeeded(need_of(command).feature, nodes) if nodes else None
+
+    def lacking(self, level: int) -> str:
+        """Return the members that block `level`, each with the reason in parentheses; "" if there are none."""
+        return ", ".join(self._lacking(level))
+
+    def proposed(self, level: int) -> None:
+        """Record that this node has proposed `RaiseLevel`, ahead of all waiting commands."""
+        self._proposed = level
+
+    def abandon(self) -> None:
+        """Forget the proposed level: this node has lost leadership, so the proposal may be lost."""
+        self._proposed = FIRST_LEVEL

@@ -1,0 +1,198 @@
+"""The only source of the leader's time: the wall clock, unless there is reason to distrust it.
+
+Timestamps in a log never decrease, and retention and the expiry of producers and groups follow them.  So one entry that is a year ahead
+does lasting damage.  A node distrusts its wall clock when it jumps against the monotonic clock, or differs from the other voters' clocks.
+
+    trusted -- off by more than an hour --> distrusted: stamp by the old time, and trim nothing by age
+            <-- the clock comes back, a majority reports the new time, or ten minutes pass --
+
+Followers keep watch too, because they may lead next.  Every node reports its clock first on each connection, so a new leader knows the
+clocks of the nodes that elected it.  Nodes of 0.1 and 0.2 report none.
+
+A time is kept as an *origin*: what that clock showed, in milliseconds, when this node's monotonic clock was zero.  The origin of a clock
+that runs evenly is constant.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+
+from distlog.base.runtime import Clock
+from distlog.cluster.raft.messages import ClockReport, Message
+from distlog.cluster.raft.voter import Raft
+from distlog.state.machine import StateMachine
+
+logger = logging.getLogger("distlog.consensus.leader_clock")
+
+# Two clocks agree if they differ by at most this much.
+SKEW_MAX_MS = 3_600_000
+# A node accepts a distrusted clock after this time.
+DISTRUST_S = 600.0
+# A node reports its clock at this interval, and at once when the clock moves by more than STEP_MS.
+REPORT_INTERVAL_S = 60.0
+STEP_MS = 1000
+# The number of accepted jumps that retention remembers.
+GAP_COUNT_MAX = 64
+
+
+class LeaderClock:
+    """A `Clock` whose wall time does not follow a wrong clock.  It lives as long as the process."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.monotonic = clock.monotonic
+        # None until the cluster has formed.
+        self._raft: Raft | None = None
+        self._state_machine: StateMachine | None = None
+        self._transmit: Callable[[str, Message], None] = lambda _node_id, _message: None
+        # The origin of the wall clock and the term, at the last review.
+        self._own = self._origin(clock.wall_ms())
+        self._term = 0
+        # The origin by which this node stamps.  Equal to `_own` while the clock is trusted.
+        self._trusted = self._own
+        # How far the wall clock is ahead of the expected time; negative if it is behind.
+        self.skew_ms = 0
+        # The monotonic time since which the clock has been off in this term; None if it is not off.
+        self._off_since: float | None = None
+        # The earliest time that this node may have stamped while it distrusts its clock; None while it trusts it.
+        self._distrusted_from_ms: int | None = None
+        # For each accepted jump: `_distrusted_from_ms`, and the new time when it was accepted.  Oldest first.
+        self._gaps: deque[tuple[int, int]] = deque(maxlen=GAP_COUNT_MAX)
+        # Connected peers that exchange reports -> the origin of their clock; None until their first report.
+        self._peers: dict[str, int | None] = {}
+        self._report_at = 0.0
+
+    def attach(
+        self, raft: Raft, state_machine: StateMachine, transmit: Callable[[str, Message], None]
+    ) -> None:
+        """Serve a new group, which has no connections yet."""
+        self._raft, self._state_machine, self._transmit = raft, state_machine, transmit
+        self._peers.clear()
+
+    # --- The time ------------------------------------------------------------------------------
+
+    def wall_ms(self) -> int:
+        """Return the time to stamp entries and records with, in milliseconds since the Unix epoch."""
+        wall_ms = self._clock.wall_ms()
+        own = wall_ms - int(self.monotonic() * 1000)
+        raft = self._raft
+        if abs(own - self._own) > STEP_MS or (raft is not None and raft.term != self._term):
+            self._review(own)
+        return wall_ms + self._trusted - self._own
+
+    def latest_ms(self) -> int:
+        """Return the later of `wall_ms` and the machine's clock.  Either may be right, so producers' timestamps may follow either."""
+        return self.wall_ms() + max(0, self._own - self._trusted)
+
+    @property
+    def is_distrusted(self) -> bool:
+        """Tell whether this node stamps by another time than its wall clock."""
+        return self._distrusted_from_ms is not None
+
+    def cutoff_ms(self, age_ms: int) -> int | None:
+        """Return the timestamp below which records are older than `age_ms`; None while the clock is distrusted."""
+        cutoff_ms = self.wall_ms() - age_ms
+        if self.is_distrusted:
+            return None
+        # Records that were stamped by the old time look older than they are.  Their age counts from the end of the distrust.
+        return min([cutoff_ms, *(start for start, end in self._gaps if cutoff_ms < end)])
+
+    # --- Reports -------------------------------------------------------------------------------
+
+    def peer_connected(self, node_id: str) -> None:
+        """Send the first report to a peer that accepts reports."""
+        self._peers[node_id] = None
+        self._report(node_id)
+
+    def peer_disconnected(self, node_id: str) -> None:
+        self._peers.pop(node_id, None)
+
+    def receive(self, sender: str, report: ClockReport) -> None:
+        """Take note of a peer's clock."""
+        if sender in self._peers:
+            self._peers[sender] = self._origin(report.wall_ms)
+            self._review(self._origin(self._clock.wall_ms()))
+
+    def tick(self) -> None:
+        """Review the clock, and report it if that is due.  Call it once per heartbeat interval."""
+        self._review(self._origin(self._clock.wall_ms()))
+        if self.monotonic() >= self._report_at:
+            self._report_at = self.monotonic() + REPORT_INTERVAL_S
+            for node_id in self._peers:
+                self._report(node_id)
+
+    def _report(self, node_id: str) -> None:
+        assert self._raft is not None, "only a group has peers"
+        self._transmit(node_id, ClockReport(self._raft.term, self._clock.wall_ms()))
+
+    # --- The decision --------------------------------------------------------------------------
+
+    def _review(self, own: int) -> None:
+        """Decide which time to trust, given the present origin of the wall clock."""
+        now, term = self.monotonic(), self._raft.term if self._raft is not None else 0
+        moved_ms = abs(own - self._own)
+        if moved_ms > STEP_MS:
+            self._report_at = now
+        if moved_ms > SKEW_MAX_MS or term != self._term:
+            # A new leader waits the whole time, however long its clock was off while it followed.
+            self._off_since = None
+        self._own, self._term = own, term
+        expected = self._expected()
+        self.skew_ms = own - expected
+        if abs(self.skew_ms) <= SKEW_MAX_MS:
+            self._off_since = None
+        elif self._off_since is None:
+            self._off_since = now
+        if self._off_since is not None and now - self._off_since < DISTRUST_S:
+            self._distrust(expected, int(now * 1000))
+        else:
+            self._trust(int(now * 1000))
+
+    def _expected(self) -> int:
+        """Return the origin that the wall clock should have, by the best evidence that this node has."""
+        raft, state_machine, own = self._raft, self._state_machine, self._own
+        if raft is None or state_machine is None:
+            return self._trusted
+        clocks = [own]
+        for node_id, origin in self._peers.items():
+            if origin is not None and raft.replicas.counts(node_id):
+                clocks.append(origin)
+        median = sorted(clocks)[(len(clocks) - 1) // 2]
+        agreeing_count = sum(abs(each - median) <= SKEW_MAX_MS for each in clocks)
+        # A sole voter is a majority, but cannot confirm its own clock.
+        if agreeing_count > 1 and 2 * agreeing_count > len(raft.voters) + 1:
+            return median
+        if abs(own - self._trusted) > SKEW_MAX_MS:
+            clocks = [own, self._trusted]
+        # Without a majority, the time of the last entry decides.  If that is itself in the future, the earliest clock does least harm.
+        log = self._origin(state_machine.producers.now_ms)
+        nearest = min(clocks, key=lambda each: abs(each - log))
+        return nearest if nearest >= log - SKEW_MAX_MS else min(clocks)
+
+    def _distrust(self, expected: int, monotonic_ms: int) -> None:
+        if abs(expected - self._trusted) > SKEW_MAX_MS:
+            # The old time is wrong too, as after a start with a wrong clock.
+            self._trusted = expected
+        from_ms = self._trusted + monotonic_ms
+        if self._distrusted_from_ms is None:
+            logger.warning(
+                "the clock of this node has jumped, or differs from the others: if it is wrong, set it within ten minutes. Until then "
+                "the node keeps the old time, and trims nothing by age ahead_s=%d",
+                self.skew_ms // 1000,
+            )
+        else:
+            from_ms = min(from_ms, self._distrusted_from_ms)
+        self._distrusted_from_ms = from_ms
+
+    def _trust(self, monotonic_ms: int) -> None:
+        if self._distrusted_from_ms is not None:
+            step_ms = self._own - self._trusted
+            logger.info("this node follows its clock again step_s=%d", round(step_ms / 1000))
+            if step_ms > SKEW_MAX_MS:
+                self._gaps.append((self._distrusted_from_ms, self._own + monotonic_ms))
+        self._trusted, self._distrusted_from_ms = self._own, None
+
+    def _origin(self, wall_ms: int) -> int:
+        return wall_ms - int(self.monotonic() * 1000)

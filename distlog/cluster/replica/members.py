@@ -1,0 +1,759 @@
+"""Membership changes: the leader compares the desired members with the actual ones, and makes one change at a time.
+
+    the leader's knowledge, the discovery view -> plan: one action -> entry        an operator's command -> entry
+
+Each change is one entry that replaces the configuration (state/configuration.py).  `OneChange` decides when the next one may start.  Only
+the function `plan` chooses the automatic changes.  `MembershipChanges` gathers its input and executes its decision.
+
+The configuration entries are the only durable state.  A new leader reads them and continues its predecessor's work.  Nodes that want to
+join repeat their request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping, Set
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import Any
+
+from distlog.base.runtime import Clock
+from distlog.cluster.discovery.view import NOTHING_SEEN, DiscoveredNode, DiscoverySnapshot, Liveness
+from distlog.cluster.raft.pysyncobj_adapter import Done
+from distlog.cluster.raft.rules import Rules
+from distlog.cluster.raft.space import Space
+from distlog.cluster.raft.voter import Raft
+from distlog.errors import (
+    DescriptorsExhausted,
+    InvalidRequest,
+    LeadershipNotTransferred,
+    MemberExists,
+    MemberNotFound,
+    MembershipChangeRefused,
+    MembershipChangeUnderWay,
+    OutcomeUnknown,
+    StorageFull,
+)
+from distlog.state.commands import FIRST_LEVEL
+from distlog.state.configuration import (
+    MEMBER_COUNT_MAX,
+    NOWHERE,
+    Addresses,
+    Configuration,
+    encode_configuration_entry,
+)
+
+# --- Planning -------------------------------------------------------------------------------------
+#
+# `plan` is a pure function of the leader's knowledge.  Its result drives the changes, and explains them in the node's status.
+#
+#     configuration, responding members, join requests, discovery view -> intentions, each with its reason and precondition
+#                                                                      -> the first that is not blocked: one action
+#
+# Discovery only suggests changes; the leader decides by its own observations.  It adds a node only if the node itself has asked to join.
+# It promotes a learner only if the learner's acknowledgements show that it keeps up.  It removes a member only if the member does not
+# answer the leader either.
+#
+# A voter that only seems dead stays: a cluster that shrinks with every restart loses its majority at the next one.  The leader removes it
+# once another voter has replaced it, but never if the live voters would not be a majority of the rest, or if fewer voters than the target
+# would remain (docs/decisions/0023-what-discovery-may-change.md).
+
+
+class Change(StrEnum):
+    """The kinds of configuration change, and the leadership transfer that may have to precede one."""
+
+    SET_TARGET = "set target"
+    HAND_OVER = "hand over"
+    REMOVE = "remove"
+    LOCATE = "locate"
+    PROMOTE = "promote"
+    ADD_LEARNER = "add learner"
+    # No change: the intention only reports an observation.
+    KEEP = "keep"
+
+
+@dataclass(frozen=True, slots=True)
+class ReplacementPolicy:
+    """The operator's time limits for replacing failed voters, in seconds."""
+
+    # A voter must be down for this long before another one replaces it.
+    dead_after_s: float = 600.0
+    # The leader removes no member based on a discovery view older than this.
+    view_age_max_s: float = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class MemberStanding:
+    """The state of another member, as the leader observes it on its own connections."""
+
+    # Whether the member has answered recently (see `silence_max_s`).
+    answers: bool
+    # The number of entries that the member lacks.
+    lag: int
+    # A learner that has kept up for long enough to vote (`CaughtUp`).
+    has_caught_up: bool = False
+    # The addresses that the member itself has announced, under its own identity; None if it has announced none.
+    heard_at: Addresses | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Asking:
+    """A node's request to join the cluster."""
+
+    directory_id: str
+    addresses: Addresses
+    # The highest cluster level that the node supports.
+    level: int = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """The input of `plan`: the leader's knowledge in this step."""
+
+    node_id: str
+    configuration: Configuration
+    # The reason why no change may be proposed now; "" if one may.
+    held_up: str
+    # Voters that count as up, this node included.
+    up: Set[str]
+    # Node id -> standing, for all other members.
+    standings: Mapping[str, MemberStanding]
+    asking: Mapping[str, Asking] = field(default_factory=dict)
+    # The current discovery view.
+    view: DiscoverySnapshot = NOTHING_SEEN
+    # Failed voter -> the number of voters when its failure was first seen.
+    voters_at_failure: Mapping[str, int] = field(default_factory=dict)
+    # This node's --expect, the initial number of voters; 0 if not set.
+    expect: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Intention:
+    """A change that the leader plans, or deliberately does not make."""
+
+    change: Change
+    node_id: str
+    why: str
+    # The condition that the change waits for; "" if it is not blocked.
+    waits_for: str = ""
+    # Arguments: `target` for SET_TARGET, `addresses` for LOCATE and ADD_LEARNER, `directory_id` for ADD_LEARNER.
+    target: int = 0
+    addresses: Addresses = NOWHERE
+    directory_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """All intentions in order of priority, and the one to execute now."""
+
+    intentions: tuple[Intention, ...]
+    action: Intention | None
+
+
+def plan(situation: Situation, policy: ReplacementPolicy) -> Plan:
+    """Plan the membership changes.  The plan has at most one action, because members change one at a time."""
+    found = tuple(_intentions(situation, policy))
+    ready = [each for each in found if not each.waits_for and each.change is not Change.KEEP]
+    return Plan(found, ready[0] if ready and not situation.held_up else None)
+
+
+def leaves_majority(configuration: Configuration, up: Set[str], node_id: str) -> bool:
+    """Tell whether the voters that are up would be a majority without this member."""
+    left = configuration.voters.keys() - {node_id}
+    return 2 * len(left & up) > len(left)
+
+
+def seen_as(
+    view: Mapping[str, DiscoveredNode], configuration: Configuration, node_id: str
+) -> DiscoveredNode | None:
+    """Return discovery's record of a member, or None.  A node with the same id but another directory does not count, even if it left."""
+    seen = view.get(node_id)
+    known = configuration.directory_of(node_id)
+    return seen if seen is not None and seen.description.directory_id == known else None
+
+
+def _intentions(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
+    yield from _first_target(situation)
+    yield from _leaving(situation, policy)
+    yield from _moved(situation)
+    yield from _promotions(situation, policy)
+    yield from _failed(situation, policy)
+    yield from _newcomers(situation)
+
+
+def _first_target(situation: Situation) -> Iterator[Intention]:
+    """Store --expect as the target number of voters, before any other change."""
+    configuration, expect = situation.configuration, situation.expect
+    is_as_formed = configuration.raft_index == 1 and len(configuration.voters) == expect
+    if is_as_formed and expect > 1 and configuration.target != expect:
+        why = f"the cluster was formed for {expect} voters"
+        yield Intention(Change.SET_TARGET, situation.node_id, why, target=expect)
+
+
+# --- Removals -----------------------------------------------------------------------------------
+
+
+def _seen(situation: Situation, node_id: str, status: Liveness) -> DiscoveredNode | None:
+    """Return discovery's record of a member if it has this status; otherwise None."""
+    seen = seen_as(situation.view.members, situation.configuration, node_id)
+    return seen if seen is not None and seen.status is status else None
+
+
+def _leaving(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
+    configuration = situation.configuration
+    for node_id in configuration.members:
+        if _seen(situation, node_id, Liveness.LEFT) is None:
+            continue
+        if node_id == situation.node_id:
+            heirs = situation.up - {node_id}
+            waits_for = "" if heirs else "another voter that is up and can lead"
+            why = "it is leaving; the next leader will remove it"
+            yield Intention(Change.HAND_OVER, node_id, why, waits_for)
+            continue
+        waits_for = _old_view(situation, policy)
+        if not waits_for and situation.standings[node_id].answers:
+            waits_for = "it to stop: it still answers"
+        if not waits_for and node_id in configuration.voters:
+            waits_for = _no_majority_without(situation, node_id)
+        yield Intention(Change.REMOVE, node_id, "it has left permanently", waits_for)
+
+
+def _failed(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
+    configuration = situation.configuration
+    for node_id in configuration.members:
+        seen = _seen(situation, node_id, Liveness.FAILED)
+        if seen is None or node_id == situation.node_id:
+            continue
+        failed_s = situation.view.now - seen.since
+        why = f"it has been unreachable for {_duration(failed_s)}"
+        if node_id in configuration.learners:
+            yield Intention(Change.KEEP, node_id, why, "it to come back: it has no vote")
+            continue
+        waits_for = _not_dead_yet(situation, policy, node_id, failed_s)
+        if not waits_for and len(configuration.voters) - 1 < _wanted(situation, node_id):
+            waits_for = (
+                f"a replacement: fewer than {_wanted(situation, node_id)} voters would be left"
+            )
+        if not waits_for:
+            waits_for = _no_majority_without(situation, node_id)
+            why += ", and another voter has replaced it"
+        yield Intention(Change.REMOVE, node_id, why, waits_for)
+
+
+def _not_dead_yet(
+    situation: Situation, policy: ReplacementPolicy, node_id: str, failed_s: float
+) -> str:
+    """Return why a failed voter does not count as dead yet; "" if it does."""
+    if waits_for := _old_view(situation, policy):
+        return waits_for
+    if situation.standings[node_id].answers:
+        return "discovery to update: the node still answers the leader"
+    if failed_s < policy.dead_after_s:
+        return f"it to come back, or {_duration(policy.dead_after_s - failed_s)} more"
+    return ""
+
+
+def _wanted(situation: Situation, node_id: str) -> int:
+    """Return the number of voters that must remain after this failed voter is removed."""
+    configuration = situation.configuration
+    at_failure = situation.voters_at_failure.get(node_id, len(configuration.voters))
+    return configuration.target or at_failure
+
+
+def _old_view(situation: Situation, policy: ReplacementPolicy) -> str:
+    if situation.view.age_s <= policy.view_age_max_s:
+        return ""
+    return f"discovery, which has not updated for {_duration(situation.view.age_s)}"
+
+
+def _no_majority_without(situation: Situation, node_id: str) -> str:
+    if leaves_majority(situation.configuration, situation.up, node_id):
+        return ""
+    left = situation.configuration.voters.keys() - {node_id}
+    return f"more voters to be up: without it {len(left & situation.up)} of {len(left)} are"
+
+
+# --- Address changes, promotions and new members ------------------------------------------------
+
+
+def _moved(situation: Situation) -> Iterator[Intention]:
+    configuration = situation.configuration
+    # The configuration of a fixed set of voters holds no addresses: every node gets them at startup.
+    for node_id in configuration.members if configuration.addresses else ():
+        known = configuration.addresses_of(node_id)
+        standing = situation.standings.get(node_id)
+        heard_at = standing.heard_at if standing is not None else None
+        if heard_at is not None and all(heard_at) and heard_at != known:
+            why = f"it is reached at {heard_at.peer}, by clients at {heard_at.client}"
+            yield Intention(Change.LOCATE, node_id, why, addresses=heard_at)
+            continue
+        seen = _seen(situation, node_id, Liveness.ALIVE)
+        if seen is not None and standing is not None and not standing.answers:
+            place = seen.description.peer_address
+            if place and place not in (known.peer, heard_at.peer if heard_at else ""):
+                yield Intention(
+                    Change.LOCATE, node_id, f"discovery sees it at {place}", "it to answer there"
+                )
+
+
+def _promotions(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
+    configuration, target = situation.configuration, situation.configuration.target
+    count = len(configuration.voters)
+    dead = [
+        each
+        for each in sorted(configuration.voters)
+        if (seen := _seen(situation, each, Liveness.FAILED)) is not None
+        and each != situation.node_id
+        and not _not_dead_yet(situation, policy, each, situation.view.now - seen.since)
+    ]
+    for node_id in configuration.learners:
+        if node_id == situation.node_id:
+            continue
+        standing = situation.standings[node_id]
+        why, waits_for = "it has caught up", ""
+        if not standing.has_caught_up:
+            # `CaughtUp` alone decides, because it also accounts for silence.  `answers` only selects the text.
+            lacks = f"it to catch up: it lacks {standing.lag} entries"
+            waits_for = lacks if standing.answers else "it to answer"
+        elif target and count >= target:
+            if dead and count == target:
+                why = f"it takes the place of {dead[0]}"
+            else:
+                waits_for = f"a place: {count} of {target} voters are there"
+        yield Intention(Change.PROMOTE, node_id, why, waits_for)
+
+
+def _newcomers(situation: Situation) -> Iterator[Intention]:
+    configuration = situation.configuration
+    for node_id, asking in situation.asking.items():
+        if configuration.directory_of(node_id) is not None:
+            continue
+        if (node_id, asking.directory_id) in configuration.removed:
+            continue
+        waits_for = ""
+        if len(configuration.members) >= MEMBER_COUNT_MAX:
+            waits_for = f"a place: there are {MEMBER_COUNT_MAX} members"
+        elif owner := _owner(situation, asking.addresses.peer):
+            waits_for = f"another address: {owner} answers at {asking.addresses.peer}"
+        yield Intention(
+            Change.ADD_LEARNER,
+            node_id,
+            "it asks to join",
+            waits_for,
+            addresses=asking.addresses,
+            directory_id=asking.directory_id,
+        )
+    for node_id, seen in sorted(situation.view.members.items()):
+        description = seen.description
+        if seen.status is not Liveness.ALIVE or node_id in situation.asking:
+            continue
+        known = configuration.directory_of(node_id)
+        # A node that discovery knows only from the settings has not reported a directory id.
+        if description.directory_id in ("", known) or node_id == situation.node_id:
+            continue
+        if (node_id, description.directory_id) in configuration.removed:
+            continue
+        if known is not None:
+            waits_for = "an operator: the member of that name has another data directory"
+        elif description.cluster_id not in ("", configuration.cluster_id):
+            waits_for = f"an operator: it belongs to cluster {description.cluster_id}"
+        else:
+            waits_for = "its join request"
+        yield Intention(Change.ADD_LEARNER, node_id, "discovery sees it", waits_for)
+
+
+def _owner(situation: Situation, peer_address: str) -> str:
+    """Return the member that answers at an address; "" if none does."""
+    for node_id, addresses in situation.configuration.addresses.items():
+        standing = situation.standings.get(node_id)
+        answers = node_id == situation.node_id or (standing is not None and standing.answers)
+        if peer_address and addresses.peer == peer_address and answers:
+            return node_id
+    return ""
+
+
+def _duration(seconds: float) -> str:
+    return f"{seconds:.0f} s"
+
+
+logger = logging.getLogger("distlog.consensus.members")
+
+ASKING_COUNT_MAX = 16
+# A node that wants to join repeats its request every second or two.
+ASKING_AGE_MAX_S = 10.0
+RETRY_DELAY_S = 0.5
+# The reason code that `done` gets when the outcome of a change is unknown.
+OUTCOME_UNKNOWN = -1
+NOTHING = Plan((), None)
+
+
+class MembershipChanges:
+    """Proposes membership changes while this node is the leader."""
+
+    def __init__(
+        self, raft: Raft, rules: Rules, space: Space, clock: Clock, silence_max_s: float
+    ) -> None:
+        """silence_max_s: a voter counts as down after this long without a reply.  A learner counts as silent after half as long."""
+        self._raft = raft
+        self._rules = rules
+        self._space = space
+        self._clock = clock
+        self._silence_max_s = silence_max_s
+        # The term in which this node leads, and its start time.  A new leader needs time to hear from all members.
+        self._leads_in = 0
+        self._leads_since = 0.0
+        # Returns the addresses that a member last announced; None if this node has not heard from it.
+        self.heard_at: Callable[[str], Addresses | None] = lambda _node_id: None
+        # Called when the members change, with the newest configuration and the newest committed one.
+        self.changed: Callable[[Configuration, Configuration], None] = lambda _new, _old: None
+        # The raft indexes of those two configurations as last announced, and the configuration itself if both are the same.
+        self._announced = (0, 0)
+        self.announced: Configuration | None = None
+        # Tells whether changes must wait for a leadership transfer.
+        self.is_held_up: Callable[[], bool] = lambda: False
+        # Returns the current discovery view.
+        self.view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN
+        # Transfers leadership to another voter.  Raises LeadershipNotTransferred.
+        self.hand_over: Callable[[], None] = lambda: None
+        self.policy = ReplacementPolicy()
+        # This node's --expect, the initial number of voters; 0 if not set.
+        self.expect = 0
+        # The plan of the last step; empty unless this node is the leader.
+        self.plan = NOTHING
+        # Node id -> its latest join request, and the time of that request.
+        self._asking: dict[str, tuple[Asking, float]] = {}
+        # Failed voter -> the number of voters when its failure was first seen.
+        self._voters_at_failure: dict[str, int] = {}
+        # The value of `_state` when the last change was proposed.  While the two are equal, the change is not in the journal yet.
+        self._proposed_in: tuple[int, int] | None = None
+        self._proposed = raft.configuration
+        # Returns the cluster level that a new member must support.
+        self.level: Callable[[], int] = lambda: FIRST_LEVEL
+        # The completion callback of the change in progress.
+        self._done: Done | None = None
+
+    @property
+    def _state(self) -> tuple[int, int]:
+        return self._raft.term, self._raft.configuration.raft_index
+
+    @property
+    def committed(self) -> Configuration:
+        """Return the newest configuration that this node has applied, and so knows to be committed."""
+        return self._raft.configurations.at(self._raft.last_applied)
+
+    def lacking(self, level: int) -> list[str]:
+        """Return the members that have not reported support for a cluster level, each with the reason in parentheses.
+
+        This checks the most recently proposed configuration, because it precedes any command that is proposed now.
+        """
+        replicas = self._raft.replicas
+        is_proposed = self._proposed_in == self._state
+        newest = self._proposed if is_proposed else self._raft.configuration
+        reasons = {}
+        for node_id in newest.members:
+            if node_id == replicas.node_id:
+                continue
+            if node_id not in replicas.reachable:
+                reasons[node_id] = "not connected"
+            elif replicas.levels[node_id] < level:
+                reasons[node_id] = "older version"
+        return [f"{node_id} ({reason})" for node_id, reason in reasons.items()]
+
+    def announce(self) -> None:
+        """Call `changed` if the members have changed.  Run this after each step, unless `announced` is the current configuration."""
+        newest, committed = self._raft.configuration, self.committed
+        self.announced = newest if newest is committed else None
+        indexes = (newest.raft_index, committed.raft_index)
+        if indexes != self._announced:
+            self._announced = indexes
+            self.changed(newest, committed)
+
+    @property
+    def is_settled(self) -> bool:
+        """Tell whether another change may be proposed now."""
+        return not self._held_up()
+
+    def _held_up(self) -> str:
+        """Return why no change may be proposed now; "" if one may."""
+        raft = self._raft
+        if not raft.is_ready_leader:
+            return "the leader to commit an entry of its own"
+        if self.is_held_up():
+            return "the hand-over of leadership that is under way"
+        is_admitted = self._rules.one_change.admits(
+            newest_index=raft.configuration.raft_index,
+            applied_index=raft.last_applied,
+            is_ready=raft.is_ready_leader,
+        )
+        if self._proposed_in == self._state or not is_admitted:
+            return "the change of members that is under way"
+        return ""
+
+    # --- Requests ------------------------------------------------------------------------------
+
+    def ask(self, node_id: str, directory_id: str, addresses: Addresses, level: int) -> None:
+        """Record the join request of a node whose node id and directory id are both new.  Later steps make it a member.
+
+        level: the highest cluster level that the node supports.
+        """
+        if node_id in self._asking or len(self._asking) < ASKING_COUNT_MAX:
+            asked_at = self._clock.monotonic()
+            self._asking[node_id] = (Asking(directory_id, addresses, level), asked_at)
+
+    def check_new(self, node_id: str) -> None:
+        """Raise MemberExists if a member has this name."""
+        known = self._raft.configuration.directory_of(node_id)
+        if known is not None:
+            raise MemberExists(node_id=node_id, directory_id=known)
+
+    def check(self, node_id: str, cluster_id: str, directory_id: str) -> None:
+        """Check that the caller means this cluster and this member.  An empty `cluster_id` or `directory_id` matches any.
+
+        Raises MembershipChangeRefused for another cluster, MemberNotFound for another directory, and MembershipChangeUnderWay while this
+        member is being removed.
+        """
+        configuration = self._raft.configuration
+        if cluster_id not in ("", configuration.cluster_id):
+            problem = f"this is cluster {configuration.cluster_id}, and not {cluster_id}"
+            raise MembershipChangeRefused(node_id=node_id, problem=problem)
+        if directory_id not in ("", configuration.directory_of(node_id)):
+            if self.committed.directory_of(node_id) == directory_id:
+                # The removal may still be lost.  MemberNotFound would stop the node permanently, with the entries it has acknowledged.
+                raise MembershipChangeUnderWay(retry_delay_s=RETRY_DELAY_S)
+            raise MemberNotFound(node_id=node_id)
+
+    def removed(self, node_id: str, *, force: bool) -> asyncio.Future[None]:
+        """Remove a member as `remove` does.  The future resolves when the removal is committed, or raises OutcomeUnknown."""
+        return self._committed(lambda done: self.remove(node_id, force=force, done=done))
+
+    def targeted(self, target: int) -> asyncio.Future[None]:
+        """Set the target number of voters.  The future resolves when the change is committed, or raises OutcomeUnknown.
+
+        Raises InvalidRequest, MembershipChangeUnderWay, StorageFull; nothing was proposed then.
+        """
+        if not 0 <= target <= MEMBER_COUNT_MAX:
+            problem = f"must be from 0 to {MEMBER_COUNT_MAX}, not {target}"
+            raise InvalidRequest(field="voter_count", problem=problem)
+
+        def propose(done: Done) -> None:
+            if not self.is_settled:
+                raise MembershipChangeUnderWay(retry_delay_s=RETRY_DELAY_S)
+            configuration = self._raft.configuration.meant_for(target)
+            self._propose(configuration, "set target", str(target), done)
+
+        return self._committed(propose)
+
+    def _committed(self, propose: Callable[[Done], None]) -> asyncio.Future[None]:
+        """Call `propose`, and return a future that resolves when the change is committed, or raises OutcomeUnknown."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+        def done(_result: Any, reason: int) -> None:
+            if future.done():
+                return
+            if reason == 0:
+                future.set_result(None)
+            else:
+                future.set_exception(OutcomeUnknown(cause="leadership was lost meanwhile"))
+
+        propose(done)
+        return future
+
+    def remove(self, node_id: str, *, force: bool, done: Done) -> None:
+        """Propose to remove a member other than this node, and call done(_, 0) when the removal is committed.
+
+        force: remove it even if the live voters would not be a majority of the remaining voters.
+        Raises MemberNotFound, MembershipChangeUnderWay, MembershipChangeRefused, StorageFull; nothing was proposed then.
+        """
+        configuration = self._raft.configuration
+        if configuration.directory_of(node_id) is None:
+            if self._is_member_for_now(node_id):
+                raise MembershipChangeUnderWay(retry_delay_s=RETRY_DELAY_S)
+            raise MemberNotFound(node_id=node_id)
+        if node_id == self._raft.replicas.node_id:
+            raise MembershipChangeRefused(
+                node_id=node_id,
+                problem="it is the only voter: stop it instead"
+                if len(configuration.voters) == 1
+                else "it leads, and must hand over first",
+            )
+        if not self.is_settled:
+            raise MembershipChangeUnderWay(retry_delay_s=RETRY_DELAY_S)
+        left = configuration.voters.keys() - {node_id}
+        up = self._voters_up() & left
+        is_safe = node_id in configuration.learners or leaves_majority(configuration, up, node_id)
+        if not is_safe and not force:
+            raise MembershipChangeRefused(
+                node_id=node_id,
+                problem=f"only {len(up)} of the {len(left)} voters that would be left are up ({', '.join(sorted(up))}), which is no "
+                "majority: start the others first, or repeat it with --force",
+            )
+        self._propose(configuration.without(node_id), "remove", node_id, done)
+
+    def _is_member_for_now(self, node_id: str) -> bool:
+        """Tell whether the committed configuration still includes a node.  A removal that is only in the journal may still be lost."""
+        return self.committed.directory_of(node_id) is not None
+
+    def _voters_up(self) -> set[str]:
+        raft = self._raft
+        connected = set(raft.replicas.counting)
+        since = raft.now - self._silence_max_s
+        if raft.term == self._leads_in and self._leads_since <= since:
+            connected = raft.followers.heard_since(connected, since)
+        return {raft.replicas.node_id} | connected
+
+    # --- One step ------------------------------------------------------------------------------
+
+    def step(self) -> None:
+        """Execute the next planned change, if this node leads and no change is in progress.  Call it a few times per second."""
+        view = self.view()
+        self._note_failures(view.members)
+        if not self._raft.is_leader:
+            self.give_up()
+            self._asking.clear()
+            self.plan = NOTHING
+            return
+        if self._raft.term != self._leads_in:
+            self._leads_in, self._leads_since = self._raft.term, self._raft.now
+        self.plan = plan(self._situation(view), self.policy)
+        if self.plan.action is None:
+            return
+        try:
+            self._carry_out(self.plan.action)
+        except (StorageFull, DescriptorsExhausted, LeadershipNotTransferred):
+            # A later step plans the change again, and succeeds once there is space or a successor.
+            return
+
+    def planned(self) -> tuple[Intention, ...]:
+        """Return the intentions of the last step.  Those that must wait for another change say so in `waits_for`."""
+        found, held_up = self.plan, self._held_up()
+        if found.action is None and not held_up:
+            return found.intentions
+        return tuple(
+            replace(each, waits_for=each.waits_for or held_up or "its turn")
+            if each.change is not Change.KEEP and each is not found.action
+            else each
+            for each in found.intentions
+        )
+
+    def give_up(self) -> None:
+        """Report the outcome of the change in progress as unknown: it now depends on the next leader."""
+        done, self._done = self._done, None
+        self._proposed_in = None
+        if done is not None:
+            done(None, OUTCOME_UNKNOWN)
+
+    def _note_failures(self, view: Mapping[str, DiscoveredNode]) -> None:
+        """Record the number of voters at each voter's failure.  Followers do so too: they may lead by the time it is replaced."""
+        configuration = self._raft.configuration
+        voters = configuration.voters
+        for node_id in voters:
+            seen = seen_as(view, configuration, node_id)
+            if seen is not None and seen.status is Liveness.FAILED:
+                self._voters_at_failure.setdefault(node_id, len(voters))
+            else:
+                self._voters_at_failure.pop(node_id, None)
+        for node_id in self._voters_at_failure.keys() - voters.keys():
+            del self._voters_at_failure[node_id]
+
+    def _situation(self, view: DiscoverySnapshot) -> Situation:
+        raft, now, level = self._raft, self._clock.monotonic(), self.level()
+        self._asking = {
+            node_id: asking
+            for node_id, asking in self._asking.items()
+            # Since the request, the cluster may have reached a level that the node does not support.
+            if now - asking[1] <= ASKING_AGE_MAX_S and asking[0].level >= level
+        }
+        up, caught_up = self._voters_up(), self._caught_up()
+        answering = up | self._learners_heard()
+        return Situation(
+            node_id=raft.replicas.node_id,
+            configuration=raft.configuration,
+            held_up=self._held_up(),
+            up=up,
+            standings={
+                each: MemberStanding(
+                    answers=each in answering,
+                    lag=raft.journal.last_index - raft.matched.get(each, 0),
+                    has_caught_up=each in caught_up,
+                    heard_at=self.heard_at(each),
+                )
+                for each in raft.replicas.others
+            },
+            asking={node_id: asking for node_id, (asking, _) in self._asking.items()},
+            view=view,
+            voters_at_failure=dict(self._voters_at_failure),
+            expect=self.expect,
+        )
+
+    def _learners_heard(self) -> set[str]:
+        raft = self._raft
+        learners = raft.replicas.learners & raft.replicas.reachable.keys()
+        return raft.followers.heard_since(learners, raft.now - self._silence_max_s / 2)
+
+    def _caught_up(self) -> set[str]:
+        """Return the learners that may become voters."""
+        raft, heard = self._raft, self._learners_heard()
+        return {
+            learner
+            for learner in sorted(raft.replicas.learners & raft.replicas.reachable.keys())
+            if self._rules.caught_up.watch(
+                learner,
+                # A learner that must copy a checkpoint is far behind, however few entries it lacks.
+                is_silent=learner not in heard or learner in raft.stranded,
+                match_index=raft.matched.get(learner, 0),
+                needed_index=raft.retain_from,
+                last_index=raft.journal.last_index,
+                now=raft.now,
+            )
+        }
+
+    def _carry_out(self, action: Intention) -> None:
+        configuration, node_id = self._raft.configuration, action.node_id
+        match action.change:
+            case Change.HAND_OVER:
+                self.hand_over()
+                return
+            case Change.SET_TARGET:
+                changed = configuration.meant_for(action.target).located(self._heard())
+            case Change.REMOVE:
+                changed = configuration.without(node_id)
+            case Change.LOCATE:
+                changed = configuration.at(node_id, action.addresses)
+            case Change.PROMOTE:
+                changed = configuration.with_voter(node_id)
+            case _:
+                addresses = {**self._heard(), node_id: action.addresses}
+                changed = configuration.with_learner(node_id, action.directory_id, addresses)
+        self._propose(changed, f"{action.change}: {action.why}", node_id, _nobody)
+
+    def _heard(self) -> dict[str, Addresses]:
+        """Return the addresses that the members themselves have announced."""
+        heard = {each: self.heard_at(each) for each in self._raft.configuration.members}
+        return {each: where for each, where in heard.items() if where is not None}
+
+    def _propose(self, configuration: Configuration, change: str, node_id: str, done: Done) -> None:
+        payload = encode_configuration_entry(configuration, self._clock.wall_ms())
+        if not self._space.pays_for(len(payload)):
+            raise self._space.refusal()
+        logger.info(
+            "the members change change=%r node_id=%s voters=%s learners=%s",
+            change,
+            node_id,
+            ",".join(configuration.voters),
+            ",".join(configuration.learners) or "-",
+        )
+        self._proposed_in, self._proposed = self._state, configuration
+        self._done = done
+
+        def finished(result: Any, reason: int) -> None:
+            if self._done is done:
+                self._done = None
+                self._proposed_in = None
+            done(result, reason)
+
+        self._raft.propose(payload, finished)
+
+
+def _nobody(_result: Any, _reason: int) -> None:
+    """No-op callback for automatic changes: the next step sees the outcome."""

@@ -1,0 +1,699 @@
+"""The leader's proposal queue: it admits commands, packs them into entries, and reports each outcome to the waiting callers.
+
+submit -> admission -> waiting --(next step of the group)--> entry -> proposed -> applied: the result
+                                                                          or leadership lost: the outcome is unknown
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+
+from distlog.base import histogram as measures
+from distlog.base.runtime import Clock
+from distlog.base.tracing.spans import SERVED, Span
+from distlog.cluster.raft.entry_traces import EntryTraces
+from distlog.cluster.raft.pysyncobj_adapter import Done, RaftSettings
+from distlog.cluster.raft.read_index import no_leader
+from distlog.cluster.raft.space import (
+    ENTRY_CREATED_COUNT_MAX,
+    ENTRY_SPLIT_COUNT_MAX,
+    ENTRY_TOPIC_COUNT_MAX,
+    Space,
+)
+from distlog.cluster.replica.cluster_level import ClusterLevel
+from distlog.errors import (
+    DescriptorsExhausted,
+    DistlogError,
+    GroupGenerationOld,
+    GroupMemberUnknown,
+    GroupNotEmpty,
+    GroupNotFound,
+    InvalidRequest,
+    NoLeader,
+    NotLeader,
+    OffsetMismatch,
+    OffsetOutOfRange,
+    OutcomeUnknown,
+    OutOfSequence,
+    Overloaded,
+    ProducerFenced,
+    ProducerUnknown,
+    RecordTooLarge,
+    ShuttingDown,
+    StorageFull,
+    TopicExists,
+    TopicNotFound,
+    UpgradeNeeded,
+    UserNotFound,
+)
+from distlog.state.commands import (
+    COMMAND_COUNT_MAX,
+    ENTRY_HEADER,
+    Append,
+    Command,
+    CreateTopic,
+    DeleteTopic,
+    ProducerStamp,
+    RaiseLevel,
+    TrimTopic,
+    command_size,
+    encode_entry,
+)
+from distlog.state.kafka_producers import BATCH_COUNT
+from distlog.state.machine import StateMachine
+from distlog.state.producers import WINDOW_SEQUENCE_COUNT
+from distlog.state.results import AppendResult, Result
+
+# A step packs the waiting commands into entries of about this size.  One large entry would delay the entries after it.
+ENTRY_SIZE_TARGET = 1 << 20
+# A lone append is proposed at once.  Later ones wait for the entry in flight, and then share one entry and its fsyncs, which makes each
+# cheaper.  Once this many bytes are queued they no longer wait, because their own transfer time dominates.
+WAITING_SIZE_MAX = 256 << 10
+# Clients usually send again as soon as they are answered, and their requests arrive one by one.  If the next entry held only the first
+# request, all others would wait for it, and clients would take turns.  So the leader delays the entry until as many commands wait as there
+# are active callers, until none has arrived for GATHER_PAUSE_S, or at most for GATHER_TIME_MAX_S.
+GATHER_PAUSE_S = 0.001
+GATHER_TIME_MAX_S = 0.005
+
+# Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
+# could free space.
+FREEING = (TrimTopic, DeleteTopic)
+
+
+# Receives the outcome of a command: a future, or a callback that gets the result or the error.
+Waiter = asyncio.Future[Any] | Callable[[Any], None]
+
+
+@dataclass(slots=True, eq=False)
+class Proposal:
+    """A pending command, and the waiters for its outcome."""
+
+    command: Command
+    size: int
+    waiters: list[Waiter] = field(default_factory=list)
+    # The spans of the client's request and of the proposal; None if the request is not traced.
+    request_span: Span | None = None
+    span: Span | None = None
+
+    def trace(self, request_span: Span | None) -> None:
+        """Start the proposal's span as a child of the request's span, if the request is traced."""
+        if request_span is not None:
+            self.request_span = request_span
+            self.span = request_span.child("propose")
+
+    def end_span(self, span: Span, result: Result) -> None:
+        """End the span of the proposal: the command has a result, or an error."""
+        self.span = None
+        if isinstance(result, DistlogError):
+            span.end(result.reason)
+        else:
+            span.end()
+            if self.request_span is not None:
+                self.request_span.then("acknowledge")
+
+
+class Proposals:
+    """The proposals of one leader, from their admission until they are applied."""
+
+    def __init__(
+        self,
+        state_machine: StateMachine,
+        clock: Clock,
+        space: Space,
+        size_max: int,
+        kick: Callable[[], None],
+        level: ClusterLevel,
+        traces: EntryTraces | None = None,
+        entry_size_max: int = RaftSettings().entry_size_max,
+    ) -> None:
+        """size_max: the limit on the bytes of pending commands.  kick(): schedules a step of the group.
+
+        entry_size_max: the largest entry that the voter accepts.
+        """
+        assert entry_size_max >= ENTRY_SIZE_TARGET, "commands that share an entry must fit"
+        self._command_size_max = entry_size_max - ENTRY_HEADER.size
+        self._traces = traces or EntryTraces()
+        self._clock = clock
+        self._space = space
+        self.size_max = size_max
+        self._kick = kick
+        self._level = level
+        # The highest level that a command needed and that the cluster had not reached when the command arrived.
+        self._level_wanted = 0
+        self._state_machine = state_machine
+        self._loop = asyncio.get_running_loop()
+        self._admission: Admission[Proposal] = Admission(state_machine)
+        # Admitted proposals that are not in an entry yet, and their total bytes.
+        self.waiting: list[Proposal] = []
+        self._waiting_size = 0
+        # Entry number -> its proposals, until the entry is applied.
+        self._proposed: dict[int, list[Proposal]] = {}
+        self._entry_count = 0
+        # The next entry waits for this many commands (0: it does not wait), but not beyond this deadline.
+        self._gathering_count = 0
+        self._gathering_until = 0.0
+        self._gathering: asyncio.TimerHandle | None = None
+        # Total bytes of the commands in `waiting` and `_proposed`.
+        self._size = 0
+        # Callbacks of settled commands, with their results.  `answer` calls them.
+        self._answers: list[tuple[Callable[[Any], None], Result]] = []
+        # Histograms per entry: the number of commands, the bytes, and the seconds from building it to applying it.
+        self.counts = measures.Histogram(measures.COUNTS)
+        self.sizes = measures.Histogram(measures.SIZES)
+        self.durations = measures.Histogram(measures.DURATIONS_S)
+
+    @property
+    def size(self) -> int:
+        """Total bytes of the commands that are waiting or in flight."""
+        return self._size
+
+    def submit(self, command: Command) -> asyncio.Future[Any]:
+        """As `add`; return a future with the result."""
+        future: asyncio.Future[Any] = self._loop.create_future()
+        self.add(command, future)
+        return future
+
+    def add(self, command: Command, waiter: Waiter) -> None:
+        """Queue a command, or recognize it as a retry.  `waiter` gets its result later.
+
+        Raises Overloaded, StorageFull, DescriptorsExhausted, UpgradeNeeded, and any error with which admission refuses the command.
+        Raises RecordTooLarge or InvalidRequest if no entry can hold the command.
+        """
+        size = self._size_of(command)
+        if (
+            self._space.is_full
+            or self._size + size > self.size_max
+            or len(self.waiting) >= COMMAND_COUNT_MAX
+        ) and not self._admission.repeats(command):
+            # A retry needs no room and must not be refused: the producer may continue until the retry is too old to be recognized.
+            self._require_room(command, size)
+        level_missing = self._level.missing(command)
+        if level_missing and (refused := self._level.check(command)):
+            raise refused
+        proposal = Proposal(command, size)
+        admitted = self._admission.admit(command, proposal)
+        if isinstance(admitted, DistlogError):
+            raise admitted
+        if isinstance(admitted, AppendResult):
+            proposal.waiters.append(waiter)
+            self._settle(proposal, admitted)
+            self._answer_soon()
+            return
+        admitted.waiters.append(waiter)
+        if admitted is proposal:
+            if self._traces.is_on:
+                proposal.trace(SERVED.get())
+            self._level_wanted = max(self._level_wanted, level_missing)
+            self.waiting.append(proposal)
+            self._waiting_size += size
+            self._size += size
+            if self._may_go:
+                self._kick()
+
+    def _size_of(self, command: Command) -> int:
+        """Return the encoded size of a command.  Refuse one that fits no entry here, because later it would stop the node."""
+        try:
+            size = command_size(command)
+        except struct.error:
+            raise InvalidRequest("request", "a name or a number is too large") from None
+        if size <= self._command_size_max:
+            return size
+        if isinstance(command, Append):
+            raise RecordTooLarge(size, self._command_size_max)
+        problem = f"{size} bytes exceed the limit of {self._command_size_max}: split the request"
+        raise InvalidRequest("request", problem)
+
+    def repeats(self, command: Command) -> bool:
+        """Tell whether a command is a retry of one that is in flight or applied.  A retry needs no room."""
+        return self._admission.repeats(command)
+
+    def _require_room(self, command: Command, size: int) -> None:
+        """Raise StorageFull, DescriptorsExhausted or Overloaded if there is no room for a command."""
+        if self._space.is_full and not (
+            isinstance(command, FREEING) and self._space.pays_for(ENTRY_HEADER.size + size)
+        ):
+            raise self._space.refusal()
+        if self._size + size > self.size_max:
+            raise Overloaded(queue="bytes of proposals waiting", limit=self.size_max)
+        if len(self.waiting) >= COMMAND_COUNT_MAX:
+            raise Overloaded(queue="proposals waiting", limit=COMMAND_COUNT_MAX)
+
+    def take_entries(self) -> Sequence[tuple[bytes, Done]]:
+        """Pack the waiting commands into entries for this step to propose.  Return none while the commands should wait (`_may_go`).
+
+        The disk reserve limits the number of entries.  The remaining commands keep waiting, or are refused if the disk is now full.
+        """
+        if not self.waiting or not self._may_go:
+            return ()
+        room = self._space.room()
+        if self._space.is_full:
+            self._refuse_waiting(self._unless_it_frees)
+            if not self.waiting:
+                return ()
+        timestamp_ms = self._clock.wall_ms()
+        entries: list[tuple[bytes, Done]] = []
+        if self._level_wanted and self._needs_level():
+            raising = RaiseLevel(self._level_wanted)
+            size = command_size(raising)
+            room -= self._space.commands_cost(ENTRY_HEADER.size + size, 1)
+            if room < 0 and not self._space.may_exceed:
+                # No waiting command may overtake `RaiseLevel`.
+                return ()
+            self._size += size
+            entries.append(self._entry([Proposal(raising, size)], timestamp_ms))
+            self._level.proposed(self._level_wanted)
+        waiting, first = self.waiting, 0
+        while first < len(waiting):
+            end, size = _end_of_entry(waiting, first, self._makes_files)
+            room -= self._space.commands_cost(size, end - first)
+            if room < 0 and (entries or not self._space.may_exceed):
+                break
+            entries.append(self._entry(waiting[first:end], timestamp_ms))
+            self._waiting_size -= size - ENTRY_HEADER.size
+            first = end
+        self.waiting = waiting[first:]
+        if self.waiting and self._space.is_full:
+            self._refuse_waiting(lambda _command: self._space.refusal())
+        return entries
+
+    def _makes_files(self, topic_id: int) -> bool:
+        """Tell whether an append would create the files of this partition, judging by this node's applied state."""
+        topic = self._state_machine.topic_by_id(topic_id)
+        return topic is not None and not topic.log.has_files
+
+    def _needs_level(self) -> bool:
+        """Tell whether the cluster level must be raised before the waiting commands are proposed.
+
+        The members may have changed since admission.  Refuse the commands whose level one of them does not support.
+        """
+        if self._level_wanted <= self._level.reached:
+            return False
+        self._refuse_waiting(self._level.check)
+        # The command that needed the level may have been refused, here or for lack of space.
+        missing = (self._level.missing(each.command) for each in self.waiting)
+        self._level_wanted = max(missing, default=0)
+        return self._level_wanted > 0
+
+    @property
+    def _may_go(self) -> bool:
+        """Tell whether to propose the waiting commands now, rather than wait for the entry in flight or for more commands."""
+        if self._waiting_size >= WAITING_SIZE_MAX:
+            return True
+        return not self._proposed and len(self.waiting) >= self._gathering_count
+
+    def _unless_it_frees(self, command: Command) -> DistlogError | None:
+        return None if isinstance(command, FREEING) else self._space.refusal()
+
+    def _refuse_waiting(self, refusal: Callable[[Command], DistlogError | None]) -> None:
+        """Refuse each waiting command for which `refusal` returns an error.  These commands are in no entry, so nothing was written."""
+        waiting, self.waiting = self.waiting, []
+        for proposal in waiting:
+            error = refusal(proposal.command)
+            if error is None:
+                self.waiting.append(proposal)
+                continue
+            self._waiting_size -= proposal.size
+            self._forget(proposal)
+            self._settle(proposal, error)
+        self._answer_soon()
+
+    def _entry(self, proposals: list[Proposal], timestamp_ms: int) -> tuple[bytes, Done]:
+        self._entry_count += 1
+        number = self._entry_count
+        self._proposed[number] = proposals
+        payload = encode_entry([proposal.command for proposal in proposals], timestamp_ms)
+        if self._traces.is_on:
+            spans = [proposal.span for proposal in proposals if proposal.span is not None]
+            if spans:
+                self._traces.proposed(payload, spans)
+        self.counts.add(len(proposals))
+        self.sizes.add(len(payload))
+        began_at = self._clock.monotonic()
+
+        def done(results: Any, failure: int) -> None:
+            self.durations.add(self._clock.monotonic() - began_at)
+            self._settle_entry(number, results, failure)
+
+        return payload, done
+
+    def _settle_entry(self, number: int, results: Sequence[Result] | None, failure: int) -> None:
+        proposals = self._proposed.pop(number, None)
+        if proposals is None:
+            # This node has lost leadership meanwhile, and the waiters already got OutcomeUnknown.
+            return
+        self._gather(len(proposals))
+        if self.waiting and self._may_go:
+            # There is room for another entry.
+            self._kick()
+        if results is None or failure:
+            self._level.abandon()
+            for proposal in proposals:
+                self._forget(proposal)
+                error = no_leader("leadership was lost before the entry was proposed")
+                self._settle(proposal, error)
+            self._answer_soon()
+            return
+        for proposal, result in zip(proposals, results, strict=True):
+            self._forget(proposal)
+            self._settle(proposal, result)
+
+    def _settle(self, proposal: Proposal, result: Result) -> None:
+        """Give the result or the error to all waiters.  Futures get it now, and callbacks when `answer` runs."""
+        if proposal.span is not None:
+            proposal.end_span(proposal.span, result)
+        for waiter in proposal.waiters:
+            if not isinstance(waiter, asyncio.Future):
+                self._answers.append((waiter, result))
+            elif waiter.done():
+                continue
+            elif isinstance(result, DistlogError):
+                waiter.set_exception(result)
+            else:
+                waiter.set_result(result)
+        proposal.waiters.clear()
+
+    def answer(self) -> None:
+        """Call the callbacks of all settled commands.  They may add new commands."""
+        answers, self._answers = self._answers, []
+        for waiter, result in answers:
+            try:
+                waiter(result)
+            except Exception as error:
+                # Report it as asyncio does for a future's callback.  A waiter's error must not stop the group.
+                context = {"message": "the result callback of a command failed", "exception": error}
+                self._loop.call_exception_handler(context)
+
+    def _answer_soon(self) -> None:
+        if self._answers:
+            self._loop.call_soon(self.answer)
+
+    def _gather(self, answered_count: int) -> None:
+        """Delay the next entry until the callers that are answered now have sent again.  A lone caller is not delayed."""
+        self._end_gathering()
+        expected_count = answered_count + len(self.waiting)
+        if expected_count > 1:
+            self._gathering_count = expected_count
+            self._gathering_until = self._clock.monotonic() + GATHER_TIME_MAX_S
+            self._watch_gathering()
+
+    def _watch_gathering(self) -> None:
+        self._gathering = self._loop.call_later(
+            GATHER_PAUSE_S, self._look_who_came, len(self.waiting)
+        )
+
+    def _look_who_came(self, count_before: int) -> None:
+        if (
+            len(self.waiting) > count_before
+            and self._clock.monotonic() < self._gathering_until
+            and not self._may_go
+        ):
+            self._watch_gathering()
+            return
+        self._end_gathering()
+        if self.waiting:
+            self._kick()
+
+    def _end_gathering(self) -> None:
+        self._gathering_count = 0
+        if self._gathering is not None:
+            self._gathering.cancel()
+            self._gathering = None
+
+    def _forget(self, proposal: Proposal) -> None:
+        self._size -= proposal.size
+        self._admission.settle(proposal.command)
+
+    def abandon(self, cause: str, refusal: Callable[[], DistlogError]) -> None:
+        """Fail all commands.  Proposed ones may still commit, and get OutcomeUnknown.  Waiting ones are unwritten, and get `refusal()`."""
+        waiting, self.waiting, self._waiting_size = self.waiting, [], 0
+        proposed, self._proposed = self._proposed, {}
+        self._size = 0
+        self._level_wanted = 0
+        self._level.abandon()
+        self._end_gathering()
+        self._admission.clear()
+        for proposal in waiting:
+            self._settle(proposal, refusal())
+        for proposals in proposed.values():
+            for proposal in proposals:
+                self._settle(proposal, OutcomeUnknown(cause=cause))
+        self._answer_soon()
+
+
+def _end_of_entry(
+    waiting: Sequence[Proposal], first: int, makes_files: Callable[[int], bool]
+) -> tuple[int, int]:
+    """Return the end index and the size of the entry that starts with `waiting[first]`.
+
+    makes_files(topic_id): whether an append to this partition creates its files, which costs as much as creating a topic.
+    """
+    size = ENTRY_HEADER.size
+    if first + 1 == len(waiting):
+        return first + 1, size + waiting[first].size
+    topic_ids: set[int] = set()
+    # Topic id -> the attributes of its current batch.  An append starts a new batch if its attributes differ, or after a non-append.
+    attributes: dict[int, int] = {}
+    batch_count = created_count = 0
+    for position in range(first, len(waiting)):
+        command = waiting[position].command
+        if isinstance(command, Append):
+            topic_id, found = command.topic_id, command.block.attributes
+            if topic_id not in topic_ids:
+                topic_ids.add(topic_id)
+                created_count += makes_files(topic_id)
+            if attributes.get(topic_id) != found:
+                batch_count += 1
+                attributes[topic_id] = found
+        else:
+            attributes.clear()
+            created_count += isinstance(command, CreateTopic)
+        if position > first and (
+            size + waiting[position].size > ENTRY_SIZE_TARGET
+            or batch_count + created_count > ENTRY_TOPIC_COUNT_MAX
+            or batch_count - len(topic_ids) > ENTRY_SPLIT_COUNT_MAX
+            or created_count > ENTRY_CREATED_COUNT_MAX
+        ):
+            return position, size
+        size += waiting[position].size
+    return len(waiting), size
+
+
+# --- Admission ------------------------------------------------------------------------------------
+#
+# Admission decides whether the leader may propose a command.  It runs the state machine's own check, and accounts for proposals in flight.
+#
+# The state machine knows only the applied commands.  For producers, this leader's unapplied proposals matter too: sequence 6 may be
+# proposed while 5 is in flight, and a retry of 5 must wait for the original's outcome instead of being proposed again.
+#
+# All other commands are checked only against the applied state.  So admission accepts an append to a topic whose deletion is in flight, or
+# a second creation of the same topic.  `apply` then refuses it with certainty, whereas a guess here could refuse a valid command.
+#
+# Use `Admission` only while this node leads and has applied an entry of its own term: a stale state would refuse commands that the previous
+# leader has accepted.  Call `clear` when the node loses leadership.
+
+
+Pending = TypeVar("Pending")
+# Errors that a deposed leader may return wrongly before it learns of its successor.
+STALE_IF_DEPOSED = (
+    OutOfSequence,
+    ProducerUnknown,
+    ProducerFenced,
+    TopicNotFound,
+    TopicExists,
+    OffsetOutOfRange,
+    OffsetMismatch,
+    UpgradeNeeded,
+    GroupGenerationOld,
+    GroupMemberUnknown,
+    GroupNotEmpty,
+    GroupNotFound,
+    UserNotFound,
+)
+# (producer id, epoch, topic id)
+WindowKey = tuple[int, int, int]
+
+
+class Admission(Generic[Pending]):
+    """Admits the commands of one leader, and tracks the proposals in flight that carry a producer's sequence."""
+
+    def __init__(self, state_machine: StateMachine) -> None:
+        self._state_machine = state_machine
+        # Invariant: a window is here while at least one of its proposals is in flight.
+        self._windows: dict[WindowKey, _Window[Pending]] = {}
+
+    def admit(self, command: Command, proposal: Pending) -> Pending | AppendResult | DistlogError:
+        """Decide how to handle `command`, which `proposal` would carry.  Return one of:
+
+        - `proposal` itself: propose it now, before anything else is admitted, and `settle` it later;
+        - another proposal: `command` is a retry of that one; wait for its outcome;
+        - a result: `command` is a retry of an applied command, and this is the original result;
+        - an error: `command` is refused, and nothing is written.
+        """
+        if not isinstance(command, Append) or command.producer is None:
+            # `check_append` is only a fast path for the most frequent command.
+            check = self._state_machine
+            refused = (
+                check.check_append(command) if isinstance(command, Append) else check.check(command)
+            )
+            return refused or proposal
+        stamp = command.producer
+        key = (stamp.producer_id, stamp.epoch, command.topic_id)
+        window = self._windows.get(key)
+        if window is None:
+            refused = self._state_machine.check(command)
+            if refused is not None:
+                return refused
+            window = self._windows[key] = _Window()
+        else:
+            found = window.find(stamp, command.block.record_count)
+            if found is not None:
+                return found
+            refused = self._state_machine.check(command, window.next_sequence) or _check_room(
+                window, stamp
+            )
+            if refused is not None:
+                return refused
+        record_count = command.block.record_count
+        window.proposals[stamp.sequence] = proposal, record_count
+        window.next_sequence = stamp.next_sequence(record_count)
+        return proposal
+
+    def repeats(self, command: Command) -> bool:
+        """Tell whether a command is a retry of one that is in flight or applied."""
+        if not isinstance(command, Append) or command.producer is None:
+            return False
+        stamp = command.producer
+        window = self._windows.get((stamp.producer_id, stamp.epoch, command.topic_id))
+        if window is None:
+            return isinstance(self._state_machine.check_append(command), AppendResult)
+        in_flight = window.find(stamp, command.block.record_count)
+        if in_flight is not None:
+            return not isinstance(in_flight, DistlogError)
+        applied = self._state_machine.check_append(command, window.next_sequence)
+        return isinstance(applied, AppendResult)
+
+    def settle(self, command: Command) -> None:
+        """Forget an admitted command: it was applied (with whatever result), or certainly never will be."""
+        if not isinstance(command, Append) or command.producer is None:
+            return
+        stamp = command.producer
+        key = (stamp.producer_id, stamp.epoch, command.topic_id)
+        window = self._windows[key]
+        del window.proposals[stamp.sequence]
+        if not window.proposals:
+            del self._windows[key]
+
+    def clear(self) -> None:
+        """Forget all proposals in flight: this node has lost leadership, and does not know their outcomes."""
+        self._windows.clear()
+
+    @property
+    def in_flight_count(self) -> int:
+        """Proposals in flight that carry a producer's sequence."""
+        return sum(len(window.proposals) for window in self._windows.values())
+
+
+class _Window(Generic[Pending]):
+    """The proposals that one producer has in flight for one topic."""
+
+    __slots__ = ("next_sequence", "proposals")
+
+    def __init__(self) -> None:
+        # The sequence that follows the last admitted append.
+        self.next_sequence = 0
+        # Sequence -> the proposal, and how many records it has.
+        self.proposals: dict[int, tuple[Pending, int]] = {}
+
+    def find(self, stamp: ProducerStamp, record_count: int) -> Pending | DistlogError | None:
+        """Return the proposal that this append repeats; None if its sequence is not in flight."""
+        in_flight = self.proposals.get(stamp.sequence)
+        if in_flight is None:
+            return None
+        proposal, count = in_flight
+        if stamp.is_kafka and count != record_count:
+            # Different records reuse a sequence that is in flight, so this is not a retry.
+            return OutOfSequence(stamp.producer_id, self.next_sequence, stamp.sequence)
+        return proposal
+
+
+def _check_room(window: _Window[Pending], stamp: ProducerStamp) -> DistlogError | None:
+    # With more appends in flight than the producer table remembers, a new leader could not answer a retry.
+    limit = BATCH_COUNT if stamp.is_kafka else WINDOW_SEQUENCE_COUNT
+    if len(window.proposals) < limit:
+        return None
+    return Overloaded(queue=f"requests in flight of producer {stamp.producer_id}", limit=limit)
+
+
+# --- Batches after a refused batch ----------------------------------------------------------------
+#
+# A Kafka client sends up to 5 batches to a log without waiting for replies.  If this node refuses the first with a transient error, for
+# example because it is not yet the leader or is overloaded, the following batches are out of sequence.  A client that gets that error may
+# start a new epoch, in all logs at once.  If it then retries a batch whose reply was lost, the batch looks new, and its records are written
+# twice.
+#
+# So the following batches get the same error as the first.  The client resends all of them in order, and keeps its epoch.
+
+
+# Transient errors: the client retries the same batch.
+PASSING = (
+    DescriptorsExhausted,
+    NoLeader,
+    NotLeader,
+    Overloaded,
+    ShuttingDown,
+    StorageFull,
+    TopicNotFound,
+)
+# The maximum number of remembered refusals, one per producer and log.  The oldest is evicted first.
+REFUSED_COUNT_MAX = 10_000
+
+
+@dataclass(slots=True)
+class _Refused:
+    """The error of a refused batch, and the number of following batches that may still arrive."""
+
+    # Only copies of it are raised: the traceback of a raised error keeps the refused batches in memory.
+    error: DistlogError
+    follower_count: int
+
+
+class RefusedBatches:
+    """Remembers the transient refusals of Kafka producers' batches, until the producers retry them."""
+
+    def __init__(self) -> None:
+        # By producer id, epoch and log.
+        self._refused: dict[tuple[int, int, str], _Refused] = {}
+
+    def __len__(self) -> int:
+        return len(self._refused)
+
+    def answer(self, stamp: ProducerStamp, log: str, error: DistlogError) -> DistlogError:
+        """Return the error to give the client for an append that was refused immediately with `error`."""
+        key = (stamp.producer_id, stamp.epoch, log)
+        if isinstance(error, PASSING):
+            self._refused.pop(key, None)
+            self._refused[key] = _Refused(_copy(error), BATCH_COUNT - 1)
+            if len(self._refused) > REFUSED_COUNT_MAX:
+                del self._refused[next(iter(self._refused))]
+            return error
+        refused = self._refused.get(key)
+        if refused is None or not isinstance(error, OutOfSequence | ProducerUnknown):
+            return error
+        refused.follower_count -= 1
+        if not refused.follower_count:
+            # If still more batches arrive before a retry, the client has given up on the first one, and must get the real error.
+            del self._refused[key]
+        return _copy(refused.error)
+
+    def accepted(self, stamp: ProducerStamp, log: str) -> None:
+        """Forget the refusal after an accepted append: the missing batch has arrived."""
+        if self._refused:
+            self._refused.pop((stamp.producer_id, stamp.epoch, log), None)
+
+
+def _copy(error: DistlogError) -> DistlogError:
+    return type(error)(**error.fields())

@@ -1,0 +1,660 @@
+"""The main loop of one Raft group.  Start reading at `Group._step`.
+
+`frame_received` handles the leader's entries and the followers' replies as they arrive.  A step runs when they, a proposal, another message
+or a finished fsync create work.  A timer also triggers steps, so that they run on an idle node.  An fsync blocks nothing else, and the
+entries that arrive during it share the next one.
+
+    message, proposal, timer -> step -> JournalSync: write + fdatasync -> synced: send the messages that waited for it -> step
+
+Any exception here stops the process, because consensus state may be half updated.  The group calls `failed` once, and then does and sends
+nothing more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, Protocol
+
+from distlog.base.disk import Disk
+from distlog.base.reserve import Reserve
+from distlog.base.runtime import Clock, Worker
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.raft import messages
+from distlog.cluster.raft.entry_traces import EntryTraces
+from distlog.cluster.raft.messages import (
+    DELEGATION_MESSAGES,
+    RAFT_MESSAGES,
+    AppendEntries,
+    AppendReply,
+    ClockReport,
+    Message,
+)
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.raft.read_index import ReadIndex, no_leader
+from distlog.cluster.raft.rules import Rules, complete_rules
+from distlog.cluster.raft.space import Space, SpaceWatch
+from distlog.cluster.raft.transfer import LeadershipTransfer
+from distlog.cluster.raft.voter import Raft, RestorePoint
+from distlog.cluster.replica.checkpoints import CheckpointPorts, Checkpoints
+from distlog.cluster.replica.cluster_level import ClusterLevel
+from distlog.cluster.replica.delegation import Delegation
+from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.replica.members import MembershipChanges
+from distlog.cluster.replica.proposals import Proposals
+from distlog.cluster.replica.stalls import Stalls
+from distlog.cluster.transport.limits import Channel
+from distlog.errors import LeadershipNotTransferred, PeerRefused
+from distlog.state.checkpoint import CheckpointImage
+from distlog.state.configuration import Configuration
+from distlog.state.machine import StateMachine
+from distlog.storage.journal.journal import Journal
+from distlog.storage.journal.sync import JournalSync
+
+logger = logging.getLogger("distlog.consensus.group")
+
+# The number of the only Raft group.  Every frame and directory carries it, to allow for more groups later.
+GROUP = 0
+# Limits on the number and bytes of messages handled in one step.  A larger step would block the event loop for too long.
+INBOX_PER_STEP = 64
+INBOX_SIZE_PER_STEP = 4 << 20
+# The leader sends a new commit index with the next entries, or alone after this delay.  Under load that saves half of all messages.  A
+# client that appends one record at a time sends its next one within the delay.
+COMMIT_NEWS_DELAY_S = 0.001
+
+
+@dataclass(frozen=True, slots=True)
+class RaftGroupSettings:
+    """Times in seconds, sizes in bytes."""
+
+    raft: RaftSettings = field(default_factory=RaftSettings)
+    checkpoint_interval_s: float = 60.0
+    # A checkpoint is due when the journal has grown by this size since the last one.
+    checkpoint_journal_size: int = 64 << 20
+    # To stay below this size, the journal drops even entries that an absent voter still needs.
+    journal_size_max: int = 256 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class GroupPorts:
+    """The disk, clock, workers and network callbacks that a group uses."""
+
+    disk: Disk
+    # Reserved disk space, which guarantees that this node can apply the entries that it acknowledges.
+    reserve: Reserve
+    clock: Clock
+    # The time to put into entries.
+    leader_clock: LeaderClock
+    random: Random
+    journal_worker: Worker
+    checkpoint_worker: Worker
+    # Queue a message, in parts, on a channel to a peer; False if it is not connected.
+    send: Callable[..., bool]
+    # Send the queued messages now, without waiting for the end of this step of the event loop.
+    flush: Callable[[], None]
+    # Close the connection of a peer that violates the protocol.
+    refuse: Callable[[str, PeerRefused], None]
+    # Called once, after a fatal error in the group.
+    failed: Callable[[BaseException], None]
+    tracer: Tracer = NO_TRACER
+
+
+class Service(Protocol):
+    """The group's interface to `ReplicatedLog`, which serves the clients."""
+
+    # Commands that wait to be proposed or applied.
+    proposals: Proposals
+
+    def applied(self) -> None:
+        """Called after a step has applied entries."""
+
+    def leadership_changed(self) -> None:
+        """Called when the leader, the term, or this node's readiness as leader has changed."""
+
+    def ticked(self) -> None:
+        """Called once per heartbeat interval, whether the group is busy or idle."""
+
+    async def carry_out(self, topic: str, command: bytes) -> int:
+        """As leader, run a command that a follower has delegated (delegation.py).  Return the new topic id or producer id, or 0."""
+
+
+class Group:
+    """Drives this node's voter in one Raft group."""
+
+    def __init__(
+        self,
+        *,
+        node_id: str,
+        directory_id: str,
+        configuration: Configuration,
+        journal: Journal,
+        state_machine: StateMachine,
+        image: CheckpointImage | None,
+        checkpoint_path: str,
+        ports: GroupPorts,
+        settings: RaftGroupSettings,
+        rules: Callable[[Callable[[str, Message], None], int], Rules] = complete_rules,
+    ) -> None:
+        """`state_machine` must be restored from `image`, and `journal` must match it (cluster/replica/checkpoints.py).
+
+        configuration: the base configuration; `image` and `journal` may hold newer ones.
+        rules: builds the rules around pysyncobj; only tests pass an incomplete set.
+        """
+        self.journal = journal
+        self.state_machine = state_machine
+        self._ports = ports
+        self._settings = settings
+        self._loop = asyncio.get_running_loop()
+        # A step serves all requests, so it must not inherit the context variables of the request that triggered it.
+        self._context = copy_context()
+        # None before `start`, and after the service has detached.
+        self.service: Service | None = None
+        # Generates the ids of Kafka producers and of Kafka group members.
+        self.random = ports.random
+        self.traces = EntryTraces(ports.tracer)
+        self.space = Space(ports.reserve, state_machine.partitions())
+        self._rules = rules(self._transmit, settings.raft.in_flight_size_max)
+        configuration = configuration if image is None else image.configuration
+        self.raft = self._make_raft(node_id, directory_id, configuration, _restore_point(image))
+        ports.leader_clock.attach(self.raft, state_machine, self._transmit)
+        self.reads = ReadIndex(self.raft, self._transmit)
+        self.delegation = Delegation(self.raft, self._transmit, self._carry_out)
+        transfer_timeout_s = settings.raft.election_timeout_max_s
+        self._transfer = LeadershipTransfer(self.raft, transfer_timeout_s, self.kick)
+        self.membership = self._make_membership()
+        self.level = ClusterLevel(state_machine, self.membership.lacking)
+        self.membership.level = lambda: self.level.reached
+        self.inbox = Inbox(4 * _window_size(settings.raft))
+        # The time at which the pending step was requested; None if no step is pending.
+        self._step_due_at: float | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due_at = 0.0
+        self.stalls = Stalls()
+        # The last message sent, and its encoding.
+        self._sent_last: Message | None = None
+        self._sent_parts: Sequence[bytes] = ()
+        # Set while a new commit index waits to be sent to the followers.
+        self._news_timer: asyncio.TimerHandle | None = None
+        # Whether the next step must check if a heartbeat or an election is due.
+        self._tick_due = True
+        self.journal_sync = self._sync_journal()
+        self._space_watch = self._watch_space()
+        self.checkpoints = self._make_checkpoints(image, checkpoint_path)
+        self._stopped = False
+        # Set when `stop` begins.  The group then ignores messages from peers.
+        self._draining = False
+        # The number of leader changes seen, including re-elections of the same node.
+        self.leader_change_count = 0
+        # (leader id, term, whether this node is a ready leader) as last announced.
+        self._announced: tuple[str | None, int, bool] = (None, 0, False)
+
+    def _sync_journal(self) -> JournalSync:
+        return JournalSync(
+            self.journal,
+            self._ports.journal_worker,
+            guarded=self._guarded,
+            promisable=self._synced,
+            finished=self._after_sync,
+            now=self._ports.clock.monotonic,
+        )
+
+    def _make_raft(
+        self,
+        node_id: str,
+        directory_id: str,
+        configuration: Configuration,
+        restore_point: RestorePoint | None,
+    ) -> Raft:
+        ports, settings = self._ports, self._settings.raft
+        return Raft(
+            node_id=node_id,
+            directory_id=directory_id,
+            configuration=configuration,
+            journal=self.journal,
+            restore_point=restore_point,
+            clock=ports.clock,
+            random=ports.random,
+            settings=settings,
+            rules=self._rules,
+            space=self.space,
+            apply=self._apply,
+            traces=self.traces,
+        )
+
+    def _watch_space(self) -> SpaceWatch:
+        return SpaceWatch(
+            space=self.space,
+            reserve=self._ports.reserve,
+            worker=self._ports.checkpoint_worker,
+            clock=self._ports.clock,
+            # Until the followers have replied, a leader does not know which of them have disk space.
+            is_leader=lambda: self.raft.is_in_touch,
+            hand_over=self._hand_over_for_space,
+            changed=self.kick,
+            guarded=self._guarded,
+        )
+
+    def _make_membership(self) -> MembershipChanges:
+        settings = self._settings.raft
+        membership = MembershipChanges(
+            self.raft,
+            self._rules,
+            self.space,
+            self._ports.leader_clock,
+            settings.election_timeout_max_s,
+        )
+        membership.is_held_up = lambda: self._transfer.under_way is not None
+        membership.hand_over = self._hand_over
+        return membership
+
+    def _make_checkpoints(self, image: CheckpointImage | None, path: str) -> Checkpoints:
+        ports, settings = self._ports, self._settings
+        return Checkpoints(
+            raft=self.raft,
+            state_machine=self.state_machine,
+            space=self.space,
+            index=image.raft_index if image is not None else 1,
+            interval_s=settings.checkpoint_interval_s,
+            journal_size=settings.checkpoint_journal_size,
+            journal_size_max=settings.journal_size_max,
+            ports=CheckpointPorts(
+                disk=ports.disk,
+                path=path,
+                clock=ports.clock,
+                worker=ports.checkpoint_worker,
+                journal_worker=ports.journal_worker,
+                flush_journal=self.journal_sync.flush,
+                guarded=self._guarded,
+            ),
+        )
+
+    # --- Lifecycle -----------------------------------------------------------------------------
+
+    def start(self, service: Service) -> None:
+        """Start the loop, and report its events to `service`."""
+        self.service = service
+        self._timer_due_at = self._ports.clock.monotonic()
+        self._on_timer()
+
+    async def stop(self, *, with_checkpoint: bool = True) -> None:
+        """Make everything durable, write a last checkpoint, and stop the loop.
+
+        with_checkpoint: if False, start no new checkpoint, but still wait for the one in progress.
+        """
+        if self._stopped:
+            return
+        # The journal would never drain if the group kept accepting entries from peers.
+        self._draining = True
+        self.inbox.clear()
+        await self.journal_sync.drain()
+        if not self._stopped:
+            await self.checkpoints.write_last(another=with_checkpoint)
+        self.abandon()
+
+    def abandon(self) -> None:
+        """Stop at once, as a crash would, without another write."""
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._news_timer is not None:
+            self._news_timer.cancel()
+        self.journal_sync.close()
+        self.checkpoints.close()
+        self.reads.close()
+        self.delegation.close()
+        self._transfer.close()
+        self.membership.give_up()
+
+    @property
+    def tick_interval_s(self) -> float:
+        """The time between two calls of `Service.ticked`."""
+        return self._settings.raft.heartbeat_interval_s
+
+    @property
+    def entry_size_max(self) -> int:
+        """The largest entry that may be proposed, in bytes."""
+        return self._settings.raft.entry_size_max
+
+    def transfer_leadership(
+        self, target: str | None = None, *, avoid: Collection[str] = ()
+    ) -> asyncio.Future[str]:
+        """Transfer leadership to `target`.  If it is None, choose the most up-to-date connected voter that is not in `avoid`.
+
+        Proposals wait meanwhile.  Once another node leads, they are refused with nothing written.  The future returns the id of the new
+        leader.  Both the call and the future can raise LeadershipNotTransferred; after a timeout this node remains the leader.
+        """
+        transferred = self._transfer.begin(target, avoid)
+        self.kick()
+        return transferred
+
+    def remove_member(self, node_id: str, *, force: bool) -> asyncio.Future[None]:
+        """Remove another member.  The future resolves when the removal is committed, or raises OutcomeUnknown.
+
+        Raises as `MembershipChanges.remove` does.
+        """
+        removed = self.membership.removed(node_id, force=force)
+        self.kick()
+        return removed
+
+    def set_target(self, target: int) -> asyncio.Future[None]:
+        """Set the target number of voters, as `MembershipChanges.targeted` does."""
+        targeted = self.membership.targeted(target)
+        self.kick()
+        return targeted
+
+    def _hand_over(self, avoid: Collection[str] = ()) -> None:
+        transferred = self.transfer_leadership(avoid=avoid)
+        # Discard the result: later ticks see which node leads.
+        transferred.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+    def _hand_over_for_space(self) -> None:
+        if not self.raft.voters:
+            return
+        try:
+            self._hand_over(self.raft.voters - self.raft.followers.with_space)
+        except LeadershipNotTransferred as error:
+            logger.warning(
+                "no other node can lead while this one's disk is full: free space here, or start a node that has some problem=%s",
+                error,
+            )
+
+    # --- Events --------------------------------------------------------------------------------
+
+    def peer_connected(
+        self, node_id: str, directory_id: str, level: int, reports_clock: bool = False
+    ) -> None:
+        """Handle a new connection to a node that supports cluster levels up to `level`."""
+        if not self._stopped:
+            if reports_clock:
+                # The report must precede this node's vote.
+                self._ports.leader_clock.peer_connected(node_id)
+            self._guarded(lambda: self.raft.peer_connected(node_id, directory_id, level))
+            self.kick()
+
+    def peer_disconnected(self, node_id: str) -> None:
+        if not self._stopped:
+            self.inbox.drop(node_id)
+            self._ports.leader_clock.peer_disconnected(node_id)
+            self._guarded(lambda: self.raft.peer_disconnected(node_id))
+            self.kick()
+
+    def frame_received(self, node_id: str, payload: bytes) -> None:
+        """Handle one consensus message from a peer, or queue it for the next step."""
+        if self._stopped or self._draining:
+            return
+        raft = self.raft
+        try:
+            message = messages.decode(payload, node_id)
+            if message.sender_term > raft.term:
+                messages.check_term(message, raft.term, node_id)
+            if self.inbox.waiting or not self._may_take(message):
+                self.inbox.put(node_id, message, len(payload))
+                self.kick()
+                return
+        except PeerRefused as error:
+            self._ports.refuse(node_id, error)
+            return
+        try:
+            raft.receive(node_id, message)
+            if self.journal.queue:
+                self.journal_sync.start()
+        except BaseException as error:
+            self._fail(error)
+            return
+        if raft.has_work:
+            if raft.is_leader:
+                self._step_now()
+            else:
+                self.kick()
+        elif raft.leader != self._announced[0] or self._transfer.under_way is not None:
+            self.kick()
+
+    def _may_take(self, message: Message) -> bool:
+        """Tell whether a message can be handled before the next step.  Only the most common kinds can: AppendEntries and AppendReply."""
+        kind = type(message)
+        return kind is AppendReply or (kind is AppendEntries and not self.raft.must_wait)
+
+    def kick(self) -> None:
+        """Schedule a step.  All calls until it runs share that step."""
+        if self._step_due_at is None and not self._stopped:
+            self._step_due_at = self._ports.clock.monotonic()
+            self._loop.call_soon(self._step, context=self._context)
+
+    def _step_now(self) -> None:
+        """Run a step immediately, because scheduling it would delay an acknowledgement."""
+        self._step_due_at = self._step_due_at or self._ports.clock.monotonic()
+        self._step()
+
+    # --- The loop ------------------------------------------------------------------------------
+
+    def _step(self) -> None:
+        """Receive, propose, tick, send, write, and notify the waiters."""
+        due_at, self._step_due_at = self._step_due_at, None
+        if self._stopped or due_at is None:
+            # If `due_at` is None, `_step_now` has already run this step, for example at the end of an fsync.
+            return
+        began_at = self._ports.clock.monotonic()
+        if began_at - due_at >= self.stalls.shortest_s:
+            self.stalls.was_due(due_at, began_at)
+        raft, service = self.raft, self.service
+        try:
+            if self.inbox.waiting:
+                self._receive()
+                # Start writing the leader's new entries now, in parallel with applying the committed ones.
+                self.journal_sync.start()
+            may_propose = raft.is_leader and self._transfer.under_way is None
+            if may_propose and service is not None and service.proposals.waiting:
+                for payload, done in service.proposals.take_entries():
+                    raft.propose(payload, done)
+            applied_before = raft.last_applied
+            if self._tick_due or raft.has_work:
+                is_due, self._tick_due = self._tick_due, False
+                raft.tick(is_due=is_due)
+            # Send entries to the peers before this node starts its own write.
+            self._ports.flush()
+            self.journal_sync.start()
+            if raft.last_applied != applied_before and service is not None:
+                service.applied()
+            # Scheduled separately, so that the callers that this step has answered run first.
+            self._loop.call_soon(self._tell)
+            if self.inbox.waiting or raft.has_work:
+                self.kick()
+        except BaseException as error:
+            self._fail(error)
+        self.stalls.stepped(began_at, self._ports.clock.monotonic())
+
+    def _receive(self) -> None:
+        """Handle messages from the inbox, up to the limits of one step."""
+        size_left = self.inbox.size - INBOX_SIZE_PER_STEP
+        for _ in range(min(len(self.inbox.waiting), INBOX_PER_STEP)):
+            if self.raft.must_wait or self.inbox.size <= size_left:
+                return
+            sender, message = self.inbox.take()
+            if isinstance(message, RAFT_MESSAGES):
+                self.raft.receive(sender, message)
+            elif isinstance(message, DELEGATION_MESSAGES):
+                self.delegation.receive(sender, message)
+            elif isinstance(message, ClockReport):
+                self._ports.leader_clock.receive(sender, message)
+            else:
+                self.reads.receive(sender, message)
+
+    def _tell(self) -> None:
+        """Announce changes of leader, members and commit index, and advance pending transfers, reads and delegated commands."""
+        if self._stopped:
+            return
+        try:
+            if self._news_timer is None and self.raft.has_news:
+                self._news_timer = self._loop.call_later(COMMIT_NEWS_DELAY_S, self._tell_news)
+            if self._transfer.under_way is not None:
+                self._transfer.progressed()
+            self._announce()
+            if self.raft.configuration is not self.membership.announced:
+                self.membership.announce()
+            self.reads.progressed()
+            if self.delegation.asked:
+                self.delegation.progressed()
+        except BaseException as error:
+            self._fail(error)
+
+    def _tell_news(self) -> None:
+        self._news_timer = None
+        if not self._stopped:
+            self._guarded(self.raft.announce_commit)
+
+    def _announce(self) -> None:
+        """Notify the service if the leader, the term or this node's readiness as leader has changed."""
+        state = (self.raft.leader_id, self.raft.term, self.raft.is_ready_leader)
+        if state == self._announced:
+            return
+        if self._transfer.under_way is not None and state[0] is None:
+            # Wait until the new leader is known, so that the refusals of waiting proposals can name it.
+            return
+        self.leader_change_count += state[0] is not None and state[:2] != self._announced[:2]
+        self._announced = state
+        if self.service is not None:
+            self.service.leadership_changed()
+
+    def _on_timer(self) -> None:
+        """Run the periodic work, and schedule a step."""
+        if self._stopped:
+            return
+        now = self._ports.clock.monotonic()
+        interval_s = self._settings.raft.heartbeat_interval_s
+        self.stalls.was_due(self._timer_due_at, now)
+        self._timer_due_at = now + interval_s
+        self._timer = self._loop.call_later(interval_s, self._on_timer)
+        self._tick_due = True
+        self._guarded(self._look_after)
+        self.kick()
+
+    def _look_after(self) -> None:
+        self._ports.leader_clock.tick()
+        self.checkpoints.compact()
+        self.checkpoints.write_if_due()
+        if self.service is not None:
+            self.service.ticked()
+        self.membership.step()
+        self._space_watch.look()
+        self.reads.ask_again()
+
+    def _guarded(self, action: Callable[[], object]) -> None:
+        """Run an action outside a step, and stop the node if it raises."""
+        began_at = self._ports.clock.monotonic()
+        try:
+            action()
+        except BaseException as error:
+            self._fail(error)
+        self.stalls.stepped(began_at, self._ports.clock.monotonic())
+
+    def _fail(self, error: BaseException) -> None:
+        if not self._stopped:
+            self.abandon()
+            self._ports.failed(error)
+
+    # --- Callbacks for the group's components --------------------------------------------------
+
+    def _transmit(self, node_id: str, message: Message) -> None:
+        if not self._stopped:
+            if message is not self._sent_last:
+                # Cache the encoding: the next peer often gets the same message.
+                self._sent_last, self._sent_parts = message, messages.encode_in_parts(message)
+            self._ports.send(node_id, Channel.RAFT, GROUP, *self._sent_parts)
+            if self.traces.is_following and isinstance(message, AppendReply):
+                self.traces.replied(node_id, message)
+
+    def _apply(self, raft_index: int, term: int, payload: bytes) -> Any:
+        return self.state_machine.apply_payload(raft_index, term, payload)
+
+    async def _carry_out(self, topic: str, command: bytes) -> int:
+        if self.service is None:
+            raise no_leader("the leader is starting")
+        return await self.service.carry_out(topic, command)
+
+    def _synced(self) -> None:
+        """Send the messages that waited for the journal write that has just finished."""
+        self.raft.synced()
+        self._ports.flush()
+
+    def _after_sync(self) -> None:
+        if self.raft.has_work:
+            self._step_now()
+        elif self.inbox.waiting:
+            self.kick()
+
+    @property
+    def configuration(self) -> Configuration:
+        """Return the newest configuration in the journal, committed or not."""
+        return self.raft.configuration
+
+    @property
+    def has_joined(self) -> bool:
+        """Tell whether this node has applied the entry that made it a member."""
+        raft, own = self.raft, self.raft.replicas
+        applied = raft.configurations.at(raft.last_applied)
+        return applied.directory_of(own.node_id) == own.directory_id
+
+
+def _window_size(settings: RaftSettings) -> int:
+    """Return the bytes of one replication window, plus the entry that the leader resends after a rewind."""
+    return settings.in_flight_size_max + settings.entry_size_max
+
+
+def _restore_point(image: CheckpointImage | None) -> RestorePoint | None:
+    if image is None or image.raft_index < 2:
+        return None
+    return RestorePoint(image.previous, image.last)
+
+
+# --- Inbox ----------------------------------------------------------------------------------------
+#
+# Messages from peers wait here for the next step, in order of arrival.
+#
+# A peer that follows the protocol never comes near the limits: a leader sends entries only within its window, and all other messages are
+# small replies.  So the node disconnects a peer that overflows the inbox, and drops its messages.
+
+
+COUNT_MAX = 100_000
+
+
+class Inbox:
+    """A bounded queue of messages that were received but not yet handled."""
+
+    def __init__(self, size_max: int) -> None:
+        """size_max: bytes of messages that may wait, all peers together."""
+        self.size_max = size_max
+        # (sender, size, message), oldest first.
+        self.waiting: deque[tuple[str, int, Message]] = deque()
+        # Total bytes of the waiting messages.
+        self.size = 0
+
+    def __len__(self) -> int:
+        return len(self.waiting)
+
+    def put(self, sender: str, message: Message, size: int) -> None:
+        """Queue a message of `size` bytes.  Raises PeerRefused if the inbox is full: disconnect the sender."""
+        if len(self.waiting) >= COUNT_MAX or (self.size and self.size + size > self.size_max):
+            raise PeerRefused(peer=sender, problem="it floods this node")
+        self.waiting.append((sender, size, message))
+        self.size += size
+
+    def take(self) -> tuple[str, Message]:
+        """Return the oldest message and its sender."""
+        sender, size, message = self.waiting.popleft()
+        self.size -= size
+        return sender, message
+
+    def drop(self, sender: str) -> None:
+        """Drop the messages of a peer that has disconnected."""
+        self.waiting = deque(each for each in self.waiting if each[0] != sender)
+        self.size = sum(size for _, size, _ in self.waiting)
+
+    def clear(self) -> None:
+        """Drop all messages."""
+        self.waiting.clear()
+        self.size = 0

@@ -1,0 +1,800 @@
+"""The only entry point to a replicated group: append through Raft, read committed records, and wait for new ones.
+
+Appends wait for the next step of the group, and share an entry with the other waiting commands (`Proposals`).  A future resolves when this
+node applies its command, which is after a majority has it on disk.  If the node loses leadership, proposed commands fail with
+OutcomeUnknown.  Appends and reads are never forwarded to another node.
+
+Any node serves the records that it has at once, because logs hold only committed records.  It reports a record as missing only after a read
+index has confirmed that.  So a read is linearizable unless the caller asks for LOCAL.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, TypeVar
+
+from distlog.base.runtime import Clock, Worker
+from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
+from distlog.cluster.raft.read_index import no_leader
+from distlog.cluster.replica.access import ReplicatedPolicy, ReplicatedUsers
+from distlog.cluster.replica.group_coordinator import GroupCoordinator
+from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
+from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.retention import Trimmer
+from distlog.cluster.replica.status import (
+    ClusterNodes,
+    Consistency,
+    KnownNode,
+    LogExtent,
+    NodeReport,
+    OffsetAtTime,
+    Standing,
+    TopicDescription,
+    describe,
+    describe_node,
+    described_pages,
+    standing_of,
+)
+from distlog.cluster.replica.tails import Tails
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NotLeader,
+    OffsetOutOfRange,
+    Overloaded,
+    ShuttingDown,
+    TopicNotFound,
+)
+from distlog.records.block import Block
+from distlog.records.partitions import SEPARATOR
+from distlog.state.commands import (
+    AddPartitions,
+    Append,
+    ChangePolicy,
+    Command,
+    ConfigureTopic,
+    CreateTopic,
+    DeleteTopic,
+    OpenProducer,
+    ProducerStamp,
+    SetTopicSettings,
+    TrimTopic,
+    decode_entry,
+    encode_entry,
+)
+from distlog.state.configuration import Addresses
+from distlog.state.kafka_producers import new_producer_id
+from distlog.state.machine import DEFAULT_TOPIC, StateMachine
+from distlog.state.results import (
+    AppendResult,
+    PartitionsAdded,
+    ProducerOpened,
+    TopicConfigured,
+    TopicCreated,
+    TopicTrimmed,
+)
+from distlog.state.settings import (
+    NO_SETTINGS,
+    SettingsChange,
+    TopicConfiguration,
+    TopicSettings,
+)
+from distlog.state.topics import Topic
+from distlog.storage.journal.durability import Durability
+from distlog.storage.log import StoredBatch
+from distlog.storage.retention import KEEP_ALL, Retention
+from distlog.storage.segment_files import SegmentLimits
+
+Answer = TypeVar("Answer")
+# A stopping node has exited or restarted after about this long.  Other nodes can answer at once.
+STOP_RETRY_DELAY_S = 1.0
+
+
+class ReplicatedLog:
+    """Topics of one group, on one node."""
+
+    def __init__(
+        self,
+        *,
+        node_id: str,
+        clock: Clock,
+        read_worker: Worker,
+        settings: ReplicatedLogSettings,
+        addresses_of: Callable[[str], Addresses],
+        waiting_for: Callable[[], Sequence[str]],
+        durability: Durability,
+    ) -> None:
+        """Create a detached log, which refuses requests with NoLeader until `attach`.
+
+        addresses_of(node_id): returns the addresses that the node has announced so far.
+        waiting_for(): returns the nodes that the cluster waits for before it can form.
+        """
+        self._node_id = node_id
+        self._waiting_for = waiting_for
+        # None until the cluster is formed.
+        self._attached: Group | None = None
+        # The reason why `_attached` is None although the cluster has formed.
+        self._detached_because = ""
+        self.clock = LeaderClock(clock)
+        self._read_worker = read_worker
+        self._settings = settings
+        self._durability = durability.value
+        self._addresses_of = addresses_of
+        self.tails = Tails(settings.waiting_reads_max)
+        self._refused_batches = RefusedBatches()
+        # Read counters since the node started.
+        self.served = ServedReads()
+        self._role_callbacks: list[Callable[[], None]] = []
+        self._closing = False
+        # Dials a node at its peer address.  Raises InvalidRequest if the address is invalid.
+        self.invite: Callable[[str, str], None] = lambda _node_id, _peer_address: None
+        # Returns the HOST:PORT that a node has announced for Kafka clients; "" if it has none, or is not connected.
+        self.kafka_address_of: Callable[[str], str] = lambda _node_id: ""
+        # Removes this node from the cluster permanently, and then stops it (node/membership/leaving.py).
+        self.leave: Callable[[], Awaitable[None]] = self.confirm
+        # Returns the `NodeReport` fields about this node's files: `copy` and `scrub`.
+        self.files_status: Callable[[], dict[str, Any]] = dict
+        self.policy = ReplicatedPolicy(self._settled, self.confirm, self._delegate)
+        self.users = ReplicatedUsers(self._settled, self.confirm)
+        self.groups = GroupCoordinator(
+            clock=self.clock,
+            propose=self._propose,
+            settled=self._settled,
+            confirmed_refusal=self.confirmed_refusal,
+            leading_term=self._leading_term,
+            learn=self.confirm,
+        )
+        # A progress message while this node opens its files; otherwise "".
+        self.opening = ""
+
+    def attach(self, group: Group) -> None:
+        """Serve `group`, which has not started yet.  Call it when the cluster has formed, or this node has replaced its state machine."""
+        self._attached, self._detached_because = group, ""
+        size_max = self._settings.proposals_size_max
+        self.proposals = Proposals(
+            group.state_machine,
+            self.clock,
+            group.space,
+            size_max,
+            group.kick,
+            group.level,
+            group.traces,
+            group.entry_size_max,
+        )
+        self._trimmer = Trimmer(
+            state_machine=group.state_machine,
+            clock=self.clock,
+            worker=self._read_worker,
+            is_leader=lambda: self.is_leader,
+            propose=self._propose,
+            interval_s=self._settings.retention_interval_s,
+        )
+        self.tails.wake_all(self._high_watermark)
+        self.policy.attach(group.state_machine, has_joined=group.has_joined)
+        self.users.attach(group.state_machine)
+        self.groups.attach(group.state_machine, group.random, group.tick_interval_s)
+
+    def detach(self, why: str) -> None:
+        """Refuse everything with NoLeader, and say why, until the next `attach`."""
+        self.proposals.abandon(why, self._refusal)
+        self.groups.abandon(no_leader(why))
+        # The group must not call back while it stops.
+        self._group.service = None
+        self._attached, self._detached_because = None, why
+
+    @property
+    def _group(self) -> Group:
+        if self._attached is None:
+            missing = ", ".join(self._waiting_for()) or "its configuration"
+            why = self._detached_because or self.opening
+            raise no_leader(why or f"the cluster is not formed yet: waiting for {missing}")
+        return self._attached
+
+    @property
+    def _state(self) -> StateMachine:
+        return self._group.state_machine
+
+    # --- Writes --------------------------------------------------------------------------------
+
+    def propose_append(
+        self,
+        log: str,
+        block: Block,
+        producer: ProducerStamp | None = None,
+        expected_offset: int | None = None,
+    ) -> asyncio.Future[AppendResult]:
+        """Propose to append a block.  Blocks appear in the log in the order of the calls.
+
+        expected_offset: the offset that the first record must get; otherwise the future or this call raises OffsetMismatch.
+
+        Returns a future of the result.  If it raises OutcomeUnknown, the records may exist; after any other error they do not.  The call
+        itself raises, with nothing written: NotLeader, NoLeader, ShuttingDown, Overloaded, StorageFull, TopicNotFound, OutOfSequence,
+        ProducerUnknown, ProducerFenced, InvalidRequest, RecordTooLarge.  Pass these errors to `confirmed_refusal` before reporting them to
+        a client.
+        """
+        future: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
+        self.propose_append_for(future, log, block, producer, expected_offset)
+        return future
+
+    def propose_append_for(
+        self,
+        waiter: Waiter,
+        log: str,
+        block: Block,
+        producer: ProducerStamp | None = None,
+        expected_offset: int | None = None,
+    ) -> None:
+        """Like `propose_append`, but give the result or the error to `waiter`.
+
+        If `waiter` is a function, it runs in the step that applies the entry, which is earlier than a future's callback.
+        """
+        try:
+            group = self._attached
+            if group is None or self._closing or not group.raft.is_ready_leader:
+                raise self._refusal()
+            # "" and partitions without a topic name refer to the default topic.
+            topic = group.state_machine.topic_by_name(log) or self._topic(log)
+            command = Append(topic.topic_id, block, producer, expected_offset)
+            is_long = group.journal.size >= self._settings.journal_size_max
+            if is_long and not self.proposals.repeats(command):
+                self._check_journal(group)
+            self.proposals.add(command, waiter)
+        except DistlogError as error:
+            if producer is None or not producer.is_kafka:
+                raise
+            raise self._refused_batches.answer(producer, log, error) from None
+        if producer is not None and producer.is_kafka:
+            self._refused_batches.accepted(producer, log)
+
+    def wall_ms(self) -> int:
+        """Return the time to stamp records with, in milliseconds since the Unix epoch."""
+        return self.clock.wall_ms()
+
+    def latest_ms(self) -> int:
+        """Return the time to check producers' timestamps against.  It is later than `wall_ms` after a jump of the clock."""
+        return self.clock.latest_ms()
+
+    async def open_producer(self, producer_id: int = 0, *, kafka: bool = False) -> ProducerOpened:
+        """Open a new producer, or begin a new epoch of a known one.  Raises as `propose_append` and its future do.
+
+        kafka: open a Kafka producer, which is always a new one.
+        """
+        assert not (kafka and producer_id), "Kafka's clients raise the epoch by themselves"
+
+        def command() -> OpenProducer:
+            new_id = new_producer_id(self._group.random) if kafka else producer_id
+            return OpenProducer(new_id, is_kafka=kafka)
+
+        opened: ProducerOpened = await self._settled(command)
+        return opened
+
+    async def create_topic(
+        self,
+        name: str,
+        limits: SegmentLimits,
+        retention: Retention = KEEP_ALL,
+        partition_count: int = 1,
+        settings: TopicSettings = NO_SETTINGS,
+    ) -> TopicCreated:
+        """Create a topic.  Raises TopicExists, InvalidRequest, and as `propose_append` and its future do."""
+        created: TopicCreated = await self._settled(
+            lambda: CreateTopic(name, limits, retention, partition_count, settings)
+        )
+        return created
+
+    async def add_partitions(self, name: str, partition_count: int) -> PartitionsAdded:
+        """Add partitions until the topic has `partition_count`.  Raises TopicNotFound, and as `create_topic` does."""
+        added: PartitionsAdded = await self._settled(
+            lambda: AddPartitions(self._topic(name).topic_id, partition_count)
+        )
+        return added
+
+    async def configure_topic(
+        self, name: str, *, retention_size: int | None, retention_age_ms: int | None
+    ) -> TopicConfigured:
+        """Change a topic's retention limits; None leaves a limit unchanged.  Raises TopicNotFound, and as `create_topic` does."""
+        configured: TopicConfigured = await self._settled(
+            lambda: ConfigureTopic(self._topic(name).topic_id, retention_size, retention_age_ms)
+        )
+        return configured
+
+    async def change_settings(self, name: str, change: SettingsChange) -> TopicConfigured:
+        """Change settings of a topic atomically.  Raises TopicNotFound, and as `create_topic` does."""
+        configured: TopicConfigured = await self._settled(
+            lambda: SetTopicSettings(self._topic(name).topic_id, change)
+        )
+        return configured
+
+    async def trim_topic(self, log: str, start_offset: int) -> TopicTrimmed:
+        """Drop the records below `start_offset`.  Raises OffsetOutOfRange, and as `propose_append` and its future do."""
+        trimmed: TopicTrimmed = await self._settled(
+            lambda: TrimTopic(self._topic(log).topic_id, start_offset)
+        )
+        return trimmed
+
+    async def delete_topic(self, name: str, topic_id: int = 0) -> None:
+        """Delete a topic and all its records.  If `topic_id` is given, delete the topic only if it has that id.
+
+        Raises TopicNotFound, and as `propose_append` and its future do.
+        """
+
+        def command() -> DeleteTopic:
+            topic = self._topic(name)
+            if topic_id not in (0, topic.topic_id):
+                raise TopicNotFound(topic=f"{topic.name} with id {topic_id}")
+            return DeleteTopic(topic.topic_id)
+
+        await self._settled(command)
+
+    async def create_topic_by_leader(self, name: str) -> None:
+        """Create a topic with unlimited retention through the leader, from any node.
+
+        Raises as `create_topic` does, and OutcomeUnknown if the leader changes.
+        """
+        await self._by_leader(name)
+
+    async def open_producer_by_leader(self) -> int:
+        """Open a Kafka producer through the leader, from any node, and return its id.  Its epoch is 0.
+
+        Raises as `open_producer` does, and OutcomeUnknown if the leader changes.
+        """
+        return await self._by_leader("")
+
+    async def change_settings_by_leader(self, name: str, change: SettingsChange) -> None:
+        """Change settings of a topic through the leader, from any node.
+
+        Raises as `change_settings` does, and OutcomeUnknown if the leader changes.
+        """
+        await self._delegate(SetTopicSettings(self._topic(name).topic_id, change))
+
+    async def _delegate(self, command: Command) -> None:
+        encoded = encode_entry([command], 0)
+        if len(encoded) > DELEGATED_SIZE_MAX:
+            problem = (
+                f"{len(encoded)} bytes exceed the limit of {DELEGATED_SIZE_MAX}: split the request"
+            )
+            raise InvalidRequest("command", problem)
+        await self._by_leader("", encoded)
+
+    async def _by_leader(self, topic: str, command: bytes = b"") -> int:
+        if self.is_leader:
+            return await self.carry_out(topic, command)
+        refusal = self._refusal()
+        if not isinstance(refusal, NotLeader):
+            raise refusal
+        if not self.kafka_address_of(refusal.leader_id):
+            # A leader without a Kafka port may run an older release that does not understand `Delegate`.
+            raise no_leader(f"the leader {refusal.leader_id} serves no Kafka clients")
+        return await self._group.delegation.ask(topic, command)
+
+    async def carry_out(self, topic: str, command: bytes = b"") -> int:
+        """As leader, run a `Delegate` request.  Return the new topic id or producer id, or 0."""
+        if command:
+            (wanted,) = decode_entry(command).commands
+            if not isinstance(wanted, SetTopicSettings | ChangePolicy):
+                problem = "only settings and the policy can be changed through a follower"
+                raise InvalidRequest("command", problem)
+            await self._settled(lambda: wanted)
+            return 0
+        if topic:
+            return (await self.create_topic(topic, SegmentLimits())).topic_id
+        return (await self.open_producer(kafka=True)).producer_id
+
+    async def _settled(self, command: Callable[[], Command]) -> Any:
+        """Propose a command and return its result.  An immediate refusal goes through `confirmed_refusal` before it is raised."""
+        self._require_leadership()
+        try:
+            proposed = self._propose(command())
+        except DistlogError as error:
+            raise await self.confirmed_refusal(error) from None
+        return await proposed
+
+    async def confirmed_refusal(self, refusal: DistlogError) -> DistlogError:
+        """Return the error to give a client whose write was refused immediately.  Call it in the same step as the refusal.
+
+        A leader that is cut off does not know which writes its successor has accepted.  So a refusal that depends on its topics or
+        producers stands only if a read index confirms that it still leads.  Otherwise this returns NoLeader or NotLeader.  The caller must
+        set a timeout.
+        """
+        if not isinstance(refusal, STALE_IF_DEPOSED):
+            return refusal
+        raft = self._group.raft
+        term = raft.term
+        try:
+            await self._group.reads.wait()
+        except DistlogError as error:
+            return error
+        return refusal if raft.is_ready_leader and raft.term == term else self._refusal()
+
+    def _require_leadership(self) -> None:
+        if self._closing or not self._group.raft.is_ready_leader:
+            raise self._refusal()
+
+    def _leading_term(self) -> int:
+        """Return the term in which this node leads.  Raises NotLeader, NoLeader or ShuttingDown if it accepts no writes."""
+        self._require_leadership()
+        return self._group.raft.term
+
+    def ticked(self) -> None:
+        """Run the periodic work of retention and consumer groups."""
+        self._trimmer.tick()
+        if self.is_leader:
+            self.groups.tick()
+
+    def _refusal(self) -> DistlogError:
+        """Return the error for a write while this node is stopping or is not a ready leader.  Nothing was written."""
+        if self._closing:
+            return ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
+        raft = self._group.raft
+        if raft.is_leader:
+            return no_leader("the new leader is not ready yet")
+        leader = raft.leader_id
+        address = self._addresses_of(leader).client if leader is not None else ""
+        if leader is None or not address:
+            return no_leader("an election is under way, or too few nodes are up")
+        return NotLeader(leader_id=leader, leader_address=address)
+
+    def _propose(self, command: Command) -> asyncio.Future[Any]:
+        self._check_journal(self._group)
+        return self.proposals.submit(command)
+
+    def _check_journal(self, group: Group) -> None:
+        journal, limit = group.journal, self._settings.journal_size_max
+        # A single entry may exceed the limit, so accept writes if the checkpoint covers the whole journal.
+        if journal.size >= limit and group.checkpoints.index < journal.last_index:
+            raise Overloaded("the journal, which waits for a checkpoint,", limit)
+
+    def applied(self) -> None:
+        """Answer the callers whose commands were applied, and wake the readers of the logs that have grown."""
+        self.proposals.answer()
+        changed = self._group.state_machine.take_changed()
+        if self.tails.waiting:
+            self.tails.wake(changed, self._high_watermark)
+
+    def leadership_changed(self) -> None:
+        """Fail pending proposals and group requests if this node no longer leads, and call the `on_role_change` callbacks."""
+        if not self._group.raft.is_leader:
+            cause = "leadership was lost before the append was committed"
+            self.proposals.abandon(cause, self._refusal)
+            self.groups.abandon(self._refusal())
+        for callback in self._role_callbacks:
+            callback()
+
+    # --- Reads ---------------------------------------------------------------------------------
+
+    def extent(self, log: str) -> LogExtent:
+        """Return the readable range of a log as this node has applied it.  Raises TopicNotFound."""
+        topic = self._topic(log)
+        return LogExtent(topic.log.start_offset, topic.log.next_offset, topic.topic_id)
+
+    async def epoch_end(self, log: str, leader_epoch: int) -> tuple[int, int]:
+        """Return the last term up to `leader_epoch` that the log has records of, and the offset where later terms begin.
+
+        Raises TopicNotFound, CorruptBatch.
+        """
+        search = self._topic(log).log.plan_term_search(leader_epoch)
+        return await self._run(search.run, search.blocking)
+
+    def record_size_max(self, log: str) -> int:
+        """Return the record size limit of a log's topic; 0 if the topic uses the node's limit, or does not exist."""
+        if self._attached is None:
+            return 0
+        topic = self._attached.state_machine.topic_by_name(log) or self._find(log)
+        return 0 if topic is None else topic.settings.record_size_max
+
+    def configuration(self, topic: str) -> TopicConfiguration:
+        """Return all settings of a topic, as this node has applied them.  Raises TopicNotFound."""
+        return self._topic(topic).configuration
+
+    def partition_count(self, topic: str) -> int:
+        """Return how many partitions a topic has, as this node has applied it.  Raises TopicNotFound."""
+        return self._topic(topic).partition_count
+
+    def partition_counts(self) -> dict[str, int]:
+        """Return how many partitions each topic has, as this node has applied it."""
+        return {topic.name: topic.partition_count for topic in self._state.topics()}
+
+    def topic(self, name: str) -> TopicDescription:
+        """Describe a topic as this node has applied it; "" means the default one.  Raises TopicNotFound."""
+        return describe(self._topic(name))
+
+    def topics(self) -> tuple[TopicDescription, ...]:
+        """Describe all topics as this node has applied them, sorted by name."""
+        return tuple(
+            describe(topic) for topic in sorted(self._state.topics(), key=lambda topic: topic.name)
+        )
+
+    async def confirmed_topic(self, name: str) -> TopicDescription:
+        """Describe a topic with everything that was acknowledged before the call.  Raises TopicNotFound, NoLeader."""
+        await self._group.reads.wait()
+        return self.topic(name)
+
+    def topic_pages(self, count: int) -> Iterator[tuple[TopicDescription, ...]]:
+        """Describe all topics as this node has applied them, sorted by name, in pages of about `count` partitions.
+
+        The caller should yield to the event loop between pages.  Raises NoLeader, before the first page, while this node has no state.
+        """
+        return described_pages(self._state, count)
+
+    async def confirm(self) -> None:
+        """Wait until this node has applied all writes acknowledged before the call.  Raises NoLeader."""
+        await self._group.reads.wait()
+
+    async def offset_for_time(
+        self,
+        log: str,
+        timestamp_ms: int,
+        *,
+        consistency: Consistency = Consistency.LINEARIZABLE,
+    ) -> OffsetAtTime:
+        """Find the first record whose timestamp is `timestamp_ms` or later.
+
+        Unless `consistency` is LOCAL, a read index confirms a result of "not found".  Raises TopicNotFound, CorruptBatch, and NoLeader if
+        no leader can confirm the read.  The caller must set a timeout.
+        """
+        if self._find(log) is not None:
+            # The first local match is the first on every node: a lagging log lacks only later records.
+            position = await self._search_time(log, timestamp_ms)
+            if position.found or consistency is Consistency.LOCAL:
+                return position
+        if consistency is Consistency.LINEARIZABLE:
+            await self._group.reads.wait()
+        return await self._search_time(log, timestamp_ms)
+
+    async def _search_time(self, log: str, timestamp_ms: int) -> OffsetAtTime:
+        search = self._topic(log).log.plan_time_search(timestamp_ms)
+        found = None
+        while found is None:
+            found = await self._run(search.step, search.blocking)
+        return OffsetAtTime(found.offset, found.timestamp_ms is not None, found.timestamp_ms)
+
+    async def latest_record(self, log: str) -> OffsetAtTime:
+        """Find the record with the highest timestamp among those that this node has applied.
+
+        Raises TopicNotFound, CorruptBatch.  The caller must set a timeout: the search may cover days of records with old timestamps.
+        """
+        search, found = self._topic(log).log.plan_latest_search(), None
+        while found is None:
+            found = await self._read_worker.submit(search.step)
+        return OffsetAtTime(found.offset, found.timestamp_ms is not None, found.timestamp_ms)
+
+    async def read(
+        self,
+        log: str,
+        offset: int,
+        *,
+        size_max: int,
+        consistency: Consistency = Consistency.LINEARIZABLE,
+    ) -> list[StoredBatch]:
+        """Return whole batches, starting with the one that holds `offset`: at least one, and about `size_max` bytes.
+
+        Unless `consistency` is LOCAL, a read index confirms that the topic or the offset does not exist yet.  Raises OffsetOutOfRange,
+        TopicNotFound, CorruptBatch, and NoLeader if no leader can confirm the read.  The caller must set a timeout.
+        """
+        found = self._find(log)
+        if consistency is Consistency.LINEARIZABLE and (
+            found is None or offset >= found.log.next_offset
+        ):
+            await self._group.reads.wait()
+            found = self._find(log)
+        if found is None:
+            raise TopicNotFound(topic=log or DEFAULT_TOPIC)
+        if offset < found.log.start_offset or offset >= found.log.next_offset:
+            raise OffsetOutOfRange(
+                offset=offset,
+                start_offset=found.log.start_offset,
+                high_watermark=found.log.next_offset,
+            )
+        plan = found.log.plan_read(offset, size_max)
+        batches = await self._run(plan.run, plan.blocking)
+        self.served.add(batches)
+        return batches
+
+    async def _run(self, run: Callable[[], Answer], blocking: bool) -> Answer:
+        return await self._read_worker.submit(run) if blocking else run()
+
+    async def wait_for(self, log: str, offset: int) -> None:
+        """Wait until the high watermark of the log exceeds `offset`.  Waiting uses no CPU.
+
+        Raises TopicNotFound, ShuttingDown if this node stops, and Overloaded if too many readers wait.
+        """
+        found = self._find(log)
+        if found is None:
+            await self._group.reads.wait()
+            found = self._topic(log)
+        if found.log.next_offset > offset:
+            return
+        if self._closing:
+            raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
+        try:
+            await self.tails.wait(found.topic_id, offset)
+        except TopicNotFound:
+            # `Tails` knows only the topic's id, so raise the error again with the name.
+            raise TopicNotFound(found.name) from None
+
+    async def wait_for_any(self, offsets: Mapping[str, int]) -> None:
+        """Wait until the high watermark of any of the logs exceeds its offset.
+
+        offsets: log name -> offset.  Raises as `wait_for` does, for any of the logs.
+        """
+        waiting = {}
+        for name, offset in offsets.items():
+            topic = self._topic(name)
+            if topic.log.next_offset > offset:
+                return
+            waiting[topic.topic_id] = offset
+        if self._closing:
+            raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
+        await self.tails.wait_for_any(waiting)
+
+    def _high_watermark(self, topic_id: int) -> int | None:
+        topic = self._state.topic_by_id(topic_id)
+        return None if topic is None else topic.log.next_offset
+
+    def _find(self, name: str) -> Topic | None:
+        state = self._group.state_machine
+        if name and name[0] != SEPARATOR:
+            return state.topic_by_name(name)
+        # Clients may omit the topic name for partitions of the default topic.
+        return state.topic_by_name(DEFAULT_TOPIC + name)
+
+    def _topic(self, name: str) -> Topic:
+        found = self._find(name)
+        if found is None:
+            raise TopicNotFound(topic=name or DEFAULT_TOPIC)
+        return found
+
+    # --- Leadership ----------------------------------------------------------------------------
+
+    async def transfer_leadership(self, target: str | None = None) -> str:
+        """Transfer leadership to `target`, or to the most up-to-date voter.  Return the id of the new leader.
+
+        If `target` is this node, it remains the leader.  Appends that arrive during a transfer wait, and are then refused with the new
+        leader's address.  Raises LeadershipNotTransferred, and NotLeader, NoLeader or ShuttingDown if this node does not lead.
+        """
+        self._require_leadership()
+        if target == self._node_id:
+            return target
+        return await self._group.transfer_leadership(target)
+
+    # --- Role and lifecycle --------------------------------------------------------------------
+
+    @property
+    def is_leader(self) -> bool:
+        """Tell whether this node takes writes."""
+        group = self._attached
+        return group is not None and group.raft.is_ready_leader and not self._closing
+
+    @property
+    def has_leader(self) -> bool:
+        """Tell whether this node is a ready leader, or has recently heard from the leader."""
+        return self._attached is not None and self._attached.raft.is_led
+
+    def nodes(self) -> ClusterNodes:
+        """Return the members and the leader as this node knows them.  Raises NoLeader while it has no state."""
+        raft, members = self._group.raft, self._group.configuration.members
+        leader = raft.leader_id or ""
+        reached = {self._node_id, *raft.replicas.reachable}
+        return ClusterNodes(
+            leader,
+            raft.term,
+            tuple(
+                KnownNode(each, each == leader, each in reached, self.kafka_address_of(each))
+                for each in members
+            ),
+        )
+
+    def status(self, *, with_topics: bool = True) -> NodeReport:
+        """Describe this node and its view of the other members, from local state only.
+
+        with_topics: include the topics.  That is slow if there are many; `topic_pages` returns them in pages.
+        """
+        topics = self.topics() if with_topics and self._attached is not None else ()
+        status = describe_node(
+            self._node_id,
+            self._attached,
+            self._addresses_of,
+            topics,
+            self._durability,
+            bool(self._detached_because),
+        )
+        return replace(status, **self.files_status())
+
+    def standing(self) -> Standing:
+        """Say whether this node serves its clients, and if not, why."""
+        return standing_of(
+            self._attached,
+            is_stopping=self._closing,
+            opening=self.opening,
+            detached_because=self._detached_because,
+            waiting_for=self._waiting_for(),
+            copy=self.files_status().get("copy"),
+        )
+
+    async def add_member(self, node_id: str, peer_address: str) -> None:
+        """Dial a node that waits to join.  It becomes a learner, and a voter once it has caught up.
+
+        Raises MemberExists, InvalidRequest, NotLeader, NoLeader, ShuttingDown.
+        """
+        self._require_leadership()
+        self._group.membership.check_new(node_id)
+        self.invite(node_id, peer_address)
+
+    async def remove_member(
+        self, node_id: str, *, force: bool = False, cluster_id: str = "", directory_id: str = ""
+    ) -> None:
+        """Remove a member.  If it is this node, transfer leadership instead, and redirect the caller to the new leader.
+
+        cluster_id, directory_id: identify the intended cluster and member; "" if the caller does not know them.
+        Raises NotLeader, NoLeader, ShuttingDown, LeadershipNotTransferred, and as `MembershipChanges.removed` and its future do.
+        """
+        self._require_leadership()
+        self._group.membership.check(node_id, cluster_id, directory_id)
+        if node_id == self._node_id and self._group.raft.voters:
+            await self._group.transfer_leadership(None)
+            raise self._refusal()
+        await self._group.remove_member(node_id, force=force)
+
+    async def set_target(self, voter_count: int) -> None:
+        """Set the target number of voters.  With 0, every node that joins becomes a voter.
+
+        Raises NotLeader, NoLeader, ShuttingDown, and as `MembershipChanges.targeted` and its future do.
+        """
+        self._require_leadership()
+        await self._group.set_target(voter_count)
+
+    def on_role_change(self, callback: Callable[[], None]) -> None:
+        """Register `callback` to run on the event loop whenever the leader, the term or this node's readiness changes."""
+        self._role_callbacks.append(callback)
+
+    def refuse_new(self) -> None:
+        """Refuse new writes and waits, and fail waiting readers and group requests.  Writes in flight continue."""
+        self._closing = True
+        self.tails.fail(ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S))
+        self.groups.abandon(ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S))
+        for callback in self._role_callbacks:
+            callback()
+
+    def close(self) -> None:
+        """Fail all pending writes.  Those that are already proposed get OutcomeUnknown."""
+        self.refuse_new()
+        if self._attached is not None:
+            cause = "this node stopped before the append was committed"
+            self.proposals.abandon(cause, self._refusal)
+
+
+# --- Settings -------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicatedLogSettings:
+    """The settings of a `ReplicatedLog`.  Sizes in bytes, times in seconds."""
+
+    proposals_size_max: int = 64 << 20
+    waiting_reads_max: int = 20_000
+    # The leader refuses proposals when the journal reaches this size.  Compaction prevents that, unless no checkpoint can be written.
+    journal_size_max: int = 256 << 20
+    # The interval between retention checks.
+    retention_interval_s: float = 10.0
+
+
+# --- Read counters --------------------------------------------------------------------------------
+#
+# These count the reads that a node serves to its clients.  Records and bytes are counted in whole batches, as they are read.
+
+
+class ServedReads:
+    """The reads, records and bytes served since the node started."""
+
+    def __init__(self) -> None:
+        self.read_count = self.record_count = self.size = 0
+
+    def add(self, batches: Sequence[StoredBatch]) -> None:
+        """Count one read and the batches that it returned."""
+        self.read_count += 1
+        for batch in batches:
+            self.record_count += batch.record_count
+            self.size += len(batch.frames)

@@ -1,0 +1,525 @@
+"""The status of a node and its topics: values that `ReplicatedLog` returns and the services send to clients.
+
+They are immutable snapshots, each taken in one step of the event loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple
+
+from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.stalls import NO_STALLS, StallReport
+from distlog.errors import DescriptorsExhausted
+from distlog.state.commands import FIRST_LEVEL, HIGHEST_LEVEL
+from distlog.state.configuration import Addresses
+from distlog.state.machine import StateMachine
+from distlog.state.settings import (
+    NO_SETTINGS,
+    SettingsChange,
+    Stated,
+    TopicConfiguration,
+    TopicSettings,
+)
+from distlog.state.topics import Topic
+from distlog.storage.journal.durability import Durability
+from distlog.storage.retention import KEEP_ALL, Retention
+from distlog.storage.segment_files import SegmentLimits
+
+# Includes re-exports of the types that callers need to create a topic and to read its description.
+__all__ = [
+    "KEEP_ALL",
+    "NO_SETTINGS",
+    "ClusterNodes",
+    "Consistency",
+    "CopyStatus",
+    "KnownNode",
+    "LogExtent",
+    "MemberStatus",
+    "NodeReport",
+    "OffsetAtTime",
+    "PartitionDescription",
+    "PlannedStep",
+    "Retention",
+    "ScrubStatus",
+    "SegmentLimits",
+    "SettingsChange",
+    "Standing",
+    "Stated",
+    "TopicConfiguration",
+    "TopicDescription",
+    "TopicSettings",
+]
+
+
+class Consistency(Enum):
+    """The check that a read makes before it reports that an offset does not exist."""
+
+    # Confirm with the leader that the offset does not exist.
+    LINEARIZABLE = auto()
+    # Use only this node's applied state; a follower may lag.
+    LOCAL = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """Whether a node serves its clients."""
+
+    # One of `STATES`.
+    state: str
+    # Whether the node can confirm a read, and accept or redirect a write.
+    is_ready: bool
+    # The reason why the node is not ready, or a restriction while it is ready; "" if there is none.
+    problem: str
+
+    @property
+    def text(self) -> str:
+        """Return the standing as one human-readable line."""
+        words = f"{'ready' if self.is_ready else 'not ready'}: {self.state}"
+        return f"{words}: {self.problem}" if self.problem else words
+
+
+# The states of a node.  It is ready only in the first two.
+STATES = (
+    "leading",
+    "following",
+    "starting",
+    "forming",
+    "recovering",
+    "copying",
+    "leaderless",
+    "removed",
+    "stopping",
+)
+
+
+class LogExtent(NamedTuple):
+    """The readable range of a log, [start_offset, high_watermark)."""
+
+    start_offset: int
+    high_watermark: int
+    # Distinguishes this log from a deleted or recreated log with the same name.
+    log_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionDescription:
+    """One log of a topic, and its readable range, [start_offset, high_watermark)."""
+
+    partition: int
+    # The id of the log: each partition has its own.
+    topic_id: int
+    start_offset: int
+    high_watermark: int
+    # The timestamp of the last record, in milliseconds since the Unix epoch; 0 while the partition is empty.
+    last_timestamp_ms: int
+    # Bytes in the store files, counting whole segments.
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class TopicDescription:
+    """A topic; its offsets and time are those of partition 0."""
+
+    topic_id: int
+    name: str
+    start_offset: int
+    high_watermark: int
+    # The timestamp of the last record, in milliseconds since the Unix epoch; 0 while the topic is empty.
+    last_timestamp_ms: int
+    # Bytes in the store files of all partitions, counting whole segments.
+    size: int
+    # The limits at which a segment is full.
+    limits: SegmentLimits
+    # The retention limits, which apply to each partition.
+    retention: Retention
+    # Partitions 1 and above, in order.
+    partitions: tuple[PartitionDescription, ...] = ()
+    settings: TopicSettings = NO_SETTINGS
+
+    @property
+    def partition_count(self) -> int:
+        return 1 + len(self.partitions)
+
+
+@dataclass(frozen=True, slots=True)
+class OffsetAtTime:
+    """The result of a search for a record by timestamp."""
+
+    # The offset of the record; the high watermark if none was found.
+    offset: int
+    found: bool
+    # The timestamp of the record; None if none was found.
+    timestamp_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CopyStatus:
+    """The progress of a node that copies another node's state."""
+
+    # The current source node and the index of its checkpoint; "" and 0 until a source is found.
+    source: str
+    raft_index: int
+    # The total bytes, and the bytes that this node already has.  Both grow when it switches to a newer checkpoint.
+    size: int
+    done_size: int
+    # Bytes that came over the network.
+    fetched_size: int
+    # The reason why the copy is waiting; "" while it makes progress.
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubStatus:
+    """The results of rereading and verifying this node's segments, since the node started."""
+
+    # The number of completed passes over all segments, and the total bytes checked.
+    pass_count: int = 0
+    checked_size: int = 0
+    fault_count: int = 0
+    repaired_count: int = 0
+    # Descriptions of the damage that is not repaired yet.
+    damaged: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class MemberStatus:
+    """One member of the cluster, as the reporting node sees it."""
+
+    node_id: str
+    # host:port for clients; "" until this node has learned it.
+    client_address: str
+    is_leader: bool
+    # Whether this node has a connection to it; True for itself.
+    connected: bool
+    # Last raft index that it has acknowledged, and how many entries it is behind: None unless this node is the leader.
+    match_index: int | None
+    lag: int | None
+    # Whether the member's disk is full.  A node knows this of itself, and the leader also of its followers.
+    is_storage_full: bool = False
+    # False for a learner, which receives all entries and becomes a voter once it has caught up.
+    is_voter: bool = True
+    # host:port where the other nodes reach it; "" while this node does not know it.
+    peer_address: str = ""
+    # The highest cluster level that the member supports; 0 while this node is not connected to it.
+    level_max: int = 0
+
+
+class KnownNode(NamedTuple):
+    """One member, with the fields that Kafka clients need."""
+
+    node_id: str
+    is_leader: bool
+    # Whether the answering node has a connection to it; True for itself.
+    connected: bool
+    # HOST:PORT for Kafka clients; "" if the member has none, or this node has not learned it.
+    kafka_address: str
+
+
+class ClusterNodes(NamedTuple):
+    """The members, sorted by node id, and their leader."""
+
+    # "" while no leader is known.
+    leader_id: str
+    term: int
+    members: tuple[KnownNode, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedStep:
+    """A membership change that the leader plans, or deliberately does not make."""
+
+    # "add learner", "promote", "locate", "remove", "hand over", "set target" or "keep".
+    change: str
+    node_id: str
+    why: str
+    # The condition that the change waits for; "" if it is next.
+    waits_for: str
+
+
+@dataclass(frozen=True, slots=True)
+class NodeReport:
+    """The status of one node, from its local state only."""
+
+    node_id: str
+    # "" until the cluster has formed.
+    cluster_id: str
+    # "leader", "follower", "candidate", "learner", "removed", "forming" or "copying".
+    role: str
+    term: int
+    # "" while no leader is known.
+    leader_id: str
+    leader_address: str
+    commit_index: int
+    applied_index: int
+    last_index: int
+    # Bytes of journal on disk.
+    journal_size: int
+    # 0 while the cluster forms, 1 before the first checkpoint.
+    checkpoint_index: int
+    # Sorted by node id; includes this node.
+    members: tuple[MemberStatus, ...]
+    # Sorted by name.
+    topics: tuple[TopicDescription, ...]
+    # This node takes no writes until there is space on its disk again.
+    is_storage_full: bool = False
+    # Stalls of the event loop since the node started.
+    stalls: StallReport = NO_STALLS
+    # "fsync" if the node syncs an entry before acknowledging it; "os" if it only writes it to the operating system.
+    durability: str = Durability.FSYNC.value
+    # None unless the node is copying another node's state.
+    copy: CopyStatus | None = None
+    scrub: ScrubStatus = ScrubStatus()
+    # The target number of voters.  With 0, every node that joins becomes a voter.
+    target: int = 0
+    # The planned membership changes, in order.  Empty unless this node is the leader.
+    planned: tuple[PlannedStep, ...] = ()
+    # The cluster level, which determines the features that members may use (cluster/replica/cluster_level.py).
+    level: int = FIRST_LEVEL
+    # Consumer groups, those without members included.
+    group_count: int = 0
+
+
+# --- Describing a node ----------------------------------------------------------------------------
+#
+# A node reports its own state, and its current view of the members.
+
+
+def describe_node(
+    node_id: str,
+    group: Group | None,
+    addresses_of: Callable[[str], Addresses],
+    topics: tuple[TopicDescription, ...],
+    durability: str,
+    is_between_states: bool,
+) -> NodeReport:
+    """Describe a node.  `group` is None until its cluster has formed, and while the node switches to a copied state."""
+    if group is None:
+        return NodeReport(
+            node_id=node_id,
+            cluster_id="",
+            role="copying" if is_between_states else "forming",
+            term=0,
+            leader_id="",
+            leader_address="",
+            commit_index=0,
+            applied_index=0,
+            last_index=0,
+            journal_size=0,
+            checkpoint_index=0,
+            members=(),
+            topics=(),
+            durability=durability,
+        )
+    raft = group.raft
+    leader = raft.leader_id or ""
+    return NodeReport(
+        node_id=node_id,
+        cluster_id=group.configuration.cluster_id,
+        role=_role(group),
+        term=raft.term,
+        leader_id=leader,
+        leader_address=addresses_of(leader).client if leader else "",
+        commit_index=raft.commit_index,
+        applied_index=raft.last_applied,
+        last_index=group.journal.last_index,
+        journal_size=group.journal.size,
+        checkpoint_index=group.checkpoints.index,
+        members=tuple(_member(each, group, addresses_of) for each in group.configuration.members),
+        topics=topics,
+        is_storage_full=group.space.is_full,
+        stalls=group.stalls.report(),
+        durability=durability,
+        target=group.configuration.target,
+        planned=tuple(
+            PlannedStep(each.change, each.node_id, each.why, each.waits_for)
+            for each in group.membership.planned()
+        ),
+        level=group.state_machine.level,
+        group_count=len(group.state_machine.groups),
+    )
+
+
+def _role(group: Group) -> str:
+    replicas, configuration = group.raft.replicas, group.configuration
+    known = configuration.directory_of(replicas.node_id)
+    if (replicas.node_id, replicas.directory_id) in configuration.removed:
+        return "removed"
+    is_voter = replicas.node_id in configuration.voters and known == replicas.directory_id
+    return group.raft.role if is_voter else "learner"
+
+
+def _member(node_id: str, group: Group, addresses_of: Callable[[str], Addresses]) -> MemberStatus:
+    raft, own = group.raft, node_id == group.raft.replicas.node_id
+    match_index = None
+    if raft.is_leader:
+        known = raft.followers.last_matched
+        match_index = group.journal.promisable_index if own else known.get(node_id, 0)
+    addresses = addresses_of(node_id)
+    return MemberStatus(
+        node_id=node_id,
+        client_address=addresses.client,
+        is_leader=node_id == raft.leader_id,
+        connected=own or node_id in raft.replicas.reachable,
+        match_index=match_index,
+        lag=None if match_index is None else group.journal.last_index - match_index,
+        is_storage_full=group.space.is_full if own else node_id in raft.followers.lacking_space,
+        is_voter=node_id in group.configuration.voters,
+        peer_address=addresses.peer,
+        level_max=HIGHEST_LEVEL if own else raft.replicas.levels.get(node_id, 0),
+    )
+
+
+# --- Readiness ------------------------------------------------------------------------------------
+#
+# A standing says whether a node serves its clients, and if not, why.  Health checks, probes and the node's status use it.
+#
+#     starting     not ready: it is opening its files
+#     forming      not ready: its cluster has not formed, or has not added it yet
+#     copying      not ready: it is copying the state of another node
+#     recovering   not ready: it has not yet applied the entries that were committed when it came back or became leader
+#     leaderless   not ready: it hears from no leader, or it leads and hears from no majority
+#     removed      not ready: it is no longer a member
+#     stopping     not ready: it has been told to stop
+#     leading, following   ready, even with a full disk, because it still serves reads
+#
+# A node is ready if it can confirm a read, and accept or redirect a write.
+
+
+MIB = 1 << 20
+
+
+def standing_of(
+    group: Group | None,
+    *,
+    is_stopping: bool,
+    opening: str,
+    detached_because: str,
+    waiting_for: Sequence[str],
+    copy: CopyStatus | None,
+) -> Standing:
+    """Return the current state and readiness of a node.
+
+    group: None while the node opens its files (`opening`), switches to a copied state (`detached_because`), or waits for other nodes to
+    form the cluster (`waiting_for`).
+    """
+    if is_stopping:
+        return _not_ready("stopping", "this node stops")
+    if group is None:
+        if detached_because:
+            return _not_ready("copying", detached_because)
+        if opening:
+            return _not_ready("starting", opening)
+        missing = ", ".join(waiting_for) or "its configuration"
+        return _not_ready("forming", f"the cluster is not formed yet: waiting for {missing}")
+    raft, replicas = group.raft, group.raft.replicas
+    if (replicas.node_id, replicas.directory_id) in group.configuration.removed:
+        return _not_ready("removed", "this node is no longer a member of its cluster")
+    if copy is not None:
+        return _not_ready("copying", _copying(copy))
+    if raft.is_leader and raft.last_applied < raft.commit_index and not raft.is_ready_leader:
+        return _not_ready("recovering", _applied(raft.last_applied, raft.commit_index))
+    if not raft.is_led:
+        return _not_ready("leaderless", _leaderless(group))
+    if not raft.has_caught_up:
+        return _not_ready("recovering", _applied(raft.last_applied, raft.catch_up_target))
+    return Standing("leading" if raft.is_leader else "following", True, _no_writes(group))
+
+
+def _not_ready(state: str, problem: str) -> Standing:
+    return Standing(state, False, problem)
+
+
+def _no_writes(group: Group) -> str:
+    if not group.space.is_full:
+        return ""
+    lacks_files = isinstance(group.space.refusal(), DescriptorsExhausted)
+    why = "no file can be opened, raise its limit" if lacks_files else "its disk is full"
+    return f"it takes no writes: {why}"
+
+
+def _applied(done: int, target: int) -> str:
+    return f"{done} of {target} entries are applied"
+
+
+def _copying(copy: CopyStatus) -> str:
+    share = f"{copy.done_size / MIB:.1f} of {copy.size / MIB:.1f} MiB"
+    source = f" from {copy.source}" if copy.source else ""
+    return f"{share} are copied{source}" + (
+        f", and it waits: {copy.problem}" if copy.problem else ""
+    )
+
+
+def _leaderless(group: Group) -> str:
+    """Explain why there is no leader, starting with whether this node reaches the majority that an election needs."""
+    raft = group.raft
+    voters = group.configuration.voters
+    own = raft.replicas.node_id
+    up = [each for each in voters if each == own or each in raft.replicas.connected]
+    away = ", ".join(sorted(set(voters) - set(up)))
+    needed = len(voters) // 2 + 1
+    if len(up) < needed:
+        return (
+            f"no majority: {len(up)} of {len(voters)} voters are reachable, {needed} are needed; start {away}, or fix the network. If they "
+            "are up, the log of this node says whether they refuse it"
+        )
+    if raft.is_leader:
+        return "it leads, and is not ready yet or does not hear a majority"
+    return "no leader is heard: an election is under way"
+
+
+# --- Describing topics ----------------------------------------------------------------------------
+#
+# A node describes its topics all at once or in pages.  Describing ten thousand at once would block the event loop for too long.
+
+
+def describe(topic: Topic) -> TopicDescription:
+    """Return the description of a topic, given its partition 0."""
+    log, others = topic.log, tuple([_describe_partition(each) for each in topic.others])
+    return TopicDescription(
+        topic_id=topic.topic_id,
+        name=topic.name,
+        start_offset=log.start_offset,
+        high_watermark=log.next_offset,
+        last_timestamp_ms=log.last_timestamp_ms,
+        size=log.size + sum([each.size for each in others]),
+        limits=topic.limits,
+        retention=topic.retention,
+        partitions=others,
+        settings=topic.settings,
+    )
+
+
+def _describe_partition(topic: Topic) -> PartitionDescription:
+    log = topic.log
+    return PartitionDescription(
+        partition=topic.partition,
+        topic_id=topic.topic_id,
+        start_offset=log.start_offset,
+        high_watermark=log.next_offset,
+        last_timestamp_ms=log.last_timestamp_ms,
+        size=log.size,
+    )
+
+
+def described_pages(state: StateMachine, count: int) -> Iterator[tuple[TopicDescription, ...]]:
+    """Yield all topics sorted by name, about `count` partitions per page.  Each page shows the state at the time it is requested.
+
+    Topics that are deleted or created during the iteration are left out.
+    """
+    page: list[Topic] = []
+    partition_count = 0
+    for topic in sorted(state.topics(), key=lambda topic: topic.name):
+        page.append(topic)
+        partition_count += topic.partition_count
+        if partition_count >= count:
+            yield _described(state, page)
+            page, partition_count = [], 0
+    if page:
+        yield _described(state, page)
+
+
+def _described(state: StateMachine, page: Sequence[Topic]) -> tuple[TopicDescription, ...]:
+    return tuple([describe(topic) for topic in page if state.topic_by_id(topic.topic_id) is topic])

@@ -1,0 +1,246 @@
+"""Catching up: a node that is too far behind copies a checkpoint and its segments from a peer, and switches to the copied state.
+
+    the leader tells the node to copy -> a peer with a checkpoint that is new enough -> a round (copying.py)
+        -> another round, of a newer checkpoint, if the last one fetched much -> `switch`
+
+After a short round the leader's journal still has the entries that follow the checkpoint.  If it has not, the leader tells the node to
+copy again.  Any connected peer can be the source, and followers come before the leader.  After a failure the next peer is tried.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import TypeVar
+
+from distlog.base.runtime import Clock
+from distlog.cluster.snapshot.background import Background
+from distlog.cluster.snapshot.messages import NotCopied, Reason
+from distlog.cluster.snapshot.transfer import Copied, Progress, Round, SegmentFetcher, Staging
+from distlog.errors import DescriptorsExhausted, DistlogError, StorageFull
+from distlog.storage.listing import SegmentListing
+from distlog.storage.log_mark import LogMark
+
+logger = logging.getLogger("distlog.catch_up.catch_up")
+
+# A round that fetched more bytes is followed by another one, if there is a newer checkpoint.
+LITTLE_SIZE = 32 << 20
+# Between two failed attempts.
+RETRY_DELAY_S = 0.5
+# The longest delay between two failed switches.
+SWITCH_DELAY_MAX_S = 30.0
+# A copy is given up if the leader has not asked for it for so long: the node has caught up without it.
+NEEDED_FOR_S = 30.0
+# Between two searches for leftovers.
+LEFTOVERS_INTERVAL_S = 60.0
+# How long a leader may take to tell where the log ends.
+CONFIRM_TIMEOUT_S = 10.0
+
+Result = TypeVar("Result")
+
+
+class CatchUp:
+    """The copies of one node, one at a time."""
+
+    def __init__(
+        self,
+        *,
+        staging: Staging,
+        applied_index: Callable[[], int],
+        own_mark: Callable[[int], LogMark | None],
+        switch: Callable[[Copied], Awaitable[bool]],
+        clock: Clock,
+        failed: Callable[[BaseException], None],
+    ) -> None:
+        """applied_index(), own_mark(topic_id): the progress of this node.  switch(copied): switch to the copied state; returns False if
+        this node does not need it any more, or lacks a part of it.  failed(error): called if this node cannot continue.
+        """
+        self._staging = staging
+        self._applied_index = applied_index
+        self._own_mark = own_mark
+        self._switch = switch
+        self._clock = clock
+        # The first entry that the leader has, and when it last said so.
+        self._first_index = 0
+        self._needed_at = 0.0
+        self._work = Background(failed, self._ended)
+        # Remembers a cancellation, which is lost if a group of tasks fails at the same moment.
+        self._is_closed = False
+        # Segments of this node's own logs that were checked during this copy.
+        self._checked: set[tuple[int, SegmentListing]] = set()
+        # A peer that has just begun to write a checkpoint that is new enough.  It is asked once more before the next peer.
+        self._waited_for = ""
+        # None if no copy is running.
+        self._progress: Progress | None = None
+        self.counters: Counter[str] = Counter(copies_begun=0, copies_finished=0, rounds_failed=0)
+
+    # --- What happens --------------------------------------------------------------------------------
+
+    def needed(self, first_index: int) -> None:
+        """Note that the leader has no entry before `first_index`, which this node needs.  Called often."""
+        self._first_index, self._needed_at = first_index, self._clock.monotonic()
+        if self._is_needed and not self._is_closed:
+            self._work.begin(self._run)
+
+    def close(self) -> None:
+        """Stop.  Staged segments stay."""
+        self._is_closed = True
+        self._work.cancel()
+
+    @property
+    def progress(self) -> Progress | None:
+        """The progress of the running copy; None if there is none."""
+        return replace(self._progress) if self._progress is not None else None
+
+    def _ended(self) -> None:
+        self._progress = None
+        self._checked.clear()
+
+    # --- The copy ------------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        async with self._staging.lock:
+            await self._copy()
+
+    async def _copy(self) -> None:
+        self.counters["copies_begun"] += 1
+        progress = self._progress = Progress()
+        logger.info(
+            "this node is too far behind for the leader's journal and copies a checkpoint applied_index=%d first_index=%d",
+            self._applied_index(),
+            self._first_index,
+        )
+        failures = refused_count = 0
+        self._waited_for = ""
+        while self._is_needed:
+            copied = await self._round(progress, failures)
+            if self._is_closed:
+                return
+            if copied is None:
+                failures += not self._waited_for
+                await asyncio.sleep(RETRY_DELAY_S)
+                continue
+            if await self._switch(copied):
+                self.counters["copies_finished"] += 1
+                return
+            failures += 1
+            refused_count += 1
+            self._say(progress, "going over to the copied state failed: the node's log says why")
+            # Each switch interrupts the service for a moment, so the delay grows with each failure.
+            await asyncio.sleep(min(RETRY_DELAY_S * 2**refused_count, SWITCH_DELAY_MAX_S))
+        logger.info("the copy is not needed any more applied_index=%d", self._applied_index())
+        await self._staging.write_worker.submit(self._staging.incoming.clear)
+
+    @property
+    def _is_needed(self) -> bool:
+        """Tell whether this node still needs an entry that the leader has not, as far as is known."""
+        is_recent = self._clock.monotonic() - self._needed_at < NEEDED_FOR_S
+        return is_recent and self._applied_index() < self._first_index
+
+    async def _round(self, progress: Progress, failures: int) -> Copied | None:
+        """Copy until little is missing.  Returns None if that failed."""
+        peers = self._staging.peers()
+        if not peers:
+            self._say(progress, "no peer is connected that could be copied from")
+            return None
+        peer = peers[failures % len(peers)]
+        copied: Copied | None = None
+        while True:
+            fetched_before = progress.fetched_size
+            index_min = max(self._first_index, self._applied_index() + 1)
+            if copied is not None:
+                index_min = max(index_min, copied.image.raft_index)
+            fetch = SegmentFetcher(peer, self._staging, progress)
+            try:
+                before, copied = (
+                    copied,
+                    await Round(fetch, self._own_mark, self._checked).run(index_min),
+                )
+            except NotCopied as error:
+                self.counters["rounds_failed"] += 1
+                self._say(progress, str(error))
+                is_new = error.reason is Reason.TOO_OLD and self._waited_for != peer
+                self._waited_for = peer if is_new else ""
+                return None
+            except (StorageFull, DescriptorsExhausted) as error:
+                self.counters["rounds_failed"] += 1
+                self._say_no_space(progress, error)
+                self._waited_for = ""
+                return None
+            progress.problem = ""
+            is_same = before is not None and before.image.raft_index == copied.image.raft_index
+            if is_same or progress.fetched_size - fetched_before <= LITTLE_SIZE:
+                return copied
+
+    def _say(self, progress: Progress, problem: str) -> None:
+        if progress.problem != problem:
+            logger.info("the copy waits problem=%s", problem)
+        progress.problem = problem
+
+    def _say_no_space(self, progress: Progress, error: DistlogError) -> None:
+        missing = progress.size - progress.done_size
+        problem = f"{error}: about {missing} bytes are still to be copied, and the disk has no room for them"
+        if not progress.problem:
+            logger.warning(
+                "the copy waits for space on the disk: free some, it goes on by itself missing=%d problem=%s",
+                missing,
+                error,
+            )
+        progress.problem = problem
+
+
+class Leftovers:
+    """Removes staged segments that the node does not need any more.
+
+    An interrupted copy leaves its segments for the next one, and so does `distlog cluster rejoin`, which stages the segments of a
+    directory.  If the node then catches up without them, nobody else would remove them.
+    """
+
+    def __init__(
+        self,
+        *,
+        staging: Staging,
+        is_wanted: Callable[[], bool],
+        confirm: Callable[[], Awaitable[object]],
+        failed: Callable[[BaseException], None],
+    ) -> None:
+        """is_wanted(): whether a copy or a repair needs staged segments.  confirm(): returns when this node has all records that were
+        acknowledged before the call; raises DistlogError if nobody can tell.
+        """
+        self._staging = staging
+        self._is_wanted = is_wanted
+        self._confirm = confirm
+        self.counters: Counter[str] = Counter(cleared=0)
+        self._work = Background(failed)
+
+    def start(self) -> None:
+        self._work.begin(self._run)
+
+    def close(self) -> None:
+        self._work.cancel()
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(LEFTOVERS_INTERVAL_S)
+            if not self._is_wanted() and not await self._on_disk(self._staging.incoming.is_empty):
+                await self._look()
+
+    async def _look(self) -> None:
+        try:
+            async with asyncio.timeout(CONFIRM_TIMEOUT_S):
+                await self._confirm()
+        except (DistlogError, TimeoutError):
+            # This node may lack records, and need the staged segments.
+            return
+        async with self._staging.lock:
+            if self._is_wanted():
+                return
+            await self._on_disk(self._staging.incoming.clear)
+        self.counters["cleared"] += 1
+        logger.info("what was staged for a copy is not needed and was removed")
+
+    def _on_disk(self, operation: Callable[[], Result]) -> Awaitable[Result]:
+        return self._staging.write_worker.submit(operation)

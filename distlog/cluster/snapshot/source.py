@@ -1,0 +1,237 @@
+"""The source of copies: reads files of this node for peers that are behind, one request after the other.
+
+Every node with a new enough checkpoint can be a source.  Between two requests it keeps only the bytes of the last requested checkpoint.
+A worker reads the files, and a pace limits what is sent, so that clients come first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Callable
+
+from distlog.base.disk import Disk
+from distlog.base.runtime import Clock, Worker
+from distlog.cluster.snapshot import messages
+from distlog.cluster.snapshot.background import Background
+from distlog.cluster.snapshot.messages import (
+    LISTED_MAX,
+    PART_SIZE_MAX,
+    Answer,
+    CheckpointPart,
+    CheckpointRequest,
+    FileRefusal,
+    Part,
+    PartRequest,
+    Reason,
+    Request,
+    Segments,
+    SegmentsRequest,
+)
+from distlog.errors import DistlogError
+from distlog.storage.listing import list_log
+from distlog.storage.segment_files import SUFFIXES, segment_path
+
+logger = logging.getLogger("distlog.catch_up.source")
+
+# The most waiting requests, of all peers together.
+WAITING_MAX = 256
+# Answers that are prepared while another one is sent.
+READ_AHEAD = 4
+# No further answer is created while more bytes wait for the peer, since its Raft messages queue behind them.
+QUEUED_SIZE_MAX = 2 << 20
+LOOK_INTERVAL_S = 0.002
+# The bytes of a checkpoint are kept for so long after the last request.
+CHECKPOINT_KEPT_S = 30.0
+# After a pause, the bytes of so much time may be sent at once.
+BURST_S = 0.1
+
+
+class Source:
+    """Answers the requests of peers."""
+
+    def __init__(
+        self,
+        *,
+        disk: Disk,
+        checkpoint_path: str,
+        topics_path: str,
+        worker: Worker,
+        clock: Clock,
+        rate_max: int,
+        send: Callable[[str, bytes], bool],
+        waiting_size: Callable[[str], int],
+        checkpoint_index: Callable[[], int],
+        checkpoint_wanted: Callable[[int], None],
+        failed: Callable[[BaseException], None],
+    ) -> None:
+        """send(node_id, payload): queue a frame; returns False if it cannot be sent.  waiting_size(node_id): bytes that wait for a node.
+        checkpoint_index(): the Raft index of the newest durable checkpoint.  checkpoint_wanted(raft_index): a peer needs a checkpoint
+        at this index or later.  failed(error): called if the source is broken.
+        """
+        self._disk = disk
+        self._checkpoint_path = checkpoint_path
+        self._topics_path = topics_path
+        self._worker = worker
+        self._clock = clock
+        self._pace = Pace(clock, rate_max)
+        self._send = send
+        self._waiting_size = waiting_size
+        self._checkpoint_index = checkpoint_index
+        self._checkpoint_wanted = checkpoint_wanted
+        self._requests: deque[tuple[str, Request]] = deque()
+        # The answers that are being prepared, in the order of sending.
+        self._answers: deque[tuple[str, Request, asyncio.Future[bytes]]] = deque()
+        self._background = Background(failed)
+        # Raft index and bytes of the last requested checkpoint, and the time of the last request.
+        self._checkpoint: tuple[int, bytes] | None = None
+        self._checkpoint_used_at = 0.0
+        self.counters: Counter[str] = Counter(requests=0, refusals=0, bytes_sent=0)
+
+    def receive(self, sender: str, request: Request) -> None:
+        """Queue a request."""
+        self.counters["requests"] += 1
+        if len(self._requests) >= WAITING_MAX:
+            self._refuse(sender, request, Reason.BUSY, "too many requests wait")
+            return
+        self._requests.append((sender, request))
+        self._background.begin(self._work)
+
+    def drop(self, node_id: str) -> None:
+        """Drop the requests of a peer whose connection is closed."""
+        self._requests = deque(each for each in self._requests if each[0] != node_id)
+
+    def close(self) -> None:
+        self._requests.clear()
+        self._background.cancel()
+
+    async def _work(self) -> None:
+        while self._requests or self._answers:
+            while self._requests and len(self._answers) < READ_AHEAD:
+                sender, request = self._requests.popleft()
+                self._answers.append((sender, request, self._begin(request)))
+            delay_s = self._pace.delay_s()
+            if delay_s:
+                await asyncio.sleep(delay_s)
+            elif self._waiting_size(self._answers[0][0]) > QUEUED_SIZE_MAX:
+                # Another peer may have room for its answer.
+                self._answers.rotate(-1)
+                await asyncio.sleep(LOOK_INTERVAL_S)
+            else:
+                await self._send_answer(*self._answers.popleft())
+
+    async def _send_answer(
+        self, sender: str, request: Request, answer: asyncio.Future[bytes]
+    ) -> None:
+        try:
+            payload = await answer
+        except DistlogError as error:
+            # The file is missing or unreadable.  The peer asks another node, or for a newer checkpoint.
+            logger.debug("nothing to copy peer=%s problem=%s", sender, error)
+            self._refuse(sender, request, Reason.GONE, str(error)[:1000])
+            return
+        self._pace.sent(len(payload))
+        self.counters["bytes_sent"] += len(payload)
+        # A disconnected peer asks again when it is back.
+        self._send(sender, payload)
+
+    def _refuse(self, sender: str, request: Request, reason: Reason, problem: str) -> None:
+        self.counters["refusals"] += 1
+        self._send(sender, messages.encode(FileRefusal(request.number, reason, problem)))
+
+    def _begin(self, request: Request) -> asyncio.Future[bytes]:
+        """Start to create the payload of an answer."""
+        match request:
+            case CheckpointRequest():
+                return asyncio.get_running_loop().create_task(self._checkpoint_part(request))
+            case SegmentsRequest():
+                return self._worker.submit(lambda: messages.encode(self._list(request)))
+            case PartRequest():
+                return self._worker.submit(lambda: messages.encode(self._read(request)))
+
+    # --- The checkpoint ----------------------------------------------------------------------------
+
+    async def _checkpoint_part(self, request: CheckpointRequest) -> bytes:
+        number, now = request.number, self._clock.monotonic()
+        if now - self._checkpoint_used_at > CHECKPOINT_KEPT_S:
+            self._checkpoint = None
+        self._checkpoint_used_at = now
+        if request.position == 0:
+            # The file may be a newer checkpoint already.  Then its parts do not match, and the peer asks again.
+            raft_index = self._checkpoint_index()
+            self._checkpoint = await self._worker.submit(self._read_checkpoint, raft_index)
+        kept = self._checkpoint
+        if kept is None or kept[0] < request.index_min:
+            self._checkpoint_wanted(request.index_min)
+            self.counters["refusals"] += 1
+            problem = (
+                f"its checkpoint is at {kept[0] if kept else 0}, and {request.index_min} is needed"
+            )
+            return messages.encode(FileRefusal(number, Reason.TOO_OLD, problem))
+        raft_index, data = kept
+        if request.position and (request.raft_index != raft_index or request.position >= len(data)):
+            self.counters["refusals"] += 1
+            problem = "there is another checkpoint by now"
+            return messages.encode(FileRefusal(number, Reason.GONE, problem))
+        end = request.position + self._pace.part_size(PART_SIZE_MAX)
+        part = data[request.position : end]
+        return messages.encode(CheckpointPart(number, raft_index, len(data), part))
+
+    def _read_checkpoint(self, raft_index: int) -> tuple[int, bytes] | None:
+        if not self._disk.exists(self._checkpoint_path):
+            return None
+        file = self._disk.open(self._checkpoint_path, writable=False)
+        try:
+            data = file.read_at(0, file.size())
+        finally:
+            file.close()
+        return raft_index, data
+
+    # --- Segments ----------------------------------------------------------------------------------
+
+    def _list(self, request: SegmentsRequest) -> Segments:
+        path = f"{self._topics_path}/{request.topic_id:020d}"
+        mark = messages.mark_of(request)
+        listings, is_last = list_log(self._disk, path, mark, request.from_base, LISTED_MAX)
+        return messages.segments_of(request.number, listings, is_last)
+
+    def _read(self, request: PartRequest) -> Answer:
+        directory = f"{self._topics_path}/{request.topic_id:020d}"
+        path = segment_path(directory, request.base_offset, SUFFIXES[request.file])
+        file = self._disk.open(path, writable=False)
+        try:
+            data = file.read_at(request.position, self._pace.part_size(request.size))
+        finally:
+            file.close()
+        if not data:
+            return FileRefusal(
+                request.number, Reason.GONE, f"{path} ends before byte {request.position}"
+            )
+        return Part(request.number, memoryview(data))
+
+
+class Pace:
+    """The rate at which this node sends copies, to all peers together: a budget that fills with time."""
+
+    def __init__(self, clock: Clock, rate_max: int) -> None:
+        """rate_max: bytes per second; 0: no limit."""
+        self._clock = clock
+        self.rate_max = rate_max
+        # When the budget covers everything that was sent.
+        self._paid_at = clock.monotonic()
+
+    def delay_s(self) -> float:
+        """Return the delay before more may be sent."""
+        if not self.rate_max:
+            return 0.0
+        return max(0.0, self._paid_at - BURST_S - self._clock.monotonic())
+
+    def sent(self, size: int) -> None:
+        """Take `size` bytes from the budget."""
+        if self.rate_max:
+            self._paid_at = max(self._paid_at, self._clock.monotonic()) + size / self.rate_max
+
+    def part_size(self, size: int) -> int:
+        """Return how many of `size` bytes go in one piece: at most those of a tenth of a second."""
+        return min(size, max(4096, int(self.rate_max * BURST_S))) if self.rate_max else size

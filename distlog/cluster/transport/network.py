@@ -1,0 +1,864 @@
+"""The connections of one node to all its peers, and the frames that they carry.
+
+`PeerNetwork` takes every connection through its handshake and keeps one per peer.  It decides who is welcome, which deadline has passed,
+what is logged and when to dial again.  `PeerConnection` handles the bytes, and `Pairing` chooses between two connections.  A `Stream` is
+one connection on its asyncio transport: it gathers the frames of one step of the event loop in one write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, Protocol, cast
+
+from distlog.base.addresses import address_text, far_end_text
+from distlog.base.runtime import Clock, Network
+from distlog.cluster.transport.connection import (
+    HEADER_SIZE,
+    Event,
+    Frame,
+    HandshakeFinished,
+    PeerConnection,
+    Phase,
+    VersionDiffers,
+    Violated,
+    encode_header,
+    encode_message,
+)
+from distlog.cluster.transport.dialling import Backoff, Dialler
+from distlog.cluster.transport.handshake import (
+    Alive,
+    Greeting,
+    Hello,
+    Refused,
+    copied_problem,
+    identity_problem,
+    version_problem,
+)
+from distlog.cluster.transport.limits import Channel, PeerLimits
+from distlog.cluster.transport.log_throttle import STRANGER, Complaints
+from distlog.cluster.transport.pairing import Pairing
+from distlog.errors import AddressUnavailable, PeerRefused
+
+logger = logging.getLogger("distlog.peer")
+
+DEFAULT_LIMITS = PeerLimits()
+# A connection that lived shorter than this counts as a failed dial, so that a peer that accepts and hangs up is not dialled at once.
+LIFE_MIN_S = 1.0
+# Beats per silence_max_s: the far end is given up after this many in a row without a byte.
+BEAT_COUNT = 4
+# Earlier processes of a peer that are remembered.
+PAST_COUNT = 16
+ALIVE = encode_message(Alive())
+# Queued bytes are joined into one write up to this size; beyond it the copy costs more than the calls that it saves.
+JOINED_SIZE_MAX = 256 << 10
+CHANNELS = {int(channel): channel for channel in Channel}
+# What `PeerNetwork.counters` has, since the start.
+COUNTERS = (
+    "dials_failed",
+    "connections_opened",
+    "connections_superseded",
+    "connections_silent",
+    "handshakes_expired",
+    "strangers_evicted",
+    "peers_refused",
+    "refused_by_peer",
+    "protocol_violations",
+    "frames_sent",
+    "frames_received",
+    "frames_turned_away",
+    "bytes_sent",
+    "bytes_received",
+)
+
+
+class PeerEvents(Protocol):
+    """The owner of a PeerNetwork.  Each method is called on the loop, must return soon, and must not wait or raise.
+
+    For each node, `peer_connected` and `peer_disconnected` alternate, and frames come only between them.  The frames between one such
+    pair are the beginning of what the peer sent between one such pair of its own: in order, without gaps.
+    """
+
+    def hello_received(self, hello: Hello) -> None:
+        """Take the identity of an expected peer, before it is answered.  The cluster may form because of it."""
+
+    def peer_connected(self, node_id: str) -> None:
+        """Both nodes belong to the same cluster and have accepted each other.  Frames may be sent."""
+
+    def peer_disconnected(self, node_id: str) -> None:
+        """Nothing more comes from this peer, and the last frames that were sent to it may be lost."""
+
+    def frame_received(self, node_id: str, channel: Channel, group: int, payload: bytes) -> None:
+        """Take one message."""
+
+
+class PeerNetwork:
+    """Connects a node with its peers, one live connection each.  Everything happens on the loop of `start`."""
+
+    def __init__(
+        self,
+        *,
+        network: Network,
+        clock: Clock,
+        random: Random,
+        identity: Callable[[], Hello],
+        listen_host: str,
+        listen_port: int,
+        peers: Mapping[str, tuple[str, int]],
+        events: PeerEvents,
+        is_expected: Callable[[Hello], PeerRefused | None],
+        limits: PeerLimits = DEFAULT_LIMITS,
+        passing: tuple[str, ...] = (),
+    ) -> None:
+        """Prepare the network; `start` opens it.
+
+        identity: called for every greeting.  peers: the address of each node; this node itself may be among them.  is_expected: returns
+        why a node is not welcome; called before `hello_received`, and again after it.  passing: the endings of refusals that usually
+        pass by themselves, which are logged only if they last.
+        """
+        self._network = network
+        self._random = random
+        self._identity = identity
+        self._listen_address = (listen_host, listen_port)
+        self._addresses = dict(peers)
+        self._events = events
+        self._is_expected = is_expected
+        self._limits = limits
+        self._complaints = Complaints(clock, passing)
+        # `start` sets it: before, the owner cannot tell its identity yet.
+        self._own_id = ""
+        # Distinguishes the greetings of this process from those of an earlier one on the same data directory.
+        self._incarnation = random.getrandbits(63)
+        # Number of the last greeting.
+        self._attempt = 0
+        # Counts the restarts.  A stream that greeted under an older generation must greet again.
+        self._generation = 0
+        self._stopping = False
+        # Every stream with a transport, in the order made.  Dicts, since the order of a set differs between runs.
+        self._streams: dict[Stream, None] = {}
+        # Streams that came in and whose greeting has not been approved.
+        self._strangers: dict[Stream, None] = {}
+        # The stream of each connected node: frames travel on it.
+        self._open: dict[str, Stream] = {}
+        self._peers: dict[str, Peer] = {}
+        # Streams that frames were queued on since the last flush.  If there are any, a flush is scheduled.
+        self._unflushed: list[Stream] = []
+        self._stream_was_lost = asyncio.Event()
+        # What has happened since the start, by the names in COUNTERS.
+        self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)
+        self._server: asyncio.AbstractServer | None = None
+        self._beat_timer: asyncio.TimerHandle | None = None
+
+    # --- start and stop --------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Listen, and dial every peer.  Raises AddressUnavailable."""
+        self._loop = asyncio.get_running_loop()
+        host, port = self._listen_address
+        try:
+            self._server = await self._network.listen(lambda: self._new_stream(None), host, port)
+        except OSError as error:
+            problem = error.strerror or str(error)
+            raise AddressUnavailable(address_text(host, port), problem, "--peer-listen") from None
+        self._own_id = self._identity().node_id
+        for node_id in self._addresses:
+            if node_id != self._own_id:
+                self._dial(node_id)
+        self._schedule_beat()
+
+    async def stop(self) -> None:
+        """Send what is queued and close everything, within twice `stop_deadline_s`.  The owner is told of every disconnected peer."""
+        self._stop_listening()
+        self._stopping = True
+        for stream in list(self._streams):
+            stream.settled = True
+            stream.finish()
+            self._retire(stream)
+        for peer in self._peers.values():
+            if peer.dialler is not None:
+                await peer.dialler.close()
+        await self._wait_for_streams()
+        for stream in list(self._streams):
+            stream.drop()
+        await self._wait_for_streams()
+
+    def abandon(self) -> None:
+        """Stop at once, as a crash does: nothing more is sent, and neither the peers nor the owner are told."""
+        self._stop_listening()
+        self._stopping = True
+        self._open.clear()
+        for stream in list(self._streams):
+            stream.drop()
+        for peer in self._peers.values():
+            if peer.dialler is not None:
+                peer.dialler.abandon()
+
+    def _stop_listening(self) -> None:
+        if self._server is not None:
+            self._server.close()
+        if self._beat_timer is not None:
+            self._beat_timer.cancel()
+
+    async def _wait_for_streams(self) -> None:
+        """Wait until every transport is closed, or for `stop_deadline_s`."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.stop_deadline_s):
+                while self._streams:
+                    self._stream_was_lost.clear()
+                    await self._stream_was_lost.wait()
+
+    def _schedule_beat(self) -> None:
+        interval_s = self._limits.silence_max_s / BEAT_COUNT
+        self._beat_timer = self._loop.call_later(interval_s, self._beat)
+
+    def _beat(self) -> None:
+        """Keep quiet connections alive, and give up silent ones.  Runs BEAT_COUNT times per silence_max_s."""
+        self._schedule_beat()
+        for stream in list(self._streams):
+            if stream.finished_at is None:
+                continue
+            # Beats are counted and not time: a process that was suspended finds the bytes of its peers waiting.
+            stream.silent_beat_count = 0 if stream.heard else stream.silent_beat_count + 1
+            if stream.silent_beat_count >= BEAT_COUNT:
+                self.counters["connections_silent"] += 1
+                self._complain(
+                    logging.WARNING,
+                    "peer silent: see whether its machine and the network are well",
+                    stream,
+                    "connection given up",
+                )
+                self._drop(stream)
+            elif stream.has_queued:
+                # Frames that were in no hurry are a sign of life as well.
+                stream.flush()
+            elif not stream.spoke and stream.waiting_size == 0:
+                stream.write(ALIVE)
+            stream.heard = stream.spoke = False
+
+    # --- state -----------------------------------------------------------------------------------
+
+    @property
+    def listening_port(self) -> int:
+        """The port on which peers reach this node, also if it was asked to listen on port 0."""
+        assert self._server is not None, "start() first"
+        sockets: Sequence[Any] = getattr(self._server, "sockets", ())
+        return int(sockets[0].getsockname()[1])
+
+    @property
+    def connected_ids(self) -> tuple[str, ...]:
+        """The connected nodes, to which frames can be sent."""
+        return tuple(self._open)
+
+    def hello_of(self, node_id: str) -> Hello | None:
+        """Return the last Hello of a node; None if this process never accepted it."""
+        peer = self._peers.get(node_id)
+        return peer.hello if peer else None
+
+    def connected_hello(self, node_id: str) -> Hello:
+        """Return the Hello that a connected node has sent on its connection."""
+        greeting = self._open[node_id].connection.peer
+        assert greeting is not None, "an open connection has been greeted on"
+        return greeting.hello
+
+    def directory_of(self, node_id: str) -> str:
+        """Return the directory id that a connected node has sent on its connection."""
+        return self.connected_hello(node_id).directory_id
+
+    def waiting_size(self, node_id: str) -> int:
+        """Return the bytes queued for a node that the operating system has not taken yet; 0 if it is not connected."""
+        stream = self._open.get(node_id)
+        return stream.waiting_size if stream else 0
+
+    # --- frames ----------------------------------------------------------------------------------
+
+    def send(self, node_id: str, channel: Channel, group: int, *payload: bytes) -> bool:
+        """Queue one frame.  It leaves at the end of this step of the loop, or at `flush`.
+
+        A payload may have several parts, which are never joined, so several nodes can be sent the same large part.
+        Returns False, and sends nothing, if the node is not connected or too many bytes wait for it.  True promises nothing, since the
+        connection may break.  Never calls back.
+        """
+        stream = self._open.get(node_id)
+        if stream is None:
+            return False
+        if not stream.queue(channel, group, *payload) and not (
+            # Frames of `send_later` must not be in the way.
+            self._flush_later_frames(stream) and stream.queue(channel, group, *payload)
+        ):
+            self.counters["frames_turned_away"] += 1
+            return False
+        self.counters["frames_sent"] += 1
+        if not self._unflushed:
+            self._loop.call_soon(self.flush)
+        self._unflushed.append(stream)
+        return True
+
+    def _flush_later_frames(self, stream: Stream) -> bool:
+        """Flush a stream that only `send_later` has queued frames on; return False if there is none."""
+        if not stream.has_queued or stream in self._unflushed:
+            return False
+        stream.flush()
+        return True
+
+    def send_later(self, node_id: str, channel: Channel, group: int, *payload: bytes) -> bool:
+        """Queue one frame that is not urgent.  It leaves with the next frame to this node, or after a quarter of `silence_max_s`.
+
+        Returns as `send`.
+        """
+        stream = self._open.get(node_id)
+        if stream is None or not stream.queue(channel, group, *payload):
+            return False
+        self.counters["frames_sent"] += 1
+        return True
+
+    def flush(self) -> None:
+        """Write the queued frames now.  This saves a step of the loop if nothing more is to be sent in the current one."""
+        streams, self._unflushed = self._unflushed, []
+        for stream in streams:
+            stream.flush()
+
+    # --- commands of the owner -------------------------------------------------------------------
+
+    def refuse(self, node_id: str, error: PeerRefused) -> None:
+        """Hang up on a connected peer that sent something forbidden, and tell it why.
+
+        May be called from any event.  Nothing more comes from the peer, and `peer_disconnected` follows in the next step of the loop.
+        The peer may connect again a second later.
+        """
+        stream = self._open.get(node_id)
+        if stream is not None and stream.connection.phase is Phase.OPEN:
+            self._tell_refusal(stream, error.problem, node_id)
+            # In the next step, because the owner may be in the middle of an event now.
+            asyncio.get_running_loop().call_soon(self._hang_up, stream)
+
+    def locate(self, node_id: str, address: tuple[str, int]) -> None:
+        """Dial a peer at this address from now on.  An existing connection stays."""
+        if self._addresses.get(node_id) == address:
+            return
+        self._addresses[node_id] = address
+        if not self._own_id or node_id == self._own_id or self._stopping:
+            return
+        peer = self._peer(node_id)
+        self._set_dialler(peer)
+        self._dial(node_id)
+
+    def forget(self, node_id: str) -> None:
+        """Stop dialling a peer."""
+        self._addresses.pop(node_id, None)
+        peer = self._peers.get(node_id)
+        if peer is not None and peer.dialler is not None:
+            peer.dialler.abandon()
+            peer.dialler = None
+
+    def greet_again(self, node_id: str) -> None:
+        """Greet a node that is not connected again, with the current `identity`.
+
+        May be called from any event.  Takes effect in the next step of the loop.
+        """
+        asyncio.get_running_loop().call_soon(self._greet_again, node_id)
+
+    def _greet_again(self, node_id: str) -> None:
+        peer = self._peers.get(node_id)
+        if peer is None or self._stopping or node_id in self._open:
+            return
+        for stream in list(self._streams):
+            if node_id in (stream.node_id, stream.dialled_id):
+                stream.settled = True
+                self._drop(stream)
+        peer.backoff.succeeded()
+        self._dial(node_id)
+
+    def restart_strangers(self) -> None:
+        """Greet every peer again that is not connected.  Takes effect in the next step of the loop."""
+        asyncio.get_running_loop().call_soon(self._restart_strangers)
+
+    def _restart_strangers(self) -> None:
+        for node_id in list(self._peers):
+            self._greet_again(node_id)
+
+    def restart_connections(self) -> None:
+        """Make every connection shake hands again, with the current `identity`.
+
+        May be called from any event.  Takes effect in the next step of the loop.  A connection that has not greeted yet stays, since it
+        will greet with the new identity.
+        """
+        self._generation += 1
+        asyncio.get_running_loop().call_soon(self._restart)
+
+    def _restart(self) -> None:
+        if self._stopping:
+            return
+        for stream in list(self._streams):
+            if stream.own is not None and stream.generation < self._generation:
+                stream.settled = True
+                self._drop(stream)
+        for peer in list(self._peers.values()):
+            peer.backoff.succeeded()
+            self._dial(peer.node_id)
+
+    # --- events of a stream ----------------------------------------------------------------------
+
+    def stream_made(self, stream: Stream) -> None:
+        """Take a stream whose transport is connected: greet if this end dialled, and set the deadline of the handshake."""
+        self._streams[stream] = None
+        if self._stopping:
+            stream.drop()
+            return
+        self._set_deadline(stream)
+        if stream.dialled_id is None:
+            self._strangers[stream] = None
+            if len(self._strangers) > self._limits.unidentified_count_max:
+                # The oldest goes: peers greet at once, and connections that do not must not keep them out.
+                self.counters["strangers_evicted"] += 1
+                self._drop(next(iter(self._strangers)))
+            if stream in self._strangers:
+                problem = self._network.objection(stream.transport, None)
+                if problem is not None:
+                    self._refuse(stream, problem, "no node")
+            return
+        pairing = self._peer(stream.dialled_id).pairing
+        if pairing.may_dial:
+            stream.write(self._greet(stream))
+            pairing.dial(stream)
+        else:
+            self._supersede(stream)
+
+    def stream_event(self, stream: Stream, event: Event) -> None:
+        """Handle any event of a connection but a frame.  A greeting is answered before this returns."""
+        if isinstance(event, Greeting):
+            self._greeted(stream, event)
+        elif isinstance(event, HandshakeFinished):
+            self._handshake_finished(stream)
+        elif isinstance(event, VersionDiffers):
+            problem = version_problem(event.protocol_version, self._identity())
+            self._refuse(stream, problem, "a node of another version")
+        elif isinstance(event, Refused):
+            self.counters["refused_by_peer"] += 1
+            self._settle_as_refused(stream)
+            self._complain(logging.ERROR, "this node was refused by a peer", stream, event.problem)
+            self._drop(stream)
+        elif isinstance(event, Violated):
+            self.counters["protocol_violations"] += 1
+            self._complain(
+                logging.WARNING,
+                "peer broke the protocol: see who is at that address",
+                stream,
+                event.problem,
+            )
+            if event.answer:
+                stream.write(event.answer)
+                self._hang_up(stream)
+            else:
+                self._drop(stream)
+
+    def stream_lost(self, stream: Stream, problem: str) -> None:
+        """Forget a stream whose transport is closed, and dial again if the peer has no other.  The last call for a stream."""
+        self._retire(stream)
+        del self._streams[stream]
+        self._stream_was_lost.set()
+        self._cancel_deadline(stream)
+        peer = self._peer_of(stream)
+        if peer is None:
+            return
+        if not stream.settled:
+            self._settle(stream, peer, problem)
+        if peer.dialler is not None:
+            peer.dialler.dial_later()
+
+    # --- handshake -------------------------------------------------------------------------------
+
+    def _greet(self, stream: Stream) -> bytes:
+        self._attempt += 1
+        stream.generation = self._generation
+        return stream.connection.greet(Greeting(self._incarnation, self._attempt, self._identity()))
+
+    def _greeted(self, stream: Stream, greeting: Greeting) -> None:
+        """Refuse, drop or accept the far end, which has just said who it is."""
+        hello = greeting.hello
+        problem = self._objection(stream, hello)
+        if problem is None:
+            known = self._peers.get(hello.node_id)
+            if stream.own is None and known is not None and known.pairing.is_stale(greeting):
+                self._supersede(stream)
+                return
+            if known is not None and greeting.incarnation in known.past:
+                self._refuse(stream, copied_problem(hello), hello.node_id)
+                return
+            self._events.hello_received(hello)
+            # Again, because the event may have formed the cluster, which decides who belongs to it.
+            problem = self._objection(stream, hello)
+        if stream.connection.phase is not Phase.DECIDING:
+            return  # The owner has abandoned the network within its event.
+        if problem is not None:
+            self._refuse(stream, problem, hello.node_id)
+            return
+        peer = self._peer(hello.node_id)
+        peer.hello = hello
+        stream.node_id = hello.node_id
+        self._strangers.pop(stream, None)
+        if stream.own is None:
+            stream.write(self._greet(stream))
+            losers = peer.pairing.answer(stream)
+        else:
+            losers = peer.pairing.answered(stream)
+        for loser in losers:
+            self._supersede(loser)
+        if stream.connection.phase is Phase.DECIDING:
+            stream.write(stream.connection.accept())
+
+    def _objection(self, stream: Stream, hello: Hello) -> str | None:
+        """Return why the far end is not welcome; None if it is."""
+        own = stream.own.hello if stream.own else self._identity()
+        problem = identity_problem(hello, own, stream.dialled_id)
+        if problem is None:
+            problem = self._network.objection(stream.transport, hello.node_id)
+        if problem is None:
+            refusal = self._is_expected(hello)
+            problem = refusal.problem if refusal else None
+        return problem
+
+    def _refuse(self, stream: Stream, problem: str, claimed_id: str) -> None:
+        """Tell the far end why it is not welcome, and close."""
+        self._tell_refusal(stream, problem, claimed_id)
+        self._hang_up(stream)
+
+    def _tell_refusal(self, stream: Stream, problem: str, claimed_id: str) -> None:
+        self.counters["peers_refused"] += 1
+        self._settle_as_refused(stream)
+        self._complain(logging.WARNING, "peer refused", stream, f"{claimed_id}: {problem}")
+        stream.write(stream.connection.refuse(problem))
+
+    def _hang_up(self, stream: Stream) -> None:
+        """Close after everything queued has been sent, without waiting for a far end that does not read."""
+        if stream in self._streams:
+            self._retire(stream)
+            self._set_deadline(stream)
+            stream.finish()
+
+    def _handshake_finished(self, stream: Stream) -> None:
+        for loser in self._peers[stream.node_id].pairing.opened(stream):
+            self._supersede(loser)
+        self._note_process(stream)
+        self._cancel_deadline(stream)
+        stream.finished_at = asyncio.get_running_loop().time()
+        self._complaints.forget(stream.node_id)
+        if stream.connection.phase is Phase.OPEN:
+            self.counters["connections_opened"] += 1
+            logger.info("peer connected peer=%s address=%s", stream.node_id, stream.address)
+            self._open[stream.node_id] = stream
+            stream.was_open = True
+            self._events.peer_connected(stream.node_id)
+
+    def _note_process(self, stream: Stream) -> None:
+        """Remember the process of the peer.  It has answered, so it is the current one."""
+        peer, greeting = self._peers[stream.node_id], stream.connection.peer
+        assert greeting is not None, "an open connection has been greeted on"
+        if peer.incarnation not in (None, greeting.incarnation):
+            peer.past.append(peer.incarnation)
+        peer.incarnation = greeting.incarnation
+
+    def _set_deadline(self, stream: Stream) -> None:
+        self._cancel_deadline(stream)
+        stream.deadline = asyncio.get_running_loop().call_later(
+            self._limits.handshake_deadline_s, self._handshake_expired, stream
+        )
+
+    def _cancel_deadline(self, stream: Stream) -> None:
+        if stream.deadline is not None:
+            stream.deadline.cancel()
+
+    def _handshake_expired(self, stream: Stream) -> None:
+        self.counters["handshakes_expired"] += 1
+        self._complain(
+            logging.WARNING,
+            "peer handshake not finished in time: see who is at that address",
+            stream,
+            "given up",
+        )
+        self._drop(stream)
+
+    # --- end of a stream -------------------------------------------------------------------------
+
+    def _drop(self, stream: Stream) -> None:
+        """Close a stream at once."""
+        self._retire(stream)
+        stream.drop()
+
+    def _supersede(self, stream: Stream) -> None:
+        self.counters["connections_superseded"] += 1
+        stream.settled = True
+        self._drop(stream)
+
+    def _retire(self, stream: Stream) -> None:
+        """Deliver nothing more from this stream, and tell the owner if it was open."""
+        stream.connection.close()
+        self._strangers.pop(stream, None)
+        peer = self._peer_of(stream)
+        if peer is None:
+            return
+        peer.pairing.forget(stream)
+        if self._open.get(peer.node_id) is stream:
+            del self._open[peer.node_id]
+            self._events.peer_disconnected(peer.node_id)
+
+    def _settle_as_refused(self, stream: Stream) -> None:
+        stream.settled = True
+        peer = self._peer_of(stream)
+        if peer is not None:
+            peer.backoff.refused()
+
+    def _settle(self, stream: Stream, peer: Peer, problem: str) -> None:
+        """Count the end of a stream for the next dial, if this node did not close it on purpose."""
+        if stream.finished_at is not None:
+            lived = asyncio.get_running_loop().time() - stream.finished_at >= LIFE_MIN_S
+            if stream.was_open:
+                # Nodes without a cluster close their connections to greet again.  That is not worth a line.
+                self._complain(logging.INFO, "peer connection lost", stream, problem)
+            peer.backoff.succeeded() if lived else peer.backoff.failed()
+        elif stream.dialled_id is not None:
+            self._complain(logging.INFO, "peer hung up before it said who it is", stream, problem)
+            peer.backoff.failed()
+
+    # --- peers -----------------------------------------------------------------------------------
+
+    def _peer_of(self, stream: Stream) -> Peer | None:
+        return self._peers.get(stream.node_id or stream.dialled_id or STRANGER)
+
+    def _peer(self, node_id: str) -> Peer:
+        if node_id in self._peers:
+            return self._peers[node_id]
+        pairing: Pairing[Stream] = Pairing(self._own_id, node_id)
+        peer = self._peers[node_id] = Peer(node_id, pairing, Backoff(self._limits, self._random))
+        if node_id in self._addresses:
+            self._set_dialler(peer)
+        return peer
+
+    def _dial(self, node_id: str) -> None:
+        """Connect to a peer without delay, unless a dial is running."""
+        peer = self._peer(node_id)
+        if peer.dialler is not None:
+            peer.dialler.dial_now()
+
+    def _set_dialler(self, peer: Peer) -> None:
+        node_id, pairing = peer.node_id, peer.pairing
+        if peer.dialler is not None:
+            peer.dialler.abandon()
+        peer.dialler = Dialler(
+            network=self._network,
+            address=self._addresses[node_id],
+            protocol_factory=lambda: self._new_stream(node_id),
+            is_wanted=lambda: pairing.may_dial,
+            on_failure=lambda problem: self._dial_failed(node_id, problem),
+            backoff=peer.backoff,
+            deadline_s=self._limits.handshake_deadline_s,
+        )
+
+    def _new_stream(self, dialled_id: str | None) -> Stream:
+        return Stream(self, self._events.frame_received, self._limits, dialled_id)
+
+    def _dial_failed(self, node_id: str, problem: str) -> None:
+        self.counters["dials_failed"] += 1
+        self._complaints.log(
+            logging.WARNING,
+            "peer not reached: see that it runs, and that the network lets this node through",
+            node_id,
+            problem,
+        )
+
+    def _complain(self, level: int, event: str, stream: Stream, problem: str) -> None:
+        peer = self._peer_of(stream)
+        name = peer.node_id if peer else STRANGER
+        self._complaints.log(level, event, name, f"{stream.address}: {problem}")
+
+
+@dataclass(slots=True, eq=False)
+class Peer:
+    """The state of one other node."""
+
+    node_id: str
+    pairing: Pairing[Stream]
+    backoff: Backoff
+    # None for a node without an address to dial.
+    dialler: Dialler | None = None
+    # Its Hello when it was last accepted.
+    hello: Hello | None = None
+    # The process that was last connected, and earlier ones.  These have ended: a directory has one process at a time.
+    incarnation: int | None = None
+    past: deque[int] = field(default_factory=lambda: deque(maxlen=PAST_COUNT))
+
+
+class Stream(asyncio.Protocol):
+    """One connection on its asyncio transport."""
+
+    def __init__(
+        self,
+        owner: PeerNetwork,
+        frame_received: Callable[[str, Channel, int, bytes], None],
+        limits: PeerLimits,
+        dialled_id: str | None,
+    ) -> None:
+        self._owner = owner
+        self._frame_received = frame_received
+        self._limits = {channel: limits.of_channel(channel) for channel in Channel}
+        self._transport: asyncio.Transport | None = None
+        self.connection = PeerConnection(limits)
+        # The node that this end dialled; None if the connection came in.
+        self.dialled_id = dialled_id
+        # The node at the far end, after its greeting was accepted.
+        self.node_id = ""
+        # The generation of the identity that this end greeted with.  After a restart of the network it must greet again.
+        self.generation = 0
+        # Loop time when the handshake finished.
+        self.finished_at: float | None = None
+        # Frames have travelled on it.
+        self.was_open = False
+        # Whether the end of this stream has been counted for the next dial.
+        self.settled = False
+        self.deadline: asyncio.TimerHandle | None = None
+        # Whether bytes were received, and sent, since the last beat; and the number of beats in a row without received bytes.
+        self.heard = False
+        self.spoke = False
+        self.silent_beat_count = 0
+        # Headers and payloads for the next `flush`, and their bytes.
+        self._queue: list[bytes] = []
+        self._queue_size = 0
+        # Bytes in the transport's buffer when it was last asked.
+        self._unsent_size = 0
+
+    @property
+    def own(self) -> Greeting | None:
+        """The greeting of this end."""
+        return self.connection.own
+
+    @property
+    def peer(self) -> Greeting | None:
+        """The greeting of the far end."""
+        return self.connection.peer
+
+    @property
+    def address(self) -> str:
+        """The address of the far end, for the log."""
+        peer = self._transport.get_extra_info("peername") if self._transport else None
+        return far_end_text(peer)
+
+    @property
+    def transport(self) -> asyncio.Transport:
+        """The transport, from `connection_made` on."""
+        assert self._transport is not None
+        return self._transport
+
+    # --- what asyncio calls ---------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._owner.stream_made(self)
+
+    def data_received(self, data: bytes) -> None:
+        self.heard = True
+        frame_count = 0
+        connection, frame_received, node_id = self.connection, self._frame_received, self.node_id
+        connection.receive_data(data)
+        while (event := connection.next_event()) is not None:
+            if type(event) is Frame:
+                frame_count += 1
+                frame_received(node_id, CHANNELS[event.channel], event.group, event.payload)
+                if connection.is_drained:
+                    break
+            else:
+                self._owner.stream_event(self, event)
+                node_id = self.node_id
+        counters = self._owner.counters
+        counters["bytes_received"] += len(data)
+        counters["frames_received"] += frame_count
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.connection.close()
+        self._owner.stream_lost(self, "it was closed" if error is None else str(error))
+
+    # --- what the network calls -----------------------------------------------------------------
+
+    def queue(self, channel: int, group: int, *payload: bytes) -> bool:
+        """Queue a frame for `flush`.  Its payload may have several parts.  Returns False if too many bytes wait already.
+
+        An empty queue takes any frame, since one larger than the queue's limit could never be sent otherwise.
+        """
+        limits = self._limits[CHANNELS[channel]]
+        payload_size = sum(map(len, payload))
+        assert payload_size <= limits.frame_size_max, "the sender must split its messages"
+        size = HEADER_SIZE + payload_size
+        waiting_size = self._queue_size + self._unsent_size
+        if waiting_size and waiting_size + size > limits.queue_size_max:
+            waiting_size = self.waiting_size
+            if waiting_size and waiting_size + size > limits.queue_size_max:
+                return False
+        self._queue.append(encode_header(channel, group, *payload))
+        self._queue += payload
+        self._queue_size += size
+        return True
+
+    @property
+    def has_queued(self) -> bool:
+        """Whether `flush` has something to do."""
+        return bool(self._queue)
+
+    @property
+    def waiting_size(self) -> int:
+        """Queued bytes that the operating system has not taken yet."""
+        assert self._transport is not None
+        self._unsent_size = self._transport.get_write_buffer_size()
+        return self._queue_size + self._unsent_size
+
+    def flush(self) -> None:
+        """Pass everything queued to the transport.  Never calls back."""
+        assert self._transport is not None
+        if not self._queue:
+            return
+        chunks, size = self._queue, self._queue_size
+        self._queue, self._queue_size = [], 0
+        if self._transport.is_closing():
+            return
+        if size <= JOINED_SIZE_MAX:
+            self._transport.write(b"".join(chunks))
+        else:
+            self._write_in_pieces(chunks)
+        self.spoke = True
+        self._unsent_size = self._transport.get_write_buffer_size()
+        self._owner.counters["bytes_sent"] += size
+
+    def _write_in_pieces(self, chunks: list[bytes]) -> None:
+        """Write large chunks as they are, and join the small ones."""
+        assert self._transport is not None
+        joined: list[bytes] = []
+        for chunk in chunks:
+            if len(chunk) < JOINED_SIZE_MAX // 4:
+                joined.append(chunk)
+                continue
+            self._transport.write(b"".join(joined))
+            self._transport.write(chunk)
+            joined = []
+        self._transport.write(b"".join(joined))
+
+    def write(self, message: bytes) -> None:
+        """Send a message of the handshake, after everything queued."""
+        self._queue.append(message)
+        self._queue_size += len(message)
+        self.flush()
+
+    def drop(self) -> None:
+        """Close at once.  Nothing more is read, and queued frames are lost."""
+        assert self._transport is not None
+        self.connection.close()
+        self._queue, self._queue_size = [], 0
+        self._transport.abort()
+
+    def finish(self) -> None:
+        """Close after everything queued has been sent.  Nothing more is read."""
+        assert self._transport is not None
+        self.flush()
+        self.connection.close()
+        self._transport.close()

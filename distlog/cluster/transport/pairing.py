@@ -1,0 +1,111 @@
+"""Which connection of two nodes counts, when there is more than one.
+
+Both nodes dial, so two connections can meet.  A node that lost its connection also dials again while the other end still holds the old
+one.  Both ends must choose the same connection without asking each other.  Every greeting carries a number that its sender always counts
+up (`attempt`), and these rules decide:
+
+1. Of two connections on which both ends have greeted, the one counts on which the node with the smaller id greeted last.  Both ends know
+that number.
+2. An incoming dial is stale if the same process has greeted later on the current connection.  It is dropped without an answer.  Any other
+dial replaces the current connection at once, even a healthy one: its sender has no connection, or it would not have dialled.
+3. A node with a current connection does not dial, and drops a dial of its own that finishes meanwhile.
+
+A connection that has lost is never read again.  So nothing of it is delivered after its successor has opened, and Raft gets no message of
+an older connection after one of a newer.  A greeting of a dead process can win over that of its successor only until nobody answers on
+it; then both sides dial again.
+"""
+
+from __future__ import annotations
+
+from typing import Generic, Protocol, TypeVar
+
+from distlog.cluster.transport.handshake import Greeting
+
+
+class Greeted(Protocol):
+    """The part of a connection that the rules need."""
+
+    @property
+    def own(self) -> Greeting | None:
+        """The greeting of this end, if it was sent."""
+
+    @property
+    def peer(self) -> Greeting | None:
+        """The greeting of the far end, if it was received."""
+
+
+Link = TypeVar("Link", bound=Greeted)
+
+
+class Pairing(Generic[Link]):
+    """The connections between this node and another one, from this node's side."""
+
+    def __init__(self, own_id: str, peer_id: str) -> None:
+        # Whether this node's numbers decide rule 1.
+        self._is_smaller = own_id < peer_id
+        # The current connection: both ends have greeted on it.
+        self.current: Link | None = None
+        # This node's dial, on which the far end has not greeted yet.
+        self.dialled: Link | None = None
+
+    @property
+    def may_dial(self) -> bool:
+        """Whether a new dial of this node could become the current connection."""
+        return self.current is None and self.dialled is None
+
+    def is_stale(self, greeting: Greeting) -> bool:
+        """Tell whether an incoming dial with this greeting is older than the current connection (rule 2)."""
+        if self.current is None or self.current.peer is None:
+            return False
+        known = self.current.peer
+        return known.incarnation == greeting.incarnation and known.attempt > greeting.attempt
+
+    def dial(self, link: Link) -> None:
+        """Register a dial of this node, on which this end has just greeted."""
+        assert self.may_dial
+        self.dialled = link
+
+    def answer(self, link: Link) -> list[Link]:
+        """Register an incoming dial, on which this end has just greeted.  Returns the connections that lost."""
+        losers = [self.current] if self.current is not None else []
+        # Rule 1: this node's dial is older than this greeting.  The node with the greater id cannot decide yet, because the other one may
+        # have answered its dial meanwhile.  It keeps both until the other one has greeted.
+        if self._is_smaller and self.dialled is not None:
+            losers.append(self.dialled)
+            self.dialled = None
+        self.current = link
+        return losers
+
+    def answered(self, link: Link) -> list[Link]:
+        """Register that the far end has greeted on this node's dial.  Returns the connections that lost, perhaps this one."""
+        assert link is self.dialled
+        self.dialled = None
+        if self.current is None:
+            self.current = link
+            return []
+        assert not self._is_smaller, "the smaller id drops its dial when it answers another"
+        old, new = self.current.peer, link.peer
+        assert old is not None
+        assert new is not None
+        if old.incarnation == new.incarnation and new.attempt > old.attempt:
+            losers = [self.current]
+            self.current = link
+            return losers
+        return [link]
+
+    def opened(self, link: Link) -> list[Link]:
+        """Register that the far end has accepted `link`.  Returns the connections that lost."""
+        assert link is self.current
+        if self.dialled is None:
+            return []
+        # The far end accepted this connection, so it has not answered this node's dial, and must consider it stale (rule 2).
+        losers = [self.dialled]
+        self.dialled = None
+        return losers
+
+    def forget(self, link: Link) -> None:
+        """Remove `link`, which is closed.  It may have lost before."""
+        if self.current is link:
+            self.current = None
+        if self.dialled is link:
+            self.dialled = None

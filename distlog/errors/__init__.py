@@ -1,0 +1,703 @@
+"""All errors that distlog raises on purpose.
+
+Each class has a `reason`, which is unique and never changes, and fields with the details.  `str()` says what is wrong and what to do
+next.  A node sends the error as a gRPC status (`api/status.py`), and the client raises the same class again.  Bugs of distlog itself are
+assertions, not these errors.
+
+The docstring of each class says what the error means, then what to do.  `make reference` copies it to docs/use/errors.md.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from distlog.errors.base import DistlogError as DistlogError
+
+# --- Correct the request --------------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class InvalidRequest(DistlogError):
+    """A field of the request has an invalid value. Correct it."""
+
+    reason = "INVALID_REQUEST"
+    text = "{field}: {problem}"
+    field: str
+    problem: str
+
+
+@dataclass(eq=False)
+class RecordTooLarge(DistlogError):
+    """The record is larger than the limit (bytes). Split it, or raise the limit of the topic or of all nodes."""
+
+    reason = "RECORD_TOO_LARGE"
+    text = (
+        "the record has {size} bytes and the limit is {size_max}: split it, or raise the limit of the topic or "
+        "--record-size-max on every node, to at most 32MiB"
+    )
+    size: int
+    size_max: int
+
+
+@dataclass(eq=False)
+class NotAuthorized(DistlogError):
+    """The policy does not allow this request. Nothing was read or written. Ask an administrator of the cluster for a rule."""
+
+    reason = "NOT_AUTHORIZED"
+    text = (
+        "{subject!r} may not {action} {resource!r}: an administrator of the cluster can allow it with `distlog acl add` "
+        "(request {request_id} in the audit log)"
+    )
+    # "anonymous" for a caller without a certificate.
+    subject: str
+    action: str
+    # A topic, group:NAME for a consumer group, * for all of them and the cluster itself.
+    resource: str
+    request_id: str
+
+
+@dataclass(eq=False)
+class NotAuthenticated(DistlogError):
+    """The login failed. Nothing was read or written. Correct the name or the password."""
+
+    reason = "NOT_AUTHENTICATED"
+    text = "login refused: {problem}"
+    problem: str
+
+
+# --- Choose another offset ------------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class OffsetOutOfRange(DistlogError):
+    """The offset was trimmed or does not exist yet. Choose one in [start_offset, high_watermark)."""
+
+    reason = "OFFSET_OUT_OF_RANGE"
+    text = "offset {offset} is not in [{start_offset}, {high_watermark}): choose one in that range"
+    offset: int
+    start_offset: int
+    high_watermark: int
+
+
+@dataclass(eq=False)
+class OffsetMismatch(DistlogError):
+    """The log does not end at the expected offset, because somebody else wrote to it.
+
+    Nothing was written. Read the new records, then decide.
+    """
+
+    reason = "OFFSET_MISMATCH"
+    text = "the next offset is {actual}, not {expected}: read the new records, then decide"
+    expected: int
+    actual: int
+
+
+# --- Send the request to another node, or later; nothing was written ------------------------------
+
+
+@dataclass(eq=False)
+class NotLeader(DistlogError):
+    """This node does not lead, and only the leader takes writes. Nothing was written. Send the request to the leader."""
+
+    reason = "NOT_LEADER"
+    text = "this node is not the leader: send the request to {leader_id} at {leader_address}"
+    leader_id: str
+    leader_address: str
+
+
+@dataclass(eq=False)
+class NoLeader(DistlogError):
+    """The cluster has no leader now. Nothing was written. Repeat the request after the delay (seconds)."""
+
+    reason = "NO_LEADER"
+    text = "the cluster has no leader now ({problem}): try again in {retry_delay_s} s"
+    problem: str
+    retry_delay_s: float
+
+
+@dataclass(eq=False)
+class LeadershipNotTransferred(DistlogError):
+    """Leadership was not transferred: the node still leads, or an election decides.
+
+    Look at the cluster, then repeat the request.
+    """
+
+    reason = "LEADERSHIP_NOT_TRANSFERRED"
+    text = "leadership was not transferred ({problem}): see `distlog cluster status`, and try again"
+    problem: str
+
+
+@dataclass(eq=False)
+class ShuttingDown(DistlogError):
+    """This node is stopping. Nothing was written. Send the request to another node."""
+
+    reason = "SHUTTING_DOWN"
+    text = "this node is stopping: try another one, or again in {retry_delay_s} s"
+    retry_delay_s: float
+
+
+@dataclass(eq=False)
+class Overloaded(DistlogError):
+    """A queue is full. Nothing was written. Slow down and repeat the request."""
+
+    reason = "OVERLOADED"
+    text = "{queue} is at its limit of {limit}: slow down and try again"
+    queue: str
+    limit: int
+
+
+@dataclass(eq=False)
+class StorageFull(DistlogError):
+    """The disk of the node is full. Nothing was written. Free space; the node then continues by itself."""
+
+    reason = "STORAGE_FULL"
+    text = "no space left for {path}: free space on that file system; the node then continues by itself"
+    path: str
+
+
+@dataclass(eq=False)
+class DescriptorsExhausted(DistlogError):
+    """The node has reached its limit of open files.
+
+    Nothing was written. Raise the limit or close connections; the node then continues by itself.
+    """
+
+    reason = "DESCRIPTORS_EXHAUSTED"
+    text = (
+        "no file descriptor left to open {path}: raise the limit of open files of this node (prlimit --nofile while it runs; "
+        "ulimit -n or LimitNOFILE permanently), or close connections to it; the node then continues by itself"
+    )
+    path: str
+
+
+@dataclass(eq=False)
+class UpgradeNeeded(DistlogError):
+    """A member runs a version that does not know this feature.
+
+    Nothing was written. Upgrade or start the members that the error names.
+    """
+
+    reason = "UPGRADE_NEEDED"
+    text = "{feature} need a newer version of distlog on every member: upgrade or start {nodes}, and try again"
+    feature: str
+    # Node ids, each with what is wrong in parentheses.
+    nodes: str
+
+
+# --- The record may have been written -------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class OutcomeUnknown(DistlogError):
+    """The record may or may not have been written. Repeat it with the same producer and sequence, or read the log to find out."""
+
+    reason = "OUTCOME_UNKNOWN"
+    text = "the outcome is unknown ({cause}): retry (a producer with the same sequence), or read what there is now"
+    cause: str
+
+
+# --- Producers ------------------------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class OutOfSequence(DistlogError):
+    """The producer skipped a sequence, or repeated one that is too old to remember.
+
+    Nothing was written. Send the missing records first.
+    """
+
+    reason = "OUT_OF_SEQUENCE"
+    text = "producer {producer_id} sent sequence {actual} where {expected} comes next: send the missing ones first"
+    producer_id: int
+    expected: int
+    actual: int
+
+
+@dataclass(eq=False)
+class ProducerUnknown(DistlogError):
+    """The producer was never opened, or its state has expired.
+
+    Nothing was written. Read what it wrote, then open a new producer.
+    """
+
+    reason = "PRODUCER_UNKNOWN"
+    text = "producer {producer_id} is unknown (never opened, or expired): read what it wrote, then open a new one"
+    producer_id: int
+
+
+@dataclass(eq=False)
+class ProducerFenced(DistlogError):
+    """A newer instance of the same producer exists. Nothing was written. Stop this instance."""
+
+    reason = "PRODUCER_FENCED"
+    text = "producer {producer_id} is at epoch {epoch}: an instance with an older epoch must stop"
+    producer_id: int
+    epoch: int
+
+
+# --- Topics and users -----------------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class TopicNotFound(DistlogError):
+    """The topic does not exist. Create it, or correct the name."""
+
+    reason = "TOPIC_NOT_FOUND"
+    text = "there is no topic {topic!r}: create it, or check the name"
+    topic: str
+
+
+@dataclass(eq=False)
+class PartitionNotFound(TopicNotFound):
+    """The topic has no such partition. Partitions are numbered from 0; `distlog topic describe` shows how many there are."""
+
+    reason = "PARTITION_NOT_FOUND"
+    text = "there is no partition {partition} of topic {topic!r}: see `distlog topic describe` for how many it has"
+    partition: int
+
+
+@dataclass(eq=False)
+class PartitionCountChanged(DistlogError):
+    """The topic has another number of partitions than the client assumed. Nothing was written. Choose a partition again."""
+
+    reason = "PARTITION_COUNT_CHANGED"
+    text = "topic {topic!r} has {partition_count} partitions: choose one of these, and send the record again"
+    topic: str
+    partition_count: int
+
+
+@dataclass(eq=False)
+class TopicExists(DistlogError):
+    """A topic with this name exists already. Use it, or choose another name."""
+
+    reason = "TOPIC_EXISTS"
+    text = "topic {topic!r} exists already"
+    topic: str
+
+
+@dataclass(eq=False)
+class UserNotFound(DistlogError):
+    """No user with a password has this name, or the user has no password for this mechanism. See `distlog user list`."""
+
+    reason = "USER_NOT_FOUND"
+    text = "there is no user {user!r} with such a password: see `distlog user list`"
+    user: str
+
+
+# --- Consumer groups ----------------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class GroupNotFound(DistlogError):
+    """The consumer group does not exist: no member has joined it or committed an offset, or it has expired.
+
+    See `distlog group list`.
+    """
+
+    reason = "GROUP_NOT_FOUND"
+    text = "there is no consumer group {group!r}: see `distlog group list`"
+    group: str
+
+
+@dataclass(eq=False)
+class GroupNotEmpty(DistlogError):
+    """The consumer group has members, so others cannot change its offsets or delete it. Stop the members first."""
+
+    reason = "GROUP_NOT_EMPTY"
+    text = "consumer group {group!r} has members ({member_count}): stop them first; a killed one counts until its session ends"
+    group: str
+    member_count: int
+
+
+@dataclass(eq=False)
+class GroupProtocolMismatch(DistlogError):
+    """The members of the consumer group use the other group protocol.
+
+    Stop them first, and the group keeps its offsets; or use another group.
+    """
+
+    reason = "GROUP_PROTOCOL_MISMATCH"
+    text = "consumer group {group!r} has members that speak {protocol}: stop them first, or use another group"
+    group: str
+    protocol: str
+
+
+@dataclass(eq=False)
+class GroupMemberUnknown(DistlogError):
+    """The member has left the consumer group, or its session has timed out. Nothing was committed. Join again."""
+
+    reason = "GROUP_MEMBER_UNKNOWN"
+    text = "{member_id!r} is no longer a member of consumer group {group!r}: join again"
+    group: str
+    member_id: str
+
+
+@dataclass(eq=False)
+class GroupGenerationOld(DistlogError):
+    """The consumer group has assigned its partitions again. Nothing was committed. Ask for the new assignment first."""
+
+    reason = "GROUP_GENERATION_OLD"
+    text = "consumer group {group!r} is at generation {current}, not {generation}: ask for the new assignment first"
+    group: str
+    generation: int
+    current: int
+
+
+@dataclass(eq=False)
+class PartitionNotAssigned(DistlogError):
+    """Another member of the consumer group reads the partition now. Nothing was committed for it. Stop reading it."""
+
+    reason = "PARTITION_NOT_ASSIGNED"
+    text = "partition {partition} of topic {topic!r} now belongs to another member of consumer group {group!r}: stop reading it"
+    group: str
+    topic: str
+    partition: int
+
+
+@dataclass(eq=False)
+class GroupRebalancing(DistlogError):
+    """The consumer group is assigning its partitions. Nothing was committed. Repeat the request when it has finished."""
+
+    reason = "GROUP_REBALANCING"
+    text = "consumer group {group!r} is assigning its partitions: try again after that"
+    group: str
+
+
+# --- Members of the cluster -----------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class MemberNotFound(DistlogError):
+    """No member of the cluster has this node id. See `distlog cluster status`."""
+
+    reason = "MEMBER_NOT_FOUND"
+    text = "no member is called {node_id}: see `distlog cluster status`"
+    node_id: str
+
+
+@dataclass(eq=False)
+class MemberExists(DistlogError):
+    """A member of the cluster already has this node id. Remove that member first, or choose another id."""
+
+    reason = "MEMBER_EXISTS"
+    text = "{node_id} is a member already, with data directory {directory_id}: remove it first, or choose another node id"
+    node_id: str
+    directory_id: str
+
+
+@dataclass(eq=False)
+class MemberNotAdded(DistlogError):
+    """The node has not become a voter in time. The change continues; see `distlog cluster status`."""
+
+    reason = "MEMBER_NOT_ADDED"
+    text = "{node_id} is no voter yet: {problem}"
+    node_id: str
+    problem: str
+
+
+@dataclass(eq=False)
+class MembershipChangeUnderWay(DistlogError):
+    """Another change of the members is not committed yet, and only one is possible at a time.
+
+    Nothing was changed. Repeat the request.
+    """
+
+    reason = "MEMBERSHIP_CHANGE_UNDER_WAY"
+    text = "another change of the members is under way, and only one is possible at a time: try again in {retry_delay_s} s"
+    retry_delay_s: float
+
+
+@dataclass(eq=False)
+class MembershipChangeRefused(DistlogError):
+    """The change would harm the cluster. Nothing was changed. Do what the error says first."""
+
+    reason = "MEMBERSHIP_CHANGE_REFUSED"
+    text = "{node_id} was not removed: {problem}"
+    node_id: str
+    problem: str
+
+
+# --- Damaged files, failing disks, and bugs -------------------------------------------------------
+
+
+@dataclass(eq=False)
+class CorruptBatch(DistlogError):
+    """The disk returned other bytes than distlog wrote.
+
+    The node keeps the file, and a running member copies the data from another one. If that is impossible, run `distlog
+    verify`.
+    """
+
+    reason = "CORRUPT_BATCH"
+    text = (
+        "{path}: corrupt at byte {position} ({problem}): a running member copies the data from another node; otherwise run "
+        "`distlog verify`"
+    )
+    path: str
+    position: int
+    problem: str
+
+
+@dataclass(eq=False)
+class CorruptIndex(DistlogError):
+    """A row of an index names the wrong offset. Stop the node, remove the index file and start the node, which writes it again."""
+
+    reason = "CORRUPT_INDEX"
+    text = "{path}: the row of offset {offset} names {found}: stop the node, remove this file and start the node, which writes it again"
+    path: str
+    offset: int
+    found: int
+
+
+@dataclass(eq=False)
+class CorruptJournal(DistlogError):
+    """The journal has lost entries that the node had promised to keep, so the node does not start.
+
+    Run `distlog cluster rejoin`.
+    """
+
+    reason = "CORRUPT_JOURNAL"
+    text = (
+        "{path}: corrupt at byte {position} ({problem}). This node may have promised what it lost, so it does not start; "
+        "its files are kept. Run `distlog cluster rejoin` on its data directory: the node comes back as a new member and copies "
+        "what it lacks"
+    )
+    path: str
+    position: int
+    problem: str
+
+
+@dataclass(eq=False)
+class CorruptCheckpoint(DistlogError):
+    """The checkpoint is unreadable, or does not fit the journal and the logs, so the node does not start.
+
+    Run `distlog cluster rejoin`.
+    """
+
+    reason = "CORRUPT_CHECKPOINT"
+    text = (
+        "{path}: {problem}. This node cannot tell what it had applied, so it does not start; its files are kept. "
+        "Run `distlog cluster rejoin` on its data directory: the node comes back as a new member and copies what it lacks"
+    )
+    path: str
+    problem: str
+
+
+@dataclass(eq=False)
+class EntryUnknown(DistlogError):
+    """The journal has an entry of a newer version.
+
+    The node stops instead of skipping it, which would make it differ from the others. Start the newer version.
+    """
+
+    reason = "ENTRY_UNKNOWN"
+    text = (
+        "the journal holds an entry with {found}, which this version does not know: this node stops and nothing was skipped. "
+        "Start the newer version of distlog that the leader runs; it continues from here"
+    )
+    found: str
+
+
+@dataclass(eq=False)
+class EntryCorrupt(DistlogError):
+    """A committed entry is damaged, and the node stops before it applies it.
+
+    Let the node come back as a new member with an empty data directory. If other nodes stop at the same entry, keep all
+    files and report it.
+    """
+
+    reason = "ENTRY_CORRUPT"
+    text = (
+        "the journal holds an entry that is corrupt at byte {position} ({problem}): this node stops and nothing of it was "
+        "applied; its files are kept. Move the data directory away and let the node come back as a new member; if the "
+        "other nodes stop at the same entry, keep all files and report it"
+    )
+    position: int
+    problem: str
+
+
+@dataclass(eq=False)
+class DiskFailed(DistlogError):
+    """The operating system refused a file operation, for another reason than a full disk. Check the disk and the permissions."""
+
+    reason = "DISK_FAILED"
+    text = "{operation} {path}: {problem}"
+    path: str
+    operation: str
+    problem: str
+
+
+@dataclass(eq=False)
+class InternalError(DistlogError):
+    """distlog has a bug. Report it with the incident id; the log of the node has the details under that id."""
+
+    reason = "INTERNAL"
+    text = "internal error, incident {incident_id}: the node's log has the details under that id; please report it"
+    incident_id: str
+
+
+@dataclass(eq=False)
+class UnrecognizedError(DistlogError):
+    """A newer node answered with an error that this client does not know. Upgrade the client."""
+
+    reason = "UNRECOGNIZED"
+    text = "{message} (reason {unknown_reason}, which this version does not know: upgrade it)"
+    unknown_reason: str
+    message: str
+
+
+# --- Only clients raise these ---------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class Unreachable(DistlogError):
+    """No node answered, and this call has written nothing. Check that the nodes run, and that the address is right."""
+
+    reason = "UNREACHABLE"
+    text = "no answer from {addresses} ({problem}): check that the node runs and that the address is its client address"
+    addresses: str
+    problem: str
+
+
+@dataclass(eq=False)
+class AnswerInvalid(DistlogError):
+    """A node gave an answer that a healthy cluster never gives.
+
+    Check that it belongs to the right cluster, and that its log has all records, before you continue.
+    """
+
+    reason = "ANSWER_INVALID"
+    text = (
+        "{address} {problem}: check that it is a node of the right cluster, and that its log has all records, before you "
+        "write more"
+    )
+    address: str
+    problem: str
+
+
+@dataclass(eq=False)
+class ProducerStopped(DistlogError):
+    """The producer was closed, or had stopped at an earlier record. This record was not written. Open a new producer."""
+
+    reason = "PRODUCER_STOPPED"
+    text = (
+        "nothing was written: the producer had stopped ({cause}); open a new one and continue with the records that are not "
+        "in the log"
+    )
+    cause: str
+
+
+@dataclass(eq=False)
+class ClientForked(DistlogError):
+    """This process was forked while a client was open, and gRPC does not work after that.
+
+    Nothing was written. Start processes with `spawn`.
+    """
+
+    reason = "CLIENT_FORKED"
+    text = (
+        "this process was forked while a client was open, so none works here: start processes with "
+        'multiprocessing.get_context("spawn"), or close every client before the fork and open another one in the child'
+    )
+
+
+# --- The node does not start --------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class ConfigurationInvalid(DistlogError):
+    """A flag, an environment variable or a key of the configuration file is invalid. Correct it."""
+
+    reason = "CONFIGURATION_INVALID"
+    text = "{key}: {problem}"
+    key: str
+    problem: str
+
+
+@dataclass(eq=False)
+class LibraryUnsuitable(DistlogError):
+    """A library that distlog depends on has the wrong version or was changed. Install the right one."""
+
+    reason = "LIBRARY_UNSUITABLE"
+    text = "{library} is needed exactly as it was published, but {problem}: run {install}"
+    library: str
+    problem: str
+    install: str
+
+
+@dataclass(eq=False)
+class DataDirectoryInUse(DistlogError):
+    """Another process, or another `distlog.open` of this one, uses the data directory. Stop that, or choose another directory."""
+
+    reason = "DATA_DIRECTORY_IN_USE"
+    text = "{path} is in use by {holder}"
+    path: str
+    holder: str = "another process: stop that one, or choose another --data-dir"
+
+
+@dataclass(eq=False)
+class DataDirectoryUnusable(DistlogError):
+    """distlog cannot use the data directory. Do what the error says."""
+
+    reason = "DATA_DIRECTORY_UNUSABLE"
+    text = "{path} cannot be used as a data directory: {problem}"
+    path: str
+    problem: str
+
+
+@dataclass(eq=False)
+class FormatUnsupported(DistlogError):
+    """A newer version of distlog wrote these files. Nothing was changed. Start the newer version."""
+
+    reason = "FORMAT_UNSUPPORTED"
+    text = "{path} has format {found} and this version reads up to {supported}: start a newer distlog, nothing was changed"
+    path: str
+    found: str
+    supported: str
+
+
+@dataclass(eq=False)
+class AddressUnavailable(DistlogError):
+    """The node cannot listen on an address. Stop the program that uses it, or choose another address."""
+
+    reason = "ADDRESS_UNAVAILABLE"
+    text = "cannot listen on {address}: {problem}; stop what uses it, or choose another {flag}"
+    address: str
+    problem: str
+    flag: str
+
+
+@dataclass(eq=False)
+class NodeNotReady(DistlogError):
+    """A node of `distlog.testing` did not start. The error shows its log."""
+
+    reason = "NODE_NOT_READY"
+    text = "{node} is not ready: {problem}; it said:\n{log}"
+    node: str
+    problem: str
+    log: str
+
+
+# --- Connections between nodes --------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class PeerRefused(DistlogError):
+    """The handshake with another node failed, and the node has changed nothing.
+
+    Correct the address, the cluster or the certificate.
+    """
+
+    reason = "PEER_REFUSED"
+    text = "peer {peer} was refused: {problem}"
+    peer: str
+    problem: str
+
+
+def all_errors() -> list[type[DistlogError]]:
+    """Return every error class, in the order of this file."""
+    return [
+        value
+        for value in globals().values()
+        if isinstance(value, type) and issubclass(value, DistlogError) and value is not DistlogError
+    ]

@@ -1,0 +1,54 @@
+"""Configures the allocator of the C library for the memory use of a node: buffers of about a megabyte, again and again.
+
+By default, glibc maps each such buffer separately and returns it to the system at once, and the kernel must clear its pages every time.
+This takes a fifth of the leader's processor time under load.  With these settings, glibc keeps freed memory for the next buffer, and the
+node returns it when the load is over.  Other C libraries are left alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+from collections.abc import Callable
+
+from distlog.base.runtime import Worker
+
+MIB = 1 << 20
+# Time between two checks of the load, and the share of a processor below which the node is idle.
+LOOK_INTERVAL_S, IDLE_SHARE = 5.0, 0.2
+# Option numbers of `mallopt`, from malloc.h.
+TRIM_THRESHOLD, TOP_PAD, MMAP_THRESHOLD, ARENA_MAX = -1, -2, -3, -8
+OPTIONS = {
+    # Larger buffers are mapped separately, and returned at once.
+    MMAP_THRESHOLD: 32 * MIB,
+    # How much free memory to keep at the end of the heap: more than a node ever uses.
+    TRIM_THRESHOLD: 1024 * MIB,
+    TOP_PAD: 4 * MIB,
+    # One heap for all threads: only one of them runs Python at a time, and they can reuse each other's memory.
+    ARENA_MAX: 1,
+}
+
+
+def keep_buffers() -> None:
+    """Keep freed memory for the next buffer.  Call this before any thread starts."""
+    library = ctypes.CDLL(None)
+    if hasattr(library, "mallopt") and hasattr(library, "malloc_trim"):
+        for option, value in OPTIONS.items():
+            library.mallopt(option, value)
+
+
+async def return_memory(worker: Worker, process_time: Callable[[], float]) -> None:
+    """Return free memory to the system each time a load is over, until cancelled.
+
+    process_time(): the processor time of this process in seconds.
+    """
+    library = ctypes.CDLL(None)
+    was_busy, spent_s = True, process_time()
+    while hasattr(library, "malloc_trim"):
+        await asyncio.sleep(LOOK_INTERVAL_S)
+        before_s, spent_s = spent_s, process_time()
+        is_busy = spent_s - before_s > IDLE_SHARE * LOOK_INTERVAL_S
+        if was_busy and not is_busy:
+            # This takes about a millisecond per 10 MiB.
+            await worker.submit(library.malloc_trim, 0)
+        was_busy = is_busy

@@ -1,0 +1,432 @@
+"""The table: every setting of a node, once, with its kind, default, limits and help."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from distlog.cluster.discovery.backend import Backend
+from distlog.node.config.kinds import (
+    ADDRESS,
+    ADDRESS_OR_NONE,
+    ADDRESSES,
+    BYTES,
+    DISCOVERY,
+    FILE,
+    GIB,
+    KIB,
+    LOG_LEVELS,
+    MIB,
+    NAMES,
+    NODE,
+    NUMBER,
+    PATH,
+    PEER_NAME_KIND,
+    PEERS,
+    PROGRAM,
+    SECONDS,
+    SWITCH,
+    VOTER_COUNT_MAX,
+    Address,
+    DiscoveryChoice,
+    LogLevels,
+    ValueSyntax,
+    one_of,
+)
+
+ENVIRONMENT_PREFIX = "DISTLOG_"
+# Values of the settings for client certificates.
+REQUIRED, OPTIONAL, NONE = "required", "optional", "none"
+# The usual port of Kafka.  If it is taken, a node runs without Kafka, unless the user has set an address.  `ServeConfig.kafka_listen` is
+# this very object if the user has not.
+KAFKA_LISTEN_DEFAULT = Address("127.0.0.1", 9092)
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """One row of the table.  `minimum` and `maximum` are inclusive."""
+
+    name: str
+    kind: ValueSyntax
+    default: Any
+    # A description of the default if it depends on other settings; the help shows this instead.
+    derived: str
+    help: str
+    minimum: float | None
+    maximum: float | None
+
+    @property
+    def flag(self) -> str:
+        return "--" + self.name.replace("_", "-")
+
+    @property
+    def variable(self) -> str:
+        return ENVIRONMENT_PREFIX + self.name.upper()
+
+    @property
+    def default_text(self) -> str:
+        return self.derived or self.kind.show(self.default)
+
+    def read(self, value: object) -> Any:
+        """Convert `value` to the type of the setting.  Raises ValueError, which names the accepted values."""
+        parsed = self.kind.read(value)
+        if (self.minimum is not None and parsed < self.minimum) or (
+            self.maximum is not None and parsed > self.maximum
+        ):
+            raise ValueError(f"must be {self.limits_text()}")
+        return parsed
+
+    def limits_text(self) -> str:
+        """Return the limits as text, or "" if there are none."""
+        if self.minimum is None or self.maximum is None:
+            return ""
+        return f"from {self.kind.show(self.minimum)} to {self.kind.show(self.maximum)}"
+
+
+def setting(
+    kind: ValueSyntax,
+    default: Any,
+    help: str,
+    *,
+    derived: str = "",
+    minimum: float | None = None,
+    maximum: float | None = None,
+) -> Any:
+    """Declare a field of ServeConfig that is also a row of the table."""
+    row = {"kind": kind, "derived": derived, "help": help, "minimum": minimum, "maximum": maximum}
+    return dataclasses.field(default=default, metadata=row)
+
+
+@dataclass(frozen=True, slots=True)
+class ServeConfig:
+    """The configuration of `distlog serve`.  `load` returns a checked one; tests may construct one directly."""
+
+    node_id: str = setting(
+        NODE, "n1", "name of this node; required with --peers and --join", derived="n1"
+    )
+    data_dir: str = setting(
+        PATH, "data/n1", "directory for all files of this node", derived="data/NODE_ID"
+    )
+    listen: Address = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS, Address("127.0.0.1", 8400), "address for clients; port 0 lets the system choose"
+    )
+    peer_listen: Address = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS,
+        Address("127.0.0.1", 8401),
+        "address for the other nodes",
+        derived="the address of this node in --peers, or 127.0.0.1:8401",
+    )
+    http_listen: Address | None = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS_OR_NONE,
+        Address("127.0.0.1", 8404),
+        "address that serves /livez, /readyz, /metrics and /status by HTTP; none: no HTTP",
+    )
+    http_open: bool = setting(
+        SWITCH,
+        False,
+        "with --tls-cert: serve /metrics and /status to clients without a certificate, too; /livez and /readyz never need one",
+    )
+    advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS, None, "address at which clients reach this node", derived="--listen"
+    )
+    kafka_listen: Address | None = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS_OR_NONE,
+        KAFKA_LISTEN_DEFAULT,
+        "address for Kafka clients; none: no Kafka. Without this flag, the node also starts if the port is taken",
+    )
+    kafka_advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS,
+        None,
+        "address at which Kafka clients reach this node",
+        derived="--kafka-listen, with the host of --advertise if other machines can reach that",
+    )
+    kafka_create_topics: bool = setting(
+        SWITCH, True, "create a topic when a Kafka client first asks for it"
+    )
+    kafka_client_certificates: str = setting(
+        one_of(REQUIRED, OPTIONAL),
+        REQUIRED,
+        "with --tls-cert: whether Kafka clients must show a certificate. optional: a client without one logs in with a password",
+    )
+    peers: Mapping[str, Address] | None = setting(
+        PEERS,
+        None,
+        "the fixed set of nodes, including this one; the same on every node",
+        derived="none: a cluster of one",
+    )
+    bootstrap: bool = setting(
+        SWITCH,
+        False,
+        "start a cluster that has only this node; other nodes can join it. No effect once the node belongs to a cluster",
+    )
+    join: tuple[Address, ...] | None = setting(
+        ADDRESSES,
+        None,
+        "client addresses of members of the cluster to join. The node never starts a cluster alone. No effect once the node "
+        "belongs to a cluster",
+        derived="none",
+    )
+    peer_advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS,
+        None,
+        "address at which the other members reach this node; not with --peers",
+        derived="--peer-listen",
+    )
+    expect: int | None = setting(
+        NUMBER,
+        None,
+        "with --join: if there is no cluster to join, form one of this many nodes; later nodes join it. It is also the target "
+        "number of voters. Use the same number on every node. No effect once the node belongs to a cluster",
+        derived="none: join only",
+        minimum=2,
+        maximum=VOTER_COUNT_MAX,
+    )
+    dead_after_s: float = setting(
+        SECONDS,
+        600.0,
+        "how long a voter must have failed before a learner replaces it; the same on every node",
+        minimum=1,
+        maximum=30 * 86400,
+    )
+    leave_on_stop: bool = setting(
+        SWITCH,
+        False,
+        "when the node stops, remove it from the cluster for good; its data directory cannot be used again",
+    )
+    discovery: DiscoveryChoice = setting(  # noqa: RUF009 (its values are immutable)
+        DISCOVERY,
+        DiscoveryChoice(Backend.GOSSIP),
+        "how nodes find each other. gossip: members tell each other over their connections. static: the nodes in --peers. dns: "
+        "the nodes at the addresses of a DNS name; PORT is their port for clients. serf: the nodes that a Serf agent knows. If "
+        "dns or serf finds a member, the node needs no --join",
+        derived="static with --peers, otherwise gossip",
+    )
+    serf_listen: Address = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS,
+        Address("127.0.0.1", 7946),
+        "with --discovery serf: address at which this node's Serf agent listens for other agents; port 0 lets the system choose",
+    )
+    serf_join: tuple[Address, ...] | None = setting(
+        ADDRESSES,
+        None,
+        "with Serf: addresses of other agents (their --serf-listen). The list may include this node's own agent, so every node "
+        "can have the same list",
+        derived="none",
+    )
+    serf_key_file: str | None = setting(
+        FILE,
+        None,
+        "with --discovery serf: file with the key that encrypts the gossip of the agents: 32 bytes in base64, the same on every "
+        "node. Only its owner may read the file",
+        derived="none: no encryption",
+    )
+    serf_program: str = setting(
+        PROGRAM, "serf", "with --discovery serf: path of the Serf program, or its name in PATH"
+    )
+    serf_rpc_auth_file: str | None = setting(
+        FILE,
+        None,
+        "with --discovery serf://HOST:PORT: file with the rpc_auth of that agent. Only its owner may read the file",
+        derived="none",
+    )
+    insecure: bool = setting(
+        SWITCH,
+        False,
+        "listen beyond loopback without encryption and authentication; not with --tls-cert",
+    )
+    tls_cert: str | None = setting(
+        FILE,
+        None,
+        "certificate of this node in PEM, followed by any intermediate certificates. With --tls-key and --tls-ca, all connections "
+        "are encrypted and clients must show a certificate. The node reloads these files when they change",
+        derived="none: no encryption",
+    )
+    tls_key: str | None = setting(
+        FILE, None, "private key of --tls-cert in PEM; only this user may read it", derived="none"
+    )
+    tls_ca: str | None = setting(
+        FILE,
+        None,
+        "certificates in PEM of the authorities that sign clients, and nodes unless there is a --tls-peer-ca",
+        derived="none",
+    )
+    tls_peer_ca: str | None = setting(
+        FILE,
+        None,
+        "certificates in PEM of the authorities that sign only nodes",
+        derived="--tls-ca",
+    )
+    tls_peer_name: str = setting(
+        PEER_NAME_KIND,
+        "URI:distlog://node/{node}",
+        "name that a node's certificate must have: URI:NAME, DNS:NAME, EMAIL:NAME, OU:NAME or CN:NAME, where {node} stands for "
+        "the node's id. any: every name, which needs --tls-peer-ca",
+    )
+    client_certificates: str = setting(
+        one_of(REQUIRED, NONE),
+        REQUIRED,
+        "with --tls-cert: whether clients must show a certificate. none: clients log in with a password. Kafka "
+        "clients have their own setting",
+    )
+    allow_anonymous: bool = setting(
+        SWITCH,
+        False,
+        "with --tls-cert, users and no rules: let clients with neither a certificate nor a password do everything",
+    )
+    insecure_passwords: bool = setting(
+        SWITCH,
+        False,
+        "accept passwords over unencrypted connections, where others can read them. Kafka clients that use SCRAM do not need this "
+        "flag",
+    )
+    record_size_max: int = setting(
+        BYTES, MIB, "largest record; the same on every node", minimum=1, maximum=32 * MIB
+    )
+    election_timeout_min_s: float = setting(
+        SECONDS,
+        0.6,
+        "shortest silence of the leader before a follower starts an election",
+        minimum=0.05,
+        maximum=60,
+    )
+    election_timeout_max_s: float = setting(
+        SECONDS,
+        1.2,
+        "longest silence of the leader before a follower starts an election",
+        minimum=0.1,
+        maximum=120,
+    )
+    heartbeat_interval_s: float = setting(
+        SECONDS, 0.15, "time between two heartbeats of the leader", minimum=0.005, maximum=10
+    )
+    journal_size_max: int = setting(
+        BYTES,
+        256 * MIB,
+        "size of the journal kept for nodes that are behind. A node that needs more copies a checkpoint and segments",
+        minimum=MIB,
+        maximum=1024 * GIB,
+    )
+    checkpoint_interval_s: float = setting(
+        SECONDS,
+        60.0,
+        "longest time between checkpoints while there are writes",
+        minimum=0.1,
+        maximum=86400,
+    )
+    checkpoint_journal_size: int = setting(
+        BYTES,
+        64 * MIB,
+        "size of the journal written since the last checkpoint that triggers the next one",
+        minimum=64 * KIB,
+        maximum=1024 * GIB,
+    )
+    durability: str = setting(
+        one_of("fsync", "os"),
+        "fsync",
+        "when this node acknowledges an entry. fsync: after syncing it to disk. os: after writing it, so that a kill loses "
+        "nothing and a power cut up to a second",
+    )
+    disk_reserve_size: int | None = setting(
+        BYTES,
+        None,
+        "disk space kept in reserve. When the disk is full, the node uses it to finish what it has accepted",
+        derived="64 MiB, or what the largest record needs",
+        minimum=MIB,
+        maximum=1024 * GIB,
+    )
+    retention_interval_s: float = setting(
+        SECONDS,
+        10.0,
+        "time between two searches for records that retention can remove",
+        minimum=0.1,
+        maximum=86400,
+    )
+    copy_rate_max: int = setting(
+        BYTES,
+        64 * MIB,
+        "bytes per second that nodes which are behind may copy from this one; 0: no limit",
+        minimum=0,
+        maximum=1024 * GIB,
+    )
+    scrub_interval_s: float = setting(
+        SECONDS,
+        86400.0,
+        "time between two checks of all segments for damage by the disk; 0: no checks",
+        minimum=0,
+        maximum=10 * 86400,
+    )
+    scrub_rate_max: int = setting(
+        BYTES,
+        8 * MIB,
+        "bytes per second that these checks read",
+        minimum=64 * KIB,
+        maximum=1024 * GIB,
+    )
+    acl_policy: str | None = setting(
+        FILE,
+        None,
+        "file with the rules of who may do what; the same on every node. The node reloads it when it changes",
+        derived="none: the rules that `distlog acl` manages",
+    )
+    acl_model: str | None = setting(
+        FILE,
+        None,
+        "Casbin model for --acl-policy",
+        derived="none: subjects, roles, topic patterns",
+    )
+    acl_replicated: bool = setting(
+        SWITCH,
+        False,
+        "deny every request until this node has received the rules of `distlog acl` from the leader",
+        derived="true with --tls-cert and without --acl-policy, otherwise false",
+    )
+    acl_administrators: tuple[str, ...] = setting(
+        NAMES,
+        (),
+        "subjects that may do everything on this node, whatever the rules say. Use it if you have locked yourself out",
+        derived="none",
+    )
+    acl_administrators_password_file: str | None = setting(
+        FILE,
+        None,
+        "file with a password with which the subjects of --acl-administrators log in at this node, instead of their own",
+        derived="none",
+    )
+    audit_log: str | None = setting(
+        FILE,
+        None,
+        "file for denied and administrative calls, one line of JSON each",
+        derived="audit.log in --data-dir",
+    )
+    audit_size_max: int = setting(
+        BYTES,
+        16 * MIB,
+        "size at which the node starts the next audit file",
+        minimum=64 * KIB,
+        maximum=GIB,
+    )
+    audit_count_max: int = setting(
+        NUMBER,
+        8,
+        "number of audit files to keep, including the current one",
+        minimum=1,
+        maximum=1000,
+    )
+    log_level: LogLevels = setting(  # noqa: RUF009 (its values are immutable)
+        LOG_LEVELS,
+        LogLevels(),
+        "lowest severity to log: debug, info, warning or error. For single packages: info,distlog.peer=debug",
+    )
+    log_format: str = setting(
+        one_of("auto", "text", "json"),
+        "auto",
+        "one line of text or JSON per event; auto: text on a terminal, JSON elsewhere",
+    )
+
+
+SETTINGS: tuple[Setting, ...] = tuple(
+    Setting(name=field.name, default=field.default, **field.metadata)
+    for field in dataclasses.fields(ServeConfig)
+)

@@ -1,0 +1,178 @@
+"""One node in the event loop of a program: the node of `distlog serve`, without ports, signal handlers and log configuration."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from random import Random
+
+from distlog.base.disk import RealDisk
+from distlog.base.reserve import Reserve
+from distlog.base.runtime import SystemClock, ThreadWorker
+from distlog.errors import DataDirectoryInUse, DataDirectoryUnusable, DistlogError
+from distlog.node.config import ServeConfig
+from distlog.node.embedded.address import ADDRESS
+from distlog.node.embedded.channel import InProcessChannel
+from distlog.node.node import Node
+from distlog.node.real import node_settings, real_ports
+from distlog.node.settings import NodeSettings, stored_configuration
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.services import Services
+from distlog.storage.data_directory import DataDirectory
+
+logger = logging.getLogger("distlog.embedded.node")
+
+# How long `close` waits for running calls.
+STOP_TIMEOUT_S = 2.0
+# The process id and the real path of each log that is open, or being opened.  A lock on a file does not tell who holds it.
+OPENED: list[tuple[int, str]] = []
+
+
+class EmbeddedNode:
+    """A cluster of one node inside a program."""
+
+    def __init__(self, node: Node, services: Services, worker: ThreadWorker) -> None:
+        """Use `open`."""
+        # The entry in OPENED; None until the node has started.
+        self._place: tuple[int, str] | None = None
+        self._node = node
+        self._services = services
+        self._worker = worker
+
+    @classmethod
+    async def open(cls, path: str, durability: str) -> EmbeddedNode:
+        """Start a node on a data directory, which is created if it does not exist.
+
+        Raises DataDirectoryInUse, DataDirectoryUnusable, StorageFull, and the other errors of a starting node.
+        """
+        place = (os.getpid(), os.path.realpath(path))  # noqa: ASYNC240
+        OPENED.append(place)
+        try:
+            opened = await cls._start(path, durability)
+        except BaseException as error:
+            OPENED.remove(place)
+            if isinstance(error, DataDirectoryInUse) and place in OPENED:
+                holder = "another distlog.open of this process: share its client, also between threads, or close it first"
+                raise DataDirectoryInUse(error.path, holder) from None
+            raise
+        opened._place = place
+        return opened
+
+    @classmethod
+    async def _start(cls, path: str, durability: str) -> EmbeddedNode:
+        config = ServeConfig(
+            data_dir=path, durability=durability, http_listen=None, kafka_listen=None
+        )
+        worker = ThreadWorker("distlog-embedded")
+        try:
+            # Creates and syncs files, which would block the event loop.
+            settings = await worker.submit(prepare, node_settings(config))
+            node = Node(settings, replace(real_ports(), network=NoNetwork(settings.data_dir)))
+        except BaseException:
+            worker.close()
+            raise
+        node.failed.add_done_callback(_tell_of_failure)
+        services = Services(
+            node.replicated_log,
+            random_bytes=secrets.token_bytes,
+            now=SystemClock().monotonic,
+            limits=ServerLimits(record_size_max=config.record_size_max),
+            itself=node.discovery.itself,
+            view=node.discovery.view,
+            worker=worker,
+        )
+        opened = cls(node, services, worker)
+        try:
+            await node.start(ADDRESS)
+        except BaseException:
+            await opened.close()
+            raise
+        assert node.group is not None, "a node that is alone forms its cluster at its start"
+        node.group.stalls.are_logged = False
+        return opened
+
+    def channel(self) -> InProcessChannel:
+        """Return a channel for the calls of a client."""
+        return InProcessChannel(self._services.handlers)
+
+    async def close(self) -> None:
+        """Write a last checkpoint and release the directory.  Raises the error if the node has failed."""
+        self._node.replicated_log.refuse_new()
+        await self._services.stop(STOP_TIMEOUT_S)
+        failure = self._node.failed.exception() if self._node.failed.done() else None
+        if failure is None:
+            await self._node.stop()
+        else:
+            self._node.abandon()
+            with suppress(DistlogError):
+                self._node.close_files()
+        self._worker.close()
+        if self._place is not None:
+            OPENED.remove(self._place)
+        if failure is not None:
+            raise failure
+
+
+def _tell_of_failure(failed: asyncio.Future[None]) -> None:
+    if not failed.cancelled() and (failure := failed.exception()) is not None:
+        logger.critical(
+            "the embedded node has failed, and no acknowledged record is lost: fix the cause and open the log again problem=%s",
+            failure,
+        )
+
+
+def prepare(settings: NodeSettings) -> NodeSettings:
+    """Create the data directory if it does not exist, and return the settings of its node.  Blocks.
+
+    Raises DataDirectoryUnusable if the node belongs to a cluster of several nodes, and the errors of `DataDirectory.open`.
+    """
+    disk, random = RealDisk(), Random(secrets.randbits(128))
+    # An absolute path, because the program may change its working directory.
+    path = os.path.abspath(settings.data_dir)
+    settings = replace(settings, data_dir=path)
+    if DataDirectory.is_at(disk, path):
+        with DataDirectory.hold(disk, path) as held:
+            if (identity := held.identity_of(())) is not None:
+                peers = {identity.node_id: settings.peer_listen}
+                settings = replace(settings, node_id=identity.node_id, peers=peers)
+    directory = DataDirectory.open(disk, path, settings.node_id, random)
+    try:
+        if directory.voters is not None and directory.voters.keys() != {settings.node_id}:
+            raise belongs_to_others(path)
+        stored_configuration(settings, directory)
+        Reserve(disk, directory.reserve_path, settings.reserve_size).close()
+    finally:
+        directory.close()
+    return settings
+
+
+def belongs_to_others(path: str) -> DataDirectoryUnusable:
+    """Return the error for the directory of a node that belongs to a cluster of several nodes."""
+    problem = "its node is one of several: start it with distlog serve, and connect with Client"
+    return DataDirectoryUnusable(path, problem)
+
+
+class NoNetwork:
+    """The network of an embedded node: it refuses all connections."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+
+    async def listen(
+        self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> asyncio.AbstractServer:
+        """Raise DataDirectoryUnusable: only a node with peers listens."""
+        raise belongs_to_others(self._path)
+
+    async def connect(
+        self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
+    ) -> None:
+        raise belongs_to_others(self._path)
+
+    def objection(self, transport: asyncio.BaseTransport, node_id: str | None) -> str | None:
+        return None

@@ -1,0 +1,111 @@
+"""Opens the port for Kafka clients as the operator's settings say, and advertises its address.
+
+If the default port is taken and the operator did not ask for one, the node runs without it.  So commands that start several nodes on one
+machine work as before there was a Kafka port.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from distlog.base.runtime import Network, SystemClock, ThreadWorker
+from distlog.base.tracing.spans import Tracer
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import AddressUnavailable
+from distlog.node.config import Address, ServeConfig
+from distlog.node.config.table import KAFKA_LISTEN_DEFAULT
+from distlog.server.common.gate import Gate
+from distlog.server.common.limits import ServerLimits
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.kafka.limits import KIB, MIB, KafkaLimits
+from distlog.server.kafka.listen import KafkaListener
+
+logger = logging.getLogger("distlog.kafka.port")
+
+
+class KafkaPort:
+    """The listener for Kafka clients, if the settings want one."""
+
+    def __init__(
+        self,
+        config: ServeConfig,
+        log: ReplicatedLog,
+        gate: Gate,
+        limits: ServerLimits,
+        room: WriteRoom,
+        random_bytes: Callable[[int], bytes],
+        disk_free_size: Callable[[], int],
+        tracer: Tracer,
+    ) -> None:
+        """limits, room: those of the port for gRPC.  random_bytes: makes the ids of incidents.
+
+        disk_free_size(): free bytes on the disk of the data; raises DistlogError.
+        tracer: records requests.
+        """
+        self._config = config
+        self._worker = ThreadWorker(f"{config.node_id}-kafka")
+        self.listener = KafkaListener(
+            log,
+            node_id=config.node_id,
+            gate=gate,
+            clock=SystemClock(),
+            worker=self._worker,
+            random_bytes=random_bytes,
+            creates_topics=config.kafka_create_topics,
+            limits=kafka_limits(limits),
+            room=room,
+            directory=config.data_dir,
+            disk_free_size=disk_free_size,
+            tracer=tracer,
+        )
+
+    async def start(self, network: Network) -> str:
+        """Listen; return the advertised address, "" if there is none.
+
+        Raises AddressUnavailable if the operator asked for an address that is not available.
+        """
+        listen = self._config.kafka_listen
+        if listen is None:
+            return ""
+        try:
+            port = await self.listener.start(network, listen.host, listen.port)
+        except AddressUnavailable as error:
+            if listen is not KAFKA_LISTEN_DEFAULT:
+                raise
+            logger.warning(
+                "this node serves no Kafka clients, since the port is taken: give it another one with --kafka-listen, or none address=%s "
+                "problem=%s",
+                listen,
+                error.problem,
+            )
+            return ""
+        return str(advertised(self._config, listen, port))
+
+    async def stop(self, timeout_s: float) -> None:
+        """Answer the requests that have begun, and close all connections, within `timeout_s`."""
+        await self.listener.stop(timeout_s)
+        self._worker.close()
+
+
+def advertised(config: ServeConfig, listen: Address, port: int) -> Address:
+    """Return where Kafka clients connect to a node that listens at `port`."""
+    if config.kafka_advertise is not None:
+        return config.kafka_advertise
+    # The name for gRPC clients is right for Kafka clients, too, unless only this machine can reach the port.
+    named = config.advertise if not listen.is_loopback else None
+    return Address(named.host if named else listen.host, port)
+
+
+def kafka_limits(limits: ServerLimits) -> KafkaLimits:
+    """Return the limits that match those of the gRPC server."""
+    usual = KafkaLimits()
+    # The largest record of a gRPC client, in a Kafka batch.
+    batch_size_max = max(usual.batch_size_max, limits.record_size_max + KIB)
+    return KafkaLimits(
+        batch_size_max=batch_size_max,
+        topic_batch_size_max=limits.topic_record_size_max,
+        batch_unpacked_size_max=max(usual.batch_unpacked_size_max, 2 * batch_size_max),
+        request_size_max=max(usual.request_size_max, batch_size_max + MIB),
+        connection_count_max=limits.connection_count_max,
+    )

@@ -1,0 +1,335 @@
+"""How a node finds its cluster: it joins an existing one, forms a new one with others, or finds the members again after a restart.
+
+    no cluster yet, --join         JoinRequester asks members, and connects to all of them
+    no cluster yet, --expect       NodeFinder finds the other new nodes, and members; JoinRequester asks these members
+    a member                       NodeFinder finds the present addresses of the others, until this node has a leader
+
+    JoinRequester   a client address -> the members and their peer addresses -> a hello with "joins" to each -> the leader adds this node
+    NodeFinder      client addresses, again and again -> ask each node who it is -> connect to the peer address of the right ones
+
+The handshake decides which nodes belong together (cluster/replica/formation.py).  This module only decides whom to contact, and for how
+long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable, Coroutine, Sequence
+from random import Random
+from typing import Any
+
+from distlog.base.addresses import address_text, host_and_port
+from distlog.cluster.discovery.dns import AskNode
+from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.replica.formation import Agreement, Formation, FormationProposal
+from distlog.cluster.transport.network import PeerNetwork
+from distlog.errors import DistlogError
+from distlog.node.membership.known_peers import KnownPeers
+from distlog.node.membership.node_discovery import NodeDiscovery
+from distlog.node.settings import AskMembers, NodePorts, NodeSettings
+from distlog.storage.data_directory import DataDirectory
+
+logger = logging.getLogger("distlog.membership.joining")
+
+ANSWER_TIMEOUT_S = 3.0
+DELAY_MIN_S = 0.25
+DELAY_MAX_S = 5.0
+# After this many failed rounds, the log reports a warning.
+PASSING_MAX = 3
+# Time between two hellos to the members, because the leader may have changed.
+GREETING_DELAY_S = 1.0
+# Time between two searches while discovery has found no member.
+FINDING_DELAY_S = 0.5
+SEARCH_DELAY_MIN_S = 0.1
+SEARCH_DELAY_MAX_S = 3.0
+# The log reports a node after this many unanswered questions, which takes about three seconds.
+SILENCES_MAX = 6
+
+
+def make_agreement(settings: NodeSettings, directory: DataDirectory) -> Agreement | None:
+    """Return the agreement with other new nodes; None if this node forms no cluster with others.  Raises StorageFull, DiskFailed."""
+    if not settings.joins or not settings.expect or directory.cluster_id is not None:
+        return None
+    voters, is_agreed = directory.proposal
+    return Agreement(
+        settings.node_id,
+        directory.directory_id,
+        settings.expect,
+        FormationProposal(voters, is_agreed),
+        lambda proposal: directory.propose(proposal.voters, is_agreed=proposal.is_agreed),
+    )
+
+
+class JoinProcess:
+    """Runs the search for the cluster of one node."""
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        ports: NodePorts,
+        formation: Formation,
+        known_peers: KnownPeers,
+        discovery: NodeDiscovery,
+    ) -> None:
+        self._settings = settings
+        self._ports = ports
+        self._formation = formation
+        self._known_peers = known_peers
+        self._discovery = discovery
+        self._tasks: list[asyncio.Task[None]] = []
+        # The missing nodes in the last log entry.
+        self._missing = ""
+
+    def start(self) -> None:
+        """Start to search for other nodes if any are missing."""
+        if self._formation.configuration is not None:
+            if self._settings.joins:
+                self._run(self._meeting().run())
+        elif self._formation.agreement is not None:
+            meeting = self._meeting()
+            self._say_what_is_missing()
+            self._run(meeting.run())
+            self._run(self._join(lambda: meeting.members))
+        elif self._settings.joins:
+            logger.info("waiting to join the cluster of %s", self.waiting_for()[0])
+            self._run(self._join(self._discovery.client_addresses))
+        else:
+            missing = ",".join(self._formation.missing())
+            logger.info("waiting for all nodes, to form the cluster missing=%s", missing)
+
+    def waiting_for(self) -> list[str]:
+        """Return what this node waits for before it has a cluster."""
+        if self._formation.joins and self._formation.agreement is None:
+            places = [address_text(host, port) for host, port in self._settings.join]
+            return [", ".join(places) or "a member that discovery finds"]
+        return self._formation.missing()
+
+    def arrived(self) -> None:
+        """Continue after this node has joined a cluster: search only for members that are still missing."""
+        self.stop()
+        if self._settings.joins:
+            self._run(self._meeting().run())
+
+    def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        self._tasks.clear()
+
+    def _run(self, work: Coroutine[Any, Any, None]) -> None:
+        self._tasks.append(asyncio.get_running_loop().create_task(work))
+
+    def _meeting(self) -> NodeFinder:
+        return NodeFinder(
+            self._settings.node_id,
+            self._discovery.places,
+            self._ports.ask_node,
+            self._known_peers.peers,
+            self._ports.random,
+            judge=self._known_peers.judge_found,
+            is_finished=self._known_peers.is_in_touch,
+            looked_around=self._looked_around,
+        )
+
+    def _looked_around(self, found: Sequence[NodeDescription]) -> None:
+        agreement = self._formation.agreement
+        if agreement is None or self._formation.configuration is not None:
+            return
+        for each in found:
+            if each.cluster_id:
+                agreement.found(each.cluster_id)
+        if agreement.looked_around():
+            # This node may now agree to a proposal that it received earlier.
+            self._known_peers.peers.restart_connections()
+        self._say_what_is_missing()
+
+    def _say_what_is_missing(self) -> None:
+        missing = ", ".join(self.waiting_for())
+        if missing != self._missing:
+            self._missing = missing
+            logger.info("looking for the other nodes missing=%s", missing)
+
+    def _join(
+        self, addresses: Callable[[], Sequence[tuple[str, int]]]
+    ) -> Coroutine[Any, Any, None]:
+        ask, random = self._ports.ask_members, self._ports.random
+        peers, knows_all = self._known_peers.peers, self._known_peers.knows_all
+        return JoinRequester(addresses, ask, peers, random, knows_all).run()
+
+
+# --- Asking members -------------------------------------------------------------------------------
+
+
+class JoinRequester:
+    """Asks members to accept this node."""
+
+    def __init__(
+        self,
+        addresses: Callable[[], Sequence[tuple[str, int]]],
+        ask_members: AskMembers,
+        peers: PeerNetwork,
+        random: Random,
+        is_finished: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """addresses(): the known client addresses of members.
+
+        is_finished(): for a node that belongs to the cluster already, and only searches for the others: whether it knows all members.
+        """
+        self._is_finished = is_finished
+        self._addresses = addresses
+        self._ask_members = ask_members
+        self._peers = peers
+        self._random = random
+        self._found = ""
+
+    async def run(self) -> None:
+        """Ask the members until all are known, or until the node has joined and the task is cancelled."""
+        failure_count = 0
+        while not self._is_finished():
+            addresses = self._addresses()
+            if not addresses:
+                # `addresses` has logged the reason.
+                await asyncio.sleep(FINDING_DELAY_S * self._random.uniform(0.75, 1.0))
+                continue
+            for host, port in addresses:
+                problem = await self._try((host, port))
+                if not problem:
+                    failure_count = 0
+                    # Send a new hello to members that did not know this node before.
+                    self._peers.restart_strangers()
+                    await asyncio.sleep(GREETING_DELAY_S)
+                    break
+                delay_s = min(DELAY_MAX_S, DELAY_MIN_S * 2.0 ** min(failure_count, 10))
+                delay_s *= self._random.uniform(0.75, 1.0)
+                # Nodes that start together do not answer each other at once.
+                logger.log(
+                    logging.WARNING if failure_count >= PASSING_MAX else logging.INFO,
+                    "cannot join yet, trying again: start that node, or correct --join address=%s:%d problem=%s delay_s=%.1f",
+                    host,
+                    port,
+                    problem,
+                    delay_s,
+                )
+                await asyncio.sleep(delay_s)
+            else:
+                failure_count += 1
+
+    async def _try(self, address: tuple[str, int]) -> str:
+        """Ask one node for the members; return what went wrong."""
+        try:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                members = await self._ask_members(address)
+        except (DistlogError, OSError) as error:
+            return str(error) or type(error).__name__
+        except TimeoutError:
+            return "no answer in time"
+        places = {each: host_and_port(text) for each, text in members.items()}
+        reachable = {each: place for each, place in places.items() if place is not None}
+        if not reachable:
+            return (
+                "that node knows no member with a peer address: start the first node with --bootstrap, or this one with the same --expect "
+                "as the others, and wait until they are ready"
+            )
+        found = ",".join(f"{each}={members[each]}" for each in sorted(reachable))
+        if found != self._found:
+            self._found = found
+            logger.info("asking the members to join members=%s", found)
+        for node_id, place in reachable.items():
+            self._peers.locate(node_id, place)
+        return ""
+
+
+# --- Finding nodes --------------------------------------------------------------------------------
+
+
+class NodeFinder:
+    """Searches for the nodes that belong together with this one."""
+
+    def __init__(
+        self,
+        own_id: str,
+        addresses: Callable[[], Sequence[tuple[str, int]]],
+        ask_node: AskNode,
+        peers: PeerNetwork,
+        random: Random,
+        *,
+        judge: Callable[[NodeDescription], str | None],
+        is_finished: Callable[[], bool],
+        looked_around: Callable[[Sequence[NodeDescription]], None],
+    ) -> None:
+        """addresses(): client addresses of nodes, perhaps including this one.
+
+        judge(): None for a node that belongs together with this one; otherwise the reason, or "" if it may belong later.
+        is_finished(): whether no node is missing.  looked_around(): called after each round, with the nodes that belong.
+        """
+        self._own_id = own_id
+        self._addresses = addresses
+        self._ask_node = ask_node
+        self._peers = peers
+        self._random = random
+        self._judge = judge
+        self._is_finished = is_finished
+        self._looked_around = looked_around
+        # Client addresses of the nodes that belong to a cluster already.
+        self.members: tuple[tuple[str, int], ...] = ()
+        # The last logged problem of each address, and its number of unanswered questions in a row.
+        self._problems: dict[tuple[str, int], str] = {}
+        self._silences: Counter[tuple[str, int]] = Counter()
+
+    async def run(self) -> None:
+        """Ask and dial until no node is missing, or the task is cancelled."""
+        delay_s = SEARCH_DELAY_MIN_S
+        while not self._is_finished():
+            addresses = self._addresses()
+            answers = await asyncio.gather(*(self._meet(each) for each in addresses))
+            self.members = tuple(
+                address
+                for address, each in zip(addresses, answers, strict=True)
+                if each is not None and each.cluster_id
+            )
+            if addresses:
+                self._looked_around([each for each in answers if each is not None])
+            await asyncio.sleep(delay_s * self._random.uniform(0.75, 1.0))
+            delay_s = min(2 * delay_s, SEARCH_DELAY_MAX_S)
+
+    async def _meet(self, address: tuple[str, int]) -> NodeDescription | None:
+        """Ask who is at an address, and dial the node if it belongs and is not connected.  Return its description if it belongs."""
+        found = await self._ask(address)
+        if found is None or found.node_id in self._peers.connected_ids:
+            return found
+        place = host_and_port(found.peer_address)
+        if place is not None:
+            self._peers.locate(found.node_id, place)
+            # It may know this node by now.
+            self._peers.greet_again(found.node_id)
+        return found
+
+    async def _ask(self, address: tuple[str, int]) -> NodeDescription | None:
+        """Return the node at an address if it belongs together with this one."""
+        self._silences[address] += 1
+        try:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                found, _ = await self._ask_node(address)
+        except (DistlogError, OSError) as error:
+            problem: str | None = str(error) or type(error).__name__
+        except TimeoutError:
+            problem = "no answer in time"
+        else:
+            self._silences[address] = SILENCES_MAX
+            if found.node_id == self._own_id:
+                return None
+            problem = self._judge(found)
+            if problem is None:
+                self._problems.pop(address, None)
+                return found
+        is_new = problem and self._problems.get(address) != problem
+        # Nodes that start together do not answer each other at once.
+        if is_new and self._silences[address] >= SILENCES_MAX:
+            self._problems[address] = str(problem)
+            logger.warning(
+                "cannot find a node that was named: start it, or correct --join address=%s:%d problem=%s",
+                *address,
+                problem,
+            )
+        return None

@@ -1,0 +1,286 @@
+"""The other nodes as one node knows them: their addresses, and which of them may connect.
+
+    own hello -> peers        hello of a peer -> judge -> admit: note its address, and whether it asks to join
+    configuration -> members_changed -> dial new members, disconnect removed ones
+
+`cluster/replica/formation.py` decides which nodes belong together, and the configuration says who is a member.  This module applies that to
+the connections.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+
+from distlog.base.addresses import address_text, host_and_port
+from distlog.cluster.discovery.backend import Backend
+from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.replica.formation import OLD_COPY, PASSING, REMOVED, Formation
+from distlog.cluster.replica.replica import Group
+from distlog.cluster.transport.handshake import Hello
+from distlog.cluster.transport.network import PeerEvents, PeerNetwork
+from distlog.errors import InvalidRequest, PeerRefused
+from distlog.node.settings import NodePorts, NodeSettings
+from distlog.state.commands import HIGHEST_LEVEL
+from distlog.state.configuration import NOWHERE, Addresses, Configuration
+
+logger = logging.getLogger("distlog.membership.known_peers")
+
+
+class KnownPeers:
+    """The addresses of the other nodes, and the connections to them."""
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        ports: NodePorts,
+        *,
+        directory_id: str,
+        formation: Formation,
+        group: Callable[[], Group | None],
+        events: PeerEvents,
+    ) -> None:
+        """group(): the running group; None: the cluster is not formed.  events: receives the events of the connections in `peers`."""
+        self._settings = settings
+        self._directory_id = directory_id
+        self._formation = formation
+        self._group = group
+        # The directory id and the addresses in the last hello of each node.
+        self._heard: dict[str, tuple[str, Addresses]] = {}
+        # Returns the addresses that discovery sees for a live member; NOWHERE if there are none.
+        self.found: Callable[[str], Addresses] = lambda _node_id: NOWHERE
+        # The address of this node for clients.
+        self.client_address = ""
+        # The address of this node for Kafka clients; "": none.
+        self.kafka_address = ""
+        self._is_listening = False
+        # The members of the last committed configuration that was applied here.
+        self._committed_members: Mapping[str, str] = {}
+        self.peers = self._peer_network(ports, events)
+
+    def _peer_network(self, ports: NodePorts, events: PeerEvents) -> PeerNetwork:
+        settings = self._settings
+        host, port = settings.peer_listen
+        return PeerNetwork(
+            network=ports.network,
+            clock=ports.clock,
+            random=ports.random,
+            identity=self.hello,
+            listen_host=host,
+            listen_port=port,
+            peers={
+                node_id: address
+                for node_id, address in settings.peers.items()
+                if node_id != settings.node_id
+            },
+            events=events,
+            limits=settings.peer_limits,
+            is_expected=self.judge,
+            passing=PASSING,
+        )
+
+    async def listen(self) -> None:
+        """Listen for peers, and dial the known ones.  Raises AddressUnavailable."""
+        self._is_listening = True
+        await self.peers.start()
+        self._heard[self._settings.node_id] = (self._directory_id, self._own_addresses())
+
+    # --- This node --------------------------------------------------------------------------------
+
+    def hello(self) -> Hello:
+        """Return the hello of this node."""
+        base, group = self._formation.configuration, self._group()
+        agreement = self._formation.agreement if base is None else None
+        addresses = self._own_addresses()
+        return Hello(
+            node_id=self._settings.node_id,
+            directory_id=self._directory_id,
+            cluster_id=base.cluster_id if base is not None else "",
+            voters=dict(base.voters) if base is not None else {},
+            members=group.membership.committed.members if group is not None else {},
+            configuration_index=group.configuration.raft_index if group is not None else 0,
+            joins=self._formation.joins,
+            durable_index=group.journal.promisable_index if group is not None else 0,
+            client_address=addresses.client,
+            peer_address=addresses.peer,
+            expect=agreement.expect if agreement is not None else 0,
+            proposal=dict(agreement.proposal.voters) if agreement is not None else {},
+            agreed=agreement is not None and agreement.proposal.is_agreed,
+            gossips=self._settings.discovery.backend is Backend.GOSSIP,
+            level=HIGHEST_LEVEL,
+            reports_clock=True,
+            kafka_address=self.kafka_address,
+        )
+
+    def _own_addresses(self) -> Addresses:
+        settings = self._settings
+        if len(settings.peers) > 1:
+            host, port = settings.peers[settings.node_id]
+        else:
+            host, port = settings.peer_advertise or settings.peer_listen
+        if not port and self._is_listening:
+            port = self.peers.listening_port
+        return Addresses(address_text(host, port), self.client_address)
+
+    # --- Addresses --------------------------------------------------------------------------------
+
+    @property
+    def configuration(self) -> Configuration:
+        """Return the present configuration.  There must be a group."""
+        group = self._group()
+        assert group is not None, "there are members only after the cluster is formed"
+        return group.configuration
+
+    def heard_at(self, node_id: str) -> Addresses | None:
+        """Return the addresses in the last hello of a member; None if that came from another data directory."""
+        directory_id, addresses = self._heard.get(node_id, ("", NOWHERE))
+        return addresses if directory_id == self.configuration.directory_of(node_id) else None
+
+    def addresses_of(self, node_id: str) -> Addresses:
+        """Return the best known addresses of a node."""
+        heard, found = self._heard.get(node_id), self.found(node_id)
+        # For a connected node, its hello has the newest addresses.
+        if found.client and node_id not in self.peers.connected_ids:
+            return found
+        if heard is not None:
+            return heard[1]
+        if node_id == self._settings.node_id:
+            # A cluster of one does not listen for peers.
+            return Addresses("", self.client_address)
+        return self.configuration.addresses_of(node_id) if self._group() is not None else NOWHERE
+
+    def knows_all(self) -> bool:
+        """Tell whether this node belongs to a cluster and knows the addresses of all members."""
+        group = self._group()
+        if group is None:
+            return False
+        return all(self.addresses_of(each).peer for each in group.raft.replicas.others)
+
+    def is_in_touch(self) -> bool:
+        """Tell whether this node need not search for members: it leads, has a leader, or is connected to all members."""
+        group = self._group()
+        if group is None or not self.knows_all():
+            return False
+        raft = group.raft
+        connected = set(self.peers.connected_ids)
+        has_leader = raft.is_ready_leader or raft.leader_id in connected
+        return has_leader or connected >= raft.replicas.others
+
+    def judge_found(self, found: NodeDescription) -> str | None:
+        """Return None if a node belongs together with this one; otherwise the reason, or "" if it may belong later."""
+        base, group = self._formation.configuration, self._group()
+        agreement = self._formation.agreement
+        if base is not None:
+            if found.cluster_id not in ("", base.cluster_id):
+                return (
+                    f"it belongs to cluster {found.cluster_id}, but this node to {base.cluster_id}"
+                )
+            known = group.configuration.directory_of(found.node_id) if group is not None else None
+            return None if known == found.directory_id else ""
+        if found.cluster_id or agreement is None or found.expect == agreement.expect:
+            return None
+        if found.expect:
+            return f"it was started with --expect {found.expect}, but this node with --expect {agreement.expect}: use the same on all nodes"
+        return f"it waits to join a cluster, but this node waits for {agreement.expect} nodes to form one"
+
+    @property
+    def has_others(self) -> bool:
+        """Tell whether the cluster of this node has other members."""
+        group = self._group()
+        return group is not None and (
+            bool(group.raft.replicas.others)
+            or self._settings.node_id not in group.configuration.members
+        )
+
+    # --- Connections ------------------------------------------------------------------------------
+
+    def judge(self, hello: Hello) -> PeerRefused | None:
+        """Return why a peer may not connect to this node; None: it may."""
+        refused, group = self._formation.judge(hello), self._group()
+        if refused is not None or group is None:
+            return refused
+        raft = group.raft
+        is_voter = group.membership.committed.voters.get(hello.node_id) == hello.directory_id
+        # Every voter has synced all entries below that index, so this one has lost some.
+        end = hello.durable_index
+        if is_voter and end is not None and end < raft.retain_from - 1:
+            return PeerRefused(peer=hello.node_id, problem=OLD_COPY)
+        if hello.level < group.level.reached:
+            return _too_old(hello, group.level.reached)
+        return None
+
+    def admit(self, hello: Hello) -> bool:
+        """Take the addresses, and a request to join, from the hello of a peer.  Return False if it may not connect."""
+        if self.judge(hello) is not None:
+            return False
+        addresses = Addresses(hello.peer_address, hello.client_address)
+        group = self._group()
+        if group is not None and group.configuration.directory_of(hello.node_id) is None:
+            if hello.joins and not hello.cluster_id:
+                group.membership.ask(hello.node_id, hello.directory_id, addresses, hello.level)
+        else:
+            self._heard[hello.node_id] = (hello.directory_id, addresses)
+        return True
+
+    def level_raised(self) -> None:
+        """Disconnect peers that do not support the new cluster level, so that they copy nothing that needs it."""
+        group = self._group()
+        for node_id in self.peers.connected_ids:
+            hello = self.peers.connected_hello(node_id)
+            if group is not None and hello.level < group.level.reached:
+                self.peers.refuse(node_id, _too_old(hello, group.level.reached))
+
+    def kafka_address_of(self, node_id: str) -> str:
+        """Return the address of a node for Kafka clients; "" if it has none or is not connected."""
+        if node_id == self._settings.node_id:
+            return self.kafka_address
+        is_connected = node_id in self.peers.connected_ids
+        return self.peers.connected_hello(node_id).kafka_address if is_connected else ""
+
+    def invite(self, node_id: str, peer_address: str) -> None:
+        """Connect to a node that should join.  Raises InvalidRequest for an invalid address."""
+        place = host_and_port(peer_address)
+        if place is None:
+            problem = f"must be HOST:PORT, not {peer_address!r}"
+            raise InvalidRequest(field="peer_address", problem=problem)
+        self.peers.locate(node_id, place)
+
+    def found_again(self) -> None:
+        """Dial members at the addresses that discovery sees now."""
+        group = self._group()
+        for node_id in group.configuration.members if group is not None else ():
+            place = host_and_port(self.found(node_id).peer)
+            if place is not None:
+                self.peers.locate(node_id, place)
+
+    def members_changed(self, newest: Configuration, committed: Configuration) -> None:
+        """Dial the present members, and disconnect those whose removal is committed."""
+        own_id = self._settings.node_id
+        for node_id in newest.members:
+            place = host_and_port(self.found(node_id).peer or newest.addresses_of(node_id).peer)
+            if place is not None and node_id != own_id:
+                self.peers.locate(node_id, place)
+        for node_id, directory_id in committed.removed:
+            if newest.directory_of(node_id) is None:
+                self.peers.forget(node_id)
+                self._heard.pop(node_id, None)
+            if (
+                node_id in self.peers.connected_ids
+                and self.peers.directory_of(node_id) == directory_id
+            ):
+                self.peers.refuse(node_id, PeerRefused(peer=node_id, problem=REMOVED))
+        if (own_id, self._directory_id) in committed.removed:
+            logger.error("this node is no longer a member: stop it problem=%s", REMOVED)
+        members = committed.members
+        for node_id in sorted(members.keys() - self._committed_members.keys() - {own_id}):
+            # The new member waits for a hello that lists it.
+            self.peers.greet_again(node_id)
+        self._committed_members = members
+
+
+def _too_old(hello: Hello, level: int) -> PeerRefused:
+    problem = (
+        f"the cluster is at level {level}, but {hello.node_id} runs an older version of distlog, which supports only level {hello.level}: "
+        "start it with the version of the other members"
+    )
+    return PeerRefused(peer=hello.node_id, problem=problem)

@@ -1,0 +1,142 @@
+"""Removes a node from its cluster for good: the leader removes it, discovery tells the others, and the process ends.
+
+    transfer leadership if it leads -> ask the leader to remove this node -> committed -> discovery: left -> `left` is done, the node stops
+
+A node never removes itself, and stays a member until the removal is committed.  If a request fails, the leader may still commit the entry
+later.  So the node repeats a request with an unknown outcome.  If it hears no leader, it asks any member, because nobody connects to a
+removed node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+
+from distlog.base.addresses import host_and_port
+from distlog.cluster.raft.read_index import no_leader
+from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.status import MemberStatus
+from distlog.errors import (
+    DistlogError,
+    MemberNotFound,
+    MembershipChangeRefused,
+    MembershipChangeUnderWay,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    ShuttingDown,
+    Unreachable,
+)
+from distlog.node.membership.node_discovery import NodeDiscovery
+from distlog.node.settings import MemberIdentity, NodePorts, NodeSettings
+
+logger = logging.getLogger("distlog.membership.leaving")
+
+TIMEOUT_S = 20.0
+PAUSE_S = 0.2
+# Refusals that may end soon.  The leader has not begun the removal.
+REFUSED = (MembershipChangeUnderWay, NoLeader, NotLeader, ShuttingDown, Unreachable)
+
+
+class LeaveProcess:
+    """Removes this node from its cluster on request."""
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        ports: NodePorts,
+        log: ReplicatedLog,
+        discovery: NodeDiscovery,
+        group: Callable[[], Group | None],
+    ) -> None:
+        """group(): the running group; None: this node belongs to no cluster."""
+        self._settings = settings
+        self._ports = ports
+        self._log = log
+        self._discovery = discovery
+        self._group = group
+        # Done when this node is no longer a member and should stop.
+        self.left: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        # Whether the outcome of a request is unknown, and how many requests are under way.
+        self._is_unknown = False
+        self._asking_count = 0
+        # How often no leader was known.  Selects the next member to ask.
+        self._turn = 0
+
+    async def leave(self, timeout_s: float = TIMEOUT_S) -> None:
+        """Remove this node from the cluster for good.
+
+        Raises MembershipChangeRefused, LeadershipNotTransferred, or at the deadline NoLeader or the last refusal: the node is still a
+        member.
+        Raises OutcomeUnknown if the node may have been removed.  It keeps running, and the caller can try again.
+        """
+        group = self._group()
+        if group is None:
+            raise no_leader("this node belongs to no cluster: stop it instead")
+        node_id = self._settings.node_id
+        last: DistlogError = no_leader("an election is under way")
+        if group.configuration.voters.keys() == {node_id}:
+            problem = "it is the only voter: stop it instead"
+            raise MembershipChangeRefused(node_id=node_id, problem=problem)
+        try:
+            async with asyncio.timeout(timeout_s):
+                while True:
+                    try:
+                        await self._ask_the_leader(group)
+                        break
+                    except MemberNotFound:
+                        # It was removed already, perhaps by an earlier request of this node.
+                        break
+                    except (*REFUSED, OutcomeUnknown) as error:
+                        last = error
+                    except OSError as error:
+                        last = no_leader(f"the leader does not answer: {error}")
+                    await asyncio.sleep(PAUSE_S)
+        except TimeoutError:
+            if self._is_unknown or self._asking_count:
+                problem = (
+                    "this node may have been removed: ask it to leave again, or ask another node"
+                )
+                raise OutcomeUnknown(cause=problem) from None
+            raise last from None
+        logger.info(
+            "this node is no longer a member, and stops; its data directory cannot be used again"
+        )
+        try:
+            await self._discovery.leave()
+        finally:
+            # Also if the caller has gone: the node is no longer a member.
+            if not self.left.done():
+                self.left.set_result(None)
+
+    async def _ask_the_leader(self, group: Group) -> None:
+        log = self._log
+        if log.is_leader:
+            await log.transfer_leadership()
+        status = log.status(with_topics=False)
+        place = host_and_port(status.leader_address) or self._another(status.members)
+        if place is None or log.is_leader:
+            raise no_leader("an election is under way")
+        member = MemberIdentity(
+            group.configuration.cluster_id, self._settings.node_id, group.raft.replicas.directory_id
+        )
+        self._asking_count += 1
+        try:
+            await self._ports.remove_member(place, member)
+        except (*REFUSED, MembershipChangeRefused):
+            raise
+        except BaseException:
+            # Also if the caller was cancelled.
+            self._is_unknown = True
+            raise
+        finally:
+            self._asking_count -= 1
+
+    def _another(self, members: Sequence[MemberStatus]) -> tuple[str, int] | None:
+        """Return the client address of another member, a different one each time.  It answers if it leads."""
+        others = (each for each in members if each.node_id != self._settings.node_id)
+        places = [place for each in others if (place := host_and_port(each.client_address))]
+        self._turn += 1
+        return places[self._turn % len(places)] if places else None

@@ -1,0 +1,549 @@
+"""Reads the values of all metrics from a node, on request, in one step on the event loop.
+
+All other code counts with plain integers and `Histogram`.  Only this module knows the names of the metrics.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
+
+from distlog import __version__
+from distlog.base.histogram import Histogram
+from distlog.base.tracing.process import SpanCounts
+from distlog.cluster.discovery.view import Liveness
+from distlog.cluster.replica.group_coordinator import GroupCoordinator
+from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.status import STATES
+from distlog.errors import DistlogError, GroupNotFound
+from distlog.node.logs import LogMemory
+from distlog.node.monitoring import metrics
+from distlog.node.node import Node
+from distlog.server.common.limits import ServerLimits
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.grpc.calls import Calls, CallStats
+from distlog.server.kafka.connection import ApiStats
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.limits import KafkaLimits
+from distlog.state.commands import HIGHEST_LEVEL
+from distlog.state.groups.classic import GroupState
+from distlog.state.machine import StateMachine
+from distlog.state.topics import Topic
+
+# How many topics have their own label: the oldest ones, so that a new topic changes no existing series.
+TOPIC_COUNT_MAX = 100
+# How many of the other topics to read per request.
+LOOK_COUNT = 250
+# The label for all other topics together.  It is not a valid topic name.
+OTHERS = "*"
+PEER_COUNTED = {"bytes_sent", "bytes_received", "frames_sent", "frames_received"}
+
+Labels = tuple[str, ...]
+
+
+class CallCounters(Protocol):
+    """The counters of the port for gRPC clients, which a `Listener` has."""
+
+    @property
+    def calls(self) -> Calls: ...
+    @property
+    def limits(self) -> ServerLimits: ...
+    @property
+    def room(self) -> WriteRoom: ...
+    @property
+    def tail_count(self) -> int: ...
+    @property
+    def unread_size(self) -> int: ...
+    @property
+    def answered(self) -> Mapping[str, CallStats]: ...
+
+
+class KafkaCounters(Protocol):
+    """The counters of the port for Kafka clients, which a `KafkaListener` has."""
+
+    @property
+    def answered_by_api(self) -> Mapping[str, ApiStats]: ...
+    @property
+    def refusals(self) -> Mapping[str, int]: ...
+    @property
+    def limits(self) -> KafkaLimits: ...
+    @property
+    def connection_count(self) -> int: ...
+    @property
+    def received_size(self) -> int: ...
+    @property
+    def sent_size(self) -> int: ...
+    @property
+    def unread_size(self) -> int: ...
+
+
+class CertificateState(Protocol):
+    """The state of a node's certificates, which `security.tls.Credentials` has."""
+
+    @property
+    def expires_at_s(self) -> tuple[float, float]: ...
+    @property
+    def renewal_counts(self) -> Mapping[str, int]: ...
+
+
+class HandshakeCounters(Protocol):
+    """The counters of an encrypted port, which a `security.network.TlsNetwork` has."""
+
+    @property
+    def handshake_count(self) -> int: ...
+    @property
+    def failures(self) -> Mapping[str, int]: ...
+
+
+class DecisionCounters(Protocol):
+    """The counters of access decisions, which `server.authorization.Authorization` has."""
+
+    @property
+    def decision_counts(self) -> Mapping[tuple[str, str], int]: ...
+    @property
+    def login_counts(self) -> Mapping[str, int]: ...
+
+    @property
+    def audit_counts(self) -> Mapping[str, int]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class SecurityCounters:
+    """All counters of security.  A missing part is None."""
+
+    certificates: CertificateState | None = None
+    # By name of the port.
+    handshakes: Mapping[str, HandshakeCounters] = field(default_factory=dict)
+    decisions: DecisionCounters | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class MetricSources:
+    """Everything that the metrics of a node are read from."""
+
+    node: Node
+    served: CallCounters
+    log: LogMemory
+    started_at_s: float
+    security: SecurityCounters
+    kafka: KafkaCounters | None = None
+    # None if tracing is off.
+    spans: SpanCounts | None = None
+
+
+class MetricSamples:
+    """The collected values by metric and labels."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, list[tuple[Labels, float | Histogram]]] = {}
+
+    def put(self, name: str, value: float | Histogram, *labels: str) -> None:
+        """Add a value.  name: the name in the table, without `distlog_`."""
+        metric = metrics.METRICS[f"distlog_{name}"]
+        assert len(labels) == len(metric.labels), f"{name} has the labels {metric.labels}"
+        self.values.setdefault(metric.name, []).append((labels, value))
+
+    def families(self) -> Iterator[Metric]:
+        """Yield the metrics that have values, in the order of the table."""
+        for name, metric in metrics.METRICS.items():
+            if name in self.values:
+                yield _family(metric, self.values[name])
+
+
+def _family(metric: metrics.Metric, values: Iterable[tuple[Labels, float | Histogram]]) -> Metric:
+    if metric.kind == metrics.HISTOGRAM:
+        histograms = HistogramMetricFamily(metric.name, metric.help, labels=metric.labels)
+        for labels, value in values:
+            assert isinstance(value, Histogram)
+            histograms.add_metric(labels, list(_buckets(value)), value.total)
+        return histograms
+    made = CounterMetricFamily if metric.kind == metrics.COUNTER else GaugeMetricFamily
+    family = made(metric.name, metric.help, labels=metric.labels)
+    for labels, value in values:
+        assert not isinstance(value, Histogram)
+        family.add_metric(labels, value)
+    return family
+
+
+def _buckets(histogram: Histogram) -> Iterator[tuple[str, float]]:
+    """Yield cumulative buckets in the format of Prometheus: the upper bound, and the number of values up to it."""
+    count = 0
+    bounds = [*map(floatToGoString, histogram.bounds), "+Inf"]
+    for bound, more in zip(bounds, histogram.counts, strict=True):
+        count += more
+        yield bound, count
+
+
+class NodeCollector(Collector):
+    """Collects the metrics of one node."""
+
+    def __init__(self, sources: MetricSources) -> None:
+        self._sources = sources
+        self._topics = TopicTotals()
+        self._groups = GroupTotals()
+
+    def collect(self) -> Iterator[Metric]:
+        samples = MetricSamples()
+        _node(samples, self._sources)
+        _security(samples, self._sources.security)
+        if self._sources.spans is not None:
+            _spans(samples, self._sources.spans)
+        _calls(samples, self._sources.served)
+        if self._sources.kafka is not None:
+            _kafka(samples, self._sources.kafka)
+        _peers(samples, self._sources.node)
+        _disk(samples, self._sources.node)
+        group = self._sources.node.group
+        if group is not None:
+            _records(samples, self._sources.node, group.state_machine)
+            self._topics.put(samples, list(group.state_machine.topics()))
+            self._groups.put(samples, self._sources.node.replicated_log.groups)
+            _on_their_way(samples, self._sources.node, group)
+            _consensus(samples, self._sources.node, group)
+            _journal(samples, self._sources.node, group)
+            _clock(samples, self._sources.node)
+            _loop(samples, group)
+        _files(samples, self._sources.node)
+        return samples.families()
+
+
+def _node(samples: MetricSamples, sources: MetricSources) -> None:
+    log = sources.node.replicated_log
+    standing, status = log.standing(), log.status(with_topics=False)
+    samples.put("build_info", 1, __version__)
+    samples.put("node_info", 1, status.node_id, status.cluster_id)
+    samples.put("start_time_seconds", sources.started_at_s)
+    samples.put("ready", standing.is_ready)
+    for state in STATES:
+        samples.put("state", state == standing.state, state)
+    for (package, level), count in list(sources.log.counts.items()):
+        samples.put("log_messages_total", count, package, level)
+
+
+def _security(samples: MetricSamples, security: SecurityCounters) -> None:
+    certificates, decisions = security.certificates, security.decisions
+    if certificates is not None:
+        own_s, authorities_s = certificates.expires_at_s
+        samples.put("certificate_expiry_timestamp_seconds", own_s)
+        samples.put("certificate_authority_expiry_timestamp_seconds", authorities_s)
+        for outcome, count in certificates.renewal_counts.items():
+            samples.put("certificate_renewals_total", count, outcome)
+    for port, handshakes in security.handshakes.items():
+        samples.put("tls_handshakes_total", handshakes.handshake_count, port)
+        for reason, count in handshakes.failures.items():
+            samples.put("tls_handshake_failures_total", count, port, reason)
+    if decisions is not None:
+        for (action, outcome), count in decisions.decision_counts.items():
+            samples.put("authorization_decisions_total", count, action, outcome)
+        for outcome, count in decisions.login_counts.items():
+            samples.put("logins_total", count, outcome)
+        for outcome, count in decisions.audit_counts.items():
+            samples.put("audit_lines_total", count, outcome)
+
+
+def _spans(samples: MetricSamples, counts: SpanCounts) -> None:
+    samples.put("spans_total", counts.exported, "exported")
+    samples.put("spans_total", counts.dropped, "dropped")
+    samples.put("spans_total", counts.failed, "failed")
+    samples.put("spans_waiting", counts.waiting)
+    samples.put("spans_waiting_max", counts.waiting_max)
+
+
+def _calls(samples: MetricSamples, listener: CallCounters) -> None:
+    _ended(samples, listener.calls.ended, "calls_total", "call_duration_seconds")
+    _ended(
+        samples,
+        listener.answered,
+        *("stream_requests_total", "stream_request_duration_seconds"),
+    )
+    for reason, count in listener.calls.refused.items():
+        samples.put("refusals_total", count, reason)
+    samples.put("calls_running", listener.calls.running_count)
+    samples.put("calls_max", listener.limits.call_count_max)
+    samples.put("tails_open", listener.tail_count)
+    samples.put("tails_max", listener.limits.tail_count_max)
+    samples.put("unread_bytes", listener.unread_size)
+    samples.put("unread_max_bytes", listener.limits.unread_size_max)
+    samples.put("writes_bytes", listener.room.size)
+    samples.put("writes_max_bytes", listener.room.size_max)
+
+
+def _kafka(samples: MetricSamples, listener: KafkaCounters) -> None:
+    for api, answered in listener.answered_by_api.items():
+        for error, count in answered.errors.items():
+            samples.put("kafka_requests_total", count, api, Code(error).name)
+        samples.put("kafka_request_duration_seconds", answered.durations, api)
+    samples.put("kafka_bytes_total", listener.received_size, "received")
+    samples.put("kafka_bytes_total", listener.sent_size, "sent")
+    samples.put("kafka_connections", listener.connection_count)
+    samples.put("kafka_connections_max", listener.limits.connection_count_max)
+    for reason, count in listener.refusals.items():
+        samples.put("kafka_disconnections_total", count, reason)
+    samples.put("kafka_unread_bytes", listener.unread_size)
+    samples.put("kafka_unread_max_bytes", listener.limits.unread_size_max)
+
+
+def _ended(
+    samples: MetricSamples, by_method: Mapping[str, CallStats], counter: str, histogram: str
+) -> None:
+    for method, ended in by_method.items():
+        for code, count in ended.codes.items():
+            samples.put(counter, count, method, code)
+        if ended.durations.count:
+            samples.put(histogram, ended.durations, method)
+
+
+def _records(samples: MetricSamples, node: Node, state_machine: StateMachine) -> None:
+    samples.put("appended_records_total", state_machine.appended_record_count)
+    samples.put("appended_bytes_total", state_machine.appended_size)
+    samples.put("appended_batches_total", state_machine.appended_batch_count)
+    served = node.replicated_log.served
+    samples.put("reads_total", served.read_count)
+    samples.put("read_records_total", served.record_count)
+    samples.put("read_bytes_total", served.size)
+    samples.put("producers", len(state_machine.producers))
+    samples.put("producers_max", state_machine.producers.count_max)
+    samples.put("kafka_producer_windows", len(state_machine.kafka_producers))
+    samples.put("kafka_producer_windows_max", state_machine.kafka_producers.count_max)
+
+
+class TopicTotals:
+    """The sizes of the topics: separate ones for the oldest topics, and the total of all others."""
+
+    def __init__(self) -> None:
+        # Where the next request continues with the other topics; the bytes and records of those that this pass has read; and the totals of
+        # the last complete pass.
+        self._position = 0
+        self._adding = (0, 0)
+        self._others: tuple[int, int] | None = None
+
+    def put(self, samples: MetricSamples, topics: list[Topic]) -> None:
+        """Add the values of all topics, which are in the order of their creation."""
+        samples.put("topics", len(topics))
+        for topic in topics[:TOPIC_COUNT_MAX]:
+            logs, name = [partition.log for partition in topic.partitions], topic.name
+            start_offset = sum([log.start_offset for log in logs])
+            high_watermark = sum([log.next_offset for log in logs])
+            samples.put("topic_start_offset", start_offset, name)
+            samples.put("topic_high_watermark", high_watermark, name)
+            samples.put("topic_size_bytes", sum([log.size for log in logs]), name)
+            samples.put("topic_records", high_watermark - start_offset, name)
+        if len(topics) > TOPIC_COUNT_MAX:
+            others = topics[TOPIC_COUNT_MAX:]
+            self._look_at_some([partition for topic in others for partition in topic.partitions])
+        if len(topics) > TOPIC_COUNT_MAX and self._others is not None:
+            size, record_count = self._others
+            samples.put("topic_size_bytes", size, OTHERS)
+            samples.put("topic_records", record_count, OTHERS)
+
+    def _look_at_some(self, partitions: list[Topic]) -> None:
+        """Look at the next of the others: at all of ten thousand each time would hold up the node."""
+        looked_at = partitions[self._position : self._position + LOOK_COUNT]
+        logs = [partition.log for partition in looked_at]
+        size, record_count = self._adding
+        size += sum(log.size for log in logs)
+        record_count += sum(log.next_offset - log.start_offset for log in logs)
+        self._position += LOOK_COUNT
+        self._adding = (size, record_count)
+        if self._position >= len(partitions):
+            self._others = self._adding
+            self._position, self._adding = 0, (0, 0)
+
+
+def _on_their_way(samples: MetricSamples, node: Node, group: Group) -> None:
+    log = node.replicated_log
+    proposals = log.proposals
+    samples.put("tails_waiting", log.tails.count)
+    samples.put("proposals_waiting", len(proposals.waiting))
+    samples.put("proposals_bytes", proposals.size)
+    samples.put("proposals_max_bytes", proposals.size_max)
+    samples.put("entry_commands", proposals.counts)
+    samples.put("entry_size_bytes", proposals.sizes)
+    samples.put("commit_duration_seconds", proposals.durations)
+    samples.put("inbox_messages", len(group.inbox))
+    samples.put("inbox_bytes", group.inbox.size)
+    samples.put("inbox_max_bytes", group.inbox.size_max)
+
+
+def _consensus(samples: MetricSamples, node: Node, group: Group) -> None:
+    raft, configuration = group.raft, group.configuration
+    own = raft.replicas.node_id
+    samples.put("recovery_target_index", raft.catch_up_target)
+    samples.put("raft_term", raft.term)
+    samples.put("raft_is_leader", node.replicated_log.is_leader)
+    samples.put("raft_has_leader", raft.is_led)
+    samples.put("raft_is_voter", own in configuration.voters)
+    samples.put("raft_commit_index", raft.commit_index)
+    samples.put("raft_applied_index", raft.last_applied)
+    samples.put("raft_last_index", group.journal.last_index)
+    samples.put("raft_checkpoint_index", group.checkpoints.index)
+    samples.put("raft_elections_total", raft.campaign_count)
+    samples.put("raft_leader_changes_total", group.leader_change_count)
+    voter_count = len(configuration.voters)
+    samples.put("members", voter_count, "voter")
+    samples.put("members", len(configuration.members) - voter_count, "learner")
+    samples.put("membership_changes_planned", len(group.membership.planned()))
+    samples.put("cluster_level", group.state_machine.level)
+    samples.put("member_level_max", HIGHEST_LEVEL, own)
+    for member in configuration.members:
+        if member == own:
+            continue
+        samples.put("member_connected", member in raft.replicas.reachable, member)
+        if member in raft.replicas.levels:
+            samples.put("member_level_max", raft.replicas.levels[member], member)
+        samples.put("peer_queue_bytes", node.peers.waiting_size(member), member)
+        if raft.is_leader:
+            known = raft.followers.last_matched.get(member, 0)
+            samples.put("raft_follower_lag_entries", group.journal.last_index - known, member)
+
+
+def _journal(samples: MetricSamples, node: Node, group: Group) -> None:
+    samples.put("journal_sync_duration_seconds", group.journal_sync.durations)
+    samples.put("journal_write_size_bytes", group.journal_sync.sizes)
+    samples.put("journal_size_bytes", group.journal.size)
+    samples.put("journal_max_size_bytes", node.settings.replicated_log.journal_size_max)
+    samples.put("journal_unsynced_bytes", group.journal.unsynced_size)
+    samples.put("storage_full", group.space.is_full)
+
+
+def _disk(samples: MetricSamples, node: Node) -> None:
+    try:
+        samples.put("disk_free_bytes", node.disk_free_size())
+        samples.put("reserve_bytes", node.reserve.held)
+    except DistlogError:
+        # The disk does not answer.  The node reports this itself when it needs the disk.
+        pass
+    samples.put("reserve_max_bytes", node.reserve.size)
+
+
+def _files(samples: MetricSamples, node: Node) -> None:
+    files = node.files
+    if files is None:
+        return
+    scrub, counters = files.scrub, files.scrub.counters
+    samples.put("corruption_found_total", counters["faults_found"])
+    samples.put("corruption_repaired_total", counters["segments_repaired"])
+    samples.put("corruption_repairs_failed_total", counters["repairs_failed"])
+    samples.put("damaged_segments", len(scrub.damaged))
+    samples.put("scrub_passes_total", counters["passes"])
+    samples.put("scrub_checked_bytes_total", counters["bytes_checked"])
+    progress = files.catch_up.progress
+    samples.put("copy_size_bytes", progress.size if progress else 0)
+    samples.put("copy_done_bytes", progress.done_size if progress else 0)
+    for event, count in files.catch_up.counters.items():
+        samples.put("copies_total", count, event)
+    samples.put("copy_sent_bytes_total", files.source.counters["bytes_sent"])
+
+
+def _peers(samples: MetricSamples, node: Node) -> None:
+    counters = node.peers.counters
+    for direction in ("sent", "received"):
+        samples.put("peer_bytes_total", counters[f"bytes_{direction}"], direction)
+        samples.put("peer_frames_total", counters[f"frames_{direction}"], direction)
+    for event, count in counters.items():
+        if event not in PEER_COUNTED:
+            samples.put("peer_events_total", count, event)
+    samples.put("peer_queue_max_bytes", node.settings.peer_limits.raft.queue_size_max)
+    view = node.discovery.view()
+    statuses = [member.status for member in view.members.values()]
+    for status in Liveness:
+        samples.put("discovery_nodes", statuses.count(status), status.value)
+    if view.age_s != float("inf"):
+        samples.put("discovery_view_age_seconds", view.age_s)
+    discovery = node.discovery.backend
+    samples.put("discovery_conflicts", len(discovery.conflicts()) if discovery else 0)
+
+
+def _clock(samples: MetricSamples, node: Node) -> None:
+    clock = node.replicated_log.clock
+    samples.put("clock_skew_seconds", clock.skew_ms / 1000)
+    samples.put("clock_distrusted", clock.is_distrusted)
+
+
+def _loop(samples: MetricSamples, group: Group) -> None:
+    report = group.stalls.report()
+    samples.put("loop_stalls_total", report.count)
+    samples.put("loop_stall_max_seconds", report.longest_s)
+    samples.put("step_duration_seconds", group.stalls.steps)
+
+
+# --- Consumer groups ------------------------------------------------------------------------------
+
+
+# How many groups to read per request; fewer if they have committed more offsets than this.
+GROUP_LOOK_COUNT, OFFSET_COUNT = 500, 2000
+# How many groups have their own label: those with the greatest lag.
+LAG_COUNT_MAX = 100
+
+
+class GroupTotals:
+    """The totals of all groups, on the leader.  They are collected over several requests, because there may be thousands."""
+
+    def __init__(self) -> None:
+        # The groups that this pass has not read yet.
+        self._left: list[str] = []
+        self._begin()
+        # The result of the last complete pass.
+        self._found: tuple[Counter[str], int, list[tuple[int, str]]] | None = None
+
+    def _begin(self) -> None:
+        self._states: Counter[str] = Counter({str(state): 0 for state in GroupState})
+        self._member_count = 0
+        self._lags: list[tuple[int, str]] = []
+
+    def put(self, samples: MetricSamples, groups: GroupCoordinator) -> None:
+        """Read some groups, and add the known values of all."""
+        samples.put("group_commits_total", groups.commit_count)
+        samples.put("group_rebalances_total", groups.rebalance_count)
+        for cause, count in groups.lifetime.deleted_counts.items():
+            samples.put("group_deletions_total", count, str(cause))
+        try:
+            self._look(groups)
+        except DistlogError:
+            # Only the leader knows the groups.
+            self._left, self._found = [], None
+        if self._found is None:
+            return
+        states, member_count, lags = self._found
+        for state, count in states.items():
+            samples.put("groups", count, state)
+        samples.put("group_members", member_count)
+        for lag, name in lags:
+            samples.put("group_lag_records", lag, name)
+
+    def _look(self, groups: GroupCoordinator) -> None:
+        if not self._left:
+            self._left = list(groups.names())
+            self._begin()
+        offset_count = 0
+        for _ in range(min(GROUP_LOOK_COUNT, len(self._left))):
+            offset_count += self._look_at(groups, self._left.pop())
+            if offset_count >= OFFSET_COUNT:
+                break
+        if not self._left:
+            greatest = heapq.nlargest(LAG_COUNT_MAX, self._lags)
+            self._found = self._states, self._member_count, greatest
+
+    def _look_at(self, groups: GroupCoordinator, name: str) -> int:
+        """Read a group; return the number of its partitions."""
+        try:
+            view = groups.describe(name)
+        except GroupNotFound:
+            return 0
+        self._states[view.state] += 1
+        self._member_count += len(view.members)
+        progress = groups.progress(view)
+        self._lags.append((sum(each.lag for each in progress), name))
+        return len(progress)

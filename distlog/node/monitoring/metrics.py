@@ -1,0 +1,511 @@
+"""The table of all metrics: names, kinds, labels and descriptions.  docs/operate/metrics.md is generated from it.
+
+Units are seconds, bytes and counts.  A metric has no sample if its part of the node does not exist.  For example, only the leader knows the
+lag of followers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+COUNTER, GAUGE, HISTOGRAM = "counter", "gauge", "histogram"
+
+
+@dataclass(frozen=True, slots=True)
+class Metric:
+    """A metric with all its labels."""
+
+    name: str
+    kind: str
+    help: str
+    labels: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class MetricGroup:
+    """A group of related metrics."""
+
+    title: str
+    metrics: tuple[Metric, ...]
+
+
+def _counter(name: str, help: str, *labels: str) -> Metric:
+    return Metric(f"distlog_{name}_total", COUNTER, help, labels)
+
+
+def _gauge(name: str, help: str, *labels: str) -> Metric:
+    return Metric(f"distlog_{name}", GAUGE, help, labels)
+
+
+def _histogram(name: str, help: str, *labels: str) -> Metric:
+    return Metric(f"distlog_{name}", HISTOGRAM, help, labels)
+
+
+CHAPTERS = (
+    MetricGroup(
+        "The node",
+        (
+            _gauge("build_info", "Always 1; the label is the version of distlog.", "version"),
+            _gauge(
+                "node_info",
+                "Always 1; the labels identify the node. cluster_id is empty until the node belongs to a cluster.",
+                "node_id",
+                "cluster_id",
+            ),
+            _gauge(
+                "start_time_seconds", "When the process started, in seconds since the Unix epoch."
+            ),
+            _gauge("ready", "Whether the node serves clients, like /readyz."),
+            _gauge(
+                "state",
+                "1 for the present state of the node, 0 for the others. /readyz shows the same names.",
+                "state",
+            ),
+            _gauge(
+                "recovery_target_index",
+                "The Raft index that the node must apply after a start before it is ready; 0 if it does not know it yet.",
+            ),
+            _counter(
+                "log_messages",
+                "Logged lines, by package of distlog. Every warning and every error says what to do. They are counted even if --log-level "
+                "hides them.",
+                "package",
+                "level",
+            ),
+        ),
+    ),
+    MetricGroup(
+        "Security",
+        (
+            _gauge(
+                "certificate_expiry_timestamp_seconds",
+                "When the certificate of the node expires, in seconds since the Unix epoch. Absent without TLS.",
+            ),
+            _gauge(
+                "certificate_authority_expiry_timestamp_seconds",
+                "When the first trusted authority expires, in seconds since the Unix epoch. Absent without TLS.",
+            ),
+            _counter(
+                "certificate_renewals",
+                "Changes of the certificate files, by whether the node accepted or refused the new ones.",
+                "outcome",
+            ),
+            _counter(
+                "tls_handshakes",
+                "TLS handshakes with other nodes (peer), for monitoring (http) and with Kafka clients (kafka). gRPC reports none.",
+                "port",
+            ),
+            _counter(
+                "tls_handshake_failures", "Failed TLS handshakes, by reason.", "port", "reason"
+            ),
+            _counter(
+                "authorization_decisions",
+                "Requests that the access rules allowed or denied. Without rules, only administrative requests and streams are checked.",
+                "action",
+                "outcome",
+            ),
+            _counter(
+                "logins",
+                "Logins with a password: accepted; refused, because it was wrong; unanswered, because the node could not check it.",
+                "outcome",
+            ),
+            _counter(
+                "audit_lines",
+                "Lines of the audit log: written; left out, because there were too many per second; lost, because the disk failed.",
+                "outcome",
+            ),
+        ),
+    ),
+    MetricGroup(
+        "Traces",
+        (
+            _counter(
+                "spans",
+                "Finished spans: exported; dropped, because the queue was full; failed, because the exporter could not send them. The "
+                "metrics of spans are absent without tracing.",
+                "outcome",
+            ),
+            _gauge("spans_waiting", "Spans that wait for the exporter, or are being sent."),
+            _gauge("spans_waiting_max", "The limit of spans_waiting."),
+        ),
+    ),
+    MetricGroup(
+        "gRPC calls",
+        (
+            _counter(
+                "calls",
+                "Finished calls, by gRPC code. A stream counts once, when it ends. INTERNAL and DATA_LOSS start at 0, so that the first "
+                "one is visible as an increase; other codes appear when they occur.",
+                "method",
+                "code",
+            ),
+            _histogram(
+                "call_duration_seconds", "Duration of calls with a single answer.", "method"
+            ),
+            _counter(
+                "stream_requests",
+                "Answered requests on streams that produce, by the code in the answer. In ProduceBatch, a request is a batch. A request "
+                "that ends its stream counts in calls_total instead.",
+                "method",
+                "code",
+            ),
+            _histogram(
+                "stream_request_duration_seconds",
+                "Time from reading such a request to writing its answer.",
+                "method",
+            ),
+            _counter(
+                "refusals",
+                "Refused requests, by the reason of the error, including those on batch streams, which continue.",
+                "reason",
+            ),
+            _gauge("calls_running", "Open calls, including streams."),
+            _gauge("calls_max", "The limit of calls_running."),
+            _gauge("tails_open", "Streams that follow a topic."),
+            _gauge("tails_max", "The limit of tails_open."),
+            _gauge(
+                "unread_bytes",
+                "Bytes that the node has read for consumers, and that they have not received.",
+            ),
+            _gauge(
+                "unread_max_bytes",
+                "The limit of unread_bytes. At the limit, tails wait, and after a while they end with OVERLOADED.",
+            ),
+            _gauge(
+                "writes_bytes",
+                "Bytes of unanswered writes, including those of Kafka clients.",
+            ),
+            _gauge(
+                "writes_max_bytes",
+                "The limit of writes_bytes. At the limit, the node stops reading from clients that write, so they wait.",
+            ),
+            _gauge("tails_waiting", "Reads that wait at the end of a topic for new records."),
+        ),
+    ),
+    MetricGroup(
+        "Kafka requests",
+        (
+            _counter(
+                "kafka_requests",
+                "Answered requests, by API and by Kafka's name for the first error in the answer; NONE if there is none.",
+                "api",
+                "error",
+            ),
+            _histogram(
+                "kafka_request_duration_seconds",
+                "Time from reading a request to sending its answer. A Fetch waits for new records.",
+                "api",
+            ),
+            _counter("kafka_bytes", "Bytes of requests and of answers.", "direction"),
+            _gauge("kafka_connections", "Open connections."),
+            _gauge("kafka_connections_max", "The limit of kafka_connections."),
+            _counter(
+                "kafka_disconnections",
+                "Connections that the node has closed: too_many, malformed, late (an incomplete request or login), unread (answers), "
+                "login (an invalid one) or logged_out (the user was removed).",
+                "reason",
+            ),
+            _gauge("kafka_unread_bytes", "Bytes of answers that clients have not read."),
+            _gauge(
+                "kafka_unread_max_bytes",
+                "The limit of kafka_unread_bytes. Beyond it, answers to Fetch are small.",
+            ),
+        ),
+    ),
+    MetricGroup(
+        "Records",
+        (
+            _counter(
+                "appended_records",
+                "Records written to the logs of this node, including repeated writes after a start.",
+            ),
+            _counter("appended_bytes", "Stored bytes of these records."),
+            _counter("appended_batches", "Batches of these."),
+            _counter("reads", "Reads from the logs for clients."),
+            _counter("read_records", "Records in the batches read for clients."),
+            _counter("read_bytes", "Bytes of these batches."),
+            _gauge("topics", "Number of topics."),
+            _gauge(
+                "topic_start_offset",
+                "First available offset, added up over all partitions. The 100 oldest topics have a label each.",
+                "topic",
+            ),
+            _gauge(
+                "topic_high_watermark",
+                "The offset after the last readable one on this node, added up over all partitions.",
+                "topic",
+            ),
+            _gauge(
+                "topic_size_bytes",
+                'Stored bytes of the topic on this node; topic="*": all topics except the 100 oldest, together.',
+                "topic",
+            ),
+            _gauge(
+                "topic_records",
+                'Available records; topic="*": all topics except the 100 oldest, together.',
+                "topic",
+            ),
+            _gauge(
+                "producers",
+                "Producers that the cluster remembers. At the limit, it forgets the oldest.",
+            ),
+            _gauge("producers_max", "The limit of producers."),
+            _gauge(
+                "kafka_producer_windows",
+                "Pairs of a Kafka producer and a log that it has written to. At the limit, new ones may be refused.",
+            ),
+            _gauge("kafka_producer_windows_max", "The limit of kafka_producer_windows."),
+        ),
+    ),
+    MetricGroup(
+        "Consumer groups",
+        (
+            _gauge(
+                "groups",
+                "Consumer groups, by their Kafka state. Only the leader reports it.",
+                "state",
+            ),
+            _gauge("group_members", "Members of all groups. Only the leader reports it."),
+            _gauge(
+                "group_lag_records",
+                "Available records after the committed offsets of a group. Only the leader reports it, for the 100 groups with the "
+                "greatest lag.",
+                "group",
+            ),
+            _counter("group_commits", "Offset commits that this node has proposed as the leader."),
+            _counter(
+                "group_rebalances",
+                "Assignments of partitions to the members of a group while this node was the leader.",
+            ),
+            _counter(
+                "group_deletions",
+                "Groups without members that the cluster deleted by itself: `expired` or `evicted` with their offsets, or `unused` "
+                "without any.",
+                "cause",
+            ),
+        ),
+    ),
+    MetricGroup(
+        "Writes in progress",
+        (
+            _gauge("proposals_waiting", "Commands that wait for the next entry, on the leader."),
+            _gauge(
+                "proposals_bytes",
+                "Bytes of commands that wait, or are in an entry that is not applied yet.",
+            ),
+            _gauge(
+                "proposals_max_bytes",
+                "The limit of proposals_bytes. Beyond it, writes are refused with OVERLOADED.",
+            ),
+            _histogram("entry_commands", "Commands per entry that this node has proposed."),
+            _histogram("entry_size_bytes", "Size of each entry that this node has proposed."),
+            _histogram(
+                "commit_duration_seconds",
+                "Time from the creation of an entry to its application, when a majority has stored it.",
+            ),
+            _gauge("inbox_messages", "Messages from other nodes that wait for the next step."),
+            _gauge("inbox_bytes", "Bytes of these messages."),
+            _gauge(
+                "inbox_max_bytes",
+                "The limit of inbox_bytes. The node disconnects a peer that exceeds it.",
+            ),
+        ),
+    ),
+    MetricGroup(
+        "Consensus",
+        (
+            _gauge("raft_term", "The present term of the node."),
+            _gauge("raft_is_leader", "Whether this node is the leader and accepts writes."),
+            _gauge(
+                "raft_has_leader",
+                "Whether this node is the leader, or receives heartbeats from one.",
+            ),
+            _gauge("raft_is_voter", "Whether this node is a voter."),
+            _gauge(
+                "raft_commit_index",
+                "The last committed entry that this node knows.",
+            ),
+            _gauge("raft_applied_index", "The last entry that this node has applied."),
+            _gauge("raft_last_index", "The last entry in the journal."),
+            _gauge(
+                "raft_checkpoint_index",
+                "The last entry in the checkpoint. A restart reads the journal from there.",
+            ),
+            _counter(
+                "raft_elections", "Elections that this node has started since it opened its state."
+            ),
+            _counter(
+                "raft_leader_changes",
+                "Changes of the leader or of its term that this node has seen since it opened its state.",
+            ),
+            _gauge(
+                "raft_follower_lag_entries",
+                "Entries that a follower has not acknowledged yet. Only the leader reports it.",
+                "follower",
+            ),
+            _gauge("members", "Members of the cluster, by whether they are voters.", "kind"),
+            _gauge("member_connected", "Whether this node is connected to the member.", "member"),
+            _gauge(
+                "cluster_level",
+                "The features that the members may use. It rises with the first use of a new feature, after all members are upgraded.",
+            ),
+            _gauge(
+                "member_level_max",
+                "The highest cluster level that the version of a member supports, while this node is connected to it.",
+                "member",
+            ),
+            _gauge(
+                "membership_changes_planned",
+                "Changes of the members that the leader plans; 0 on other nodes.",
+            ),
+        ),
+    ),
+    MetricGroup(
+        "Journal and disk",
+        (
+            _histogram(
+                "journal_sync_duration_seconds",
+                "Duration of the journal's fsyncs. Every acknowledgement waits for one.",
+            ),
+            _histogram(
+                "journal_write_size_bytes",
+                "Size of each write to the journal, which ends with one fsync.",
+            ),
+            _gauge("journal_size_bytes", "Size of the journal on disk."),
+            _gauge("journal_max_size_bytes", "The limit of journal_size_bytes."),
+            _gauge(
+                "journal_unsynced_bytes",
+                "Written bytes that are not synced, which a power cut can lose with --durability os.",
+            ),
+            _gauge(
+                "disk_free_bytes",
+                "Bytes that the node can still write to the file system of its data directory.",
+            ),
+            _gauge(
+                "storage_full",
+                "Whether the node refuses writes because it lacks disk space or file descriptors.",
+            ),
+            _gauge(
+                "reserve_bytes",
+                "Unused part of the disk space in reserve, which completes accepted writes.",
+            ),
+            _gauge("reserve_max_bytes", "Full size of this reserve."),
+        ),
+    ),
+    MetricGroup(
+        "Damage and copies",
+        (
+            _counter(
+                "corruption_found",
+                "Damaged segments that the periodic check or a read has found.",
+            ),
+            _counter(
+                "corruption_repaired",
+                "Damaged segments that were replaced by a copy from another node.",
+            ),
+            _counter("corruption_repairs_failed", "Failed attempts to replace a damaged segment."),
+            _gauge("damaged_segments", "Segments that are damaged now, and cannot be read."),
+            _counter("scrub_passes", "Complete checks of all segments."),
+            _counter("scrub_checked_bytes", "Bytes that these checks have read."),
+            _gauge(
+                "copy_size_bytes",
+                "Size of the state that this node copies from another one; 0 if it copies none.",
+            ),
+            _gauge("copy_done_bytes", "Bytes of it that have arrived."),
+            _counter(
+                "copies",
+                "Copies of the state of another node: started, finished, and failed attempts.",
+                "event",
+            ),
+            _counter("copy_sent_bytes", "Bytes sent to nodes that copy from this one."),
+        ),
+    ),
+    MetricGroup(
+        "Other nodes",
+        (
+            _counter("peer_bytes", "Bytes to and from the other nodes.", "direction"),
+            _counter("peer_frames", "Frames to and from the other nodes.", "direction"),
+            _counter("peer_events", "Events on connections with other nodes.", "event"),
+            _gauge("peer_queue_bytes", "Bytes that wait to be sent to a member.", "member"),
+            _gauge("peer_queue_max_bytes", "The limit of peer_queue_bytes."),
+            _gauge(
+                "discovery_nodes",
+                "Nodes that discovery sees, including this one, by status.",
+                "status",
+            ),
+            _gauge(
+                "discovery_view_age_seconds",
+                "Time since the view of discovery was last confirmed. Absent before the first view.",
+            ),
+            _gauge("discovery_conflicts", "Node ids that more than one running node uses."),
+        ),
+    ),
+    MetricGroup(
+        "The clock",
+        (
+            _gauge(
+                "clock_skew_seconds",
+                "How far the wall clock is ahead of the other voters' clocks, or of its own time before a jump. Negative if it is behind.",
+            ),
+            _gauge(
+                "clock_distrusted",
+                "1 while the node distrusts its wall clock. As leader it then stamps by the old time, and trims nothing by age.",
+            ),
+        ),
+    ),
+    MetricGroup(
+        "The event loop",
+        (
+            _counter(
+                "loop_stalls",
+                "Times that the event loop was blocked for 20 ms or more since the node opened its state.",
+            ),
+            _gauge("loop_stall_max_seconds", "The longest of these times."),
+            _histogram(
+                "step_duration_seconds",
+                "Duration of the steps of consensus, which block the event loop.",
+            ),
+        ),
+    ),
+    MetricGroup(
+        "The process",
+        (
+            _gauge("process_virtual_memory_bytes", "Virtual memory size in bytes."),
+            _gauge("process_resident_memory_bytes", "Resident memory size in bytes."),
+            _gauge(
+                "process_start_time_seconds",
+                "Start time of the process since unix epoch in seconds.",
+            ),
+            _counter("process_cpu_seconds", "Total user and system CPU time spent in seconds."),
+            _gauge("process_open_fds", "Number of open file descriptors."),
+            _gauge("process_max_fds", "Maximum number of open file descriptors."),
+        ),
+    ),
+)
+
+METRICS = {metric.name: metric for chapter in CHAPTERS for metric in chapter.metrics}
+
+
+def document() -> Iterator[str]:
+    """Yield the lines of docs/operate/metrics.md."""
+    yield from (
+        "# Metrics",
+        "",
+        "A node serves its metrics in the format of Prometheus at `/metrics` on its `--http-listen` address. `make metrics` generates this",
+        "page from `distlog/node/monitoring/metrics.py`.",
+        "",
+        "A metric has no sample if its part of the node does not exist. For example, only the leader knows the lag of followers. Counters",
+        "start at 0 with the process. Those of consensus start again when a node replaces its state by a copied one.",
+    )
+    for chapter in CHAPTERS:
+        yield from (
+            "",
+            f"## {chapter.title}",
+            "",
+            "| metric | kind | labels | |",
+            "|---|---|---|---|",
+        )
+        for metric in chapter.metrics:
+            labels = ", ".join(f"`{label}`" for label in metric.labels)
+            yield f"| `{metric.name}` | {metric.kind} | {labels} | {metric.help} |"

@@ -1,0 +1,197 @@
+"""The monitoring port of a node: its registry of metrics, and its pages."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from collections.abc import Callable
+from itertools import islice
+from typing import Any
+
+from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+
+from distlog import __version__
+from distlog.base.runtime import Clock, Network
+from distlog.base.tracing.process import SpanCounts
+from distlog.cluster.replica.status import NodeReport, Standing, TopicDescription, describe
+from distlog.errors import DistlogError
+from distlog.node.logs import LogMemory
+from distlog.node.monitoring.collector import (
+    TOPIC_COUNT_MAX,
+    CallCounters,
+    KafkaCounters,
+    MetricSources,
+    NodeCollector,
+    SecurityCounters,
+)
+from distlog.node.node import Node
+from distlog.server.grpc.about import About
+from distlog.server.http.listener import JSON, HttpLimits, HttpServer, Page, text_page
+
+UNAVAILABLE = 503
+# These pages need a certificate, because they name topics, nodes and addresses.  Probes have no certificate, and need only the others.
+GUARDED = frozenset({"/metrics", "/status"})
+
+
+class Monitor:
+    """Serves the monitoring pages of one node."""
+
+    def __init__(
+        self,
+        node: Node,
+        served: CallCounters,
+        *,
+        clock: Clock,
+        log: LogMemory,
+        with_process: bool = True,
+        security: SecurityCounters | None = None,
+        is_open: bool = False,
+        kafka: KafkaCounters | None = None,
+        spans: SpanCounts | None = None,
+        limits: HttpLimits | None = None,
+    ) -> None:
+        """with_process: whether the node runs alone in its process, so that memory and processor time of the process are included.
+
+        security: the counters of security.  is_open: serve all pages without a certificate, also on encrypted connections.
+        kafka: the port for Kafka clients.  spans: None if tracing is off.
+        """
+        self._node = node
+        self._log = log
+        self._clock = clock
+        self._began_at = clock.monotonic()
+        self.registry = CollectorRegistry(auto_describe=False)
+        sources = MetricSources(
+            node=node,
+            served=served,
+            log=log,
+            started_at_s=clock.wall_ms() / 1000,
+            security=security or SecurityCounters(),
+            kafka=kafka,
+            spans=spans,
+        )
+        self.registry.register(NodeCollector(sources))
+        if with_process:
+            ProcessCollector(namespace="distlog", registry=self.registry)
+        self._server = HttpServer(
+            pages_of(self, self.exposition), clock, limits, () if is_open else GUARDED
+        )
+
+    async def start(self, network: Network, host: str, port: int) -> int:
+        """Listen; return the port.  Raises AddressUnavailable."""
+        return await self._server.start(network, host, port)
+
+    def stop(self) -> None:
+        """Close the port."""
+        self._server.stop()
+
+    def exposition(self) -> tuple[bytes, str]:
+        """Return the metrics as text, and their media type."""
+        return generate_latest(self.registry), CONTENT_TYPE_LATEST
+
+    # --- The content of the pages ---------------------------------------------------------------
+
+    def standing(self) -> Standing:
+        return self._node.replicated_log.standing()
+
+    def status(self) -> NodeReport:
+        return self._node.replicated_log.status(with_topics=False)
+
+    @property
+    def failure(self) -> str:
+        """Return why the node cannot continue, or ""."""
+        failed = self._node.failed
+        error = failed.exception() if failed.done() else None
+        if error is None:
+            return ""
+        return str(error) if isinstance(error, DistlogError) else "an internal error: see its log"
+
+    def about(self) -> About:
+        """Return information about the process."""
+        node = self._node
+        try:
+            disk_free = node.disk_free_size()
+        except DistlogError:
+            disk_free = None
+        return About(
+            uptime_s=round(self._clock.monotonic() - self._began_at, 3),
+            disk_free=disk_free,
+            reserve=node.reserve.held,
+            reserve_max=node.reserve.size,
+            last_problems=self._log.last,
+        )
+
+    def extras(self) -> dict[str, Any]:
+        """Return further content of /status for JSON."""
+        group = self._node.group
+        topics = group.state_machine.topics() if group is not None else ()
+        # The topics are in the order of their creation.
+        shown = sorted(islice(topics, TOPIC_COUNT_MAX), key=lambda topic: topic.name)
+        return {
+            "version": __version__,
+            "topic_count": len(topics),
+            "topics": [_summary(describe(topic)) for topic in shown],
+            **dataclasses.asdict(self.about()),
+        }
+
+
+def _summary(topic: TopicDescription) -> dict[str, Any]:
+    """Return a topic without its partitions, because there may be thousands."""
+    summary = dataclasses.asdict(dataclasses.replace(topic, partitions=()))
+    del summary["partitions"]
+    return summary | {"partition_count": topic.partition_count}
+
+
+# --- The pages ------------------------------------------------------------------------------------
+
+
+def pages_of(
+    node: Monitor, exposition: Callable[[], tuple[bytes, str]]
+) -> dict[str, Callable[[], Page]]:
+    """Return the functions that generate the pages of a node.
+
+    exposition(): the metrics, and their media type.
+    """
+    return {
+        "/livez": lambda: livez(node),
+        "/readyz": lambda: readyz(node),
+        "/metrics": lambda: _metrics(exposition),
+        "/status": lambda: status(node),
+    }
+
+
+def livez(node: Monitor) -> Page:
+    """Tell whether the process is alive.  An answer already shows that its event loop runs."""
+    if node.failure:
+        return text_page(
+            f"not alive: this node stops because of an error: {node.failure}", UNAVAILABLE
+        )
+    return text_page("alive")
+
+
+def readyz(node: Monitor) -> Page:
+    """Tell whether the node serves clients, and why not."""
+    if node.failure:
+        return text_page(
+            f"not ready: this node stops because of an error: {node.failure}", UNAVAILABLE
+        )
+    standing = node.standing()
+    return text_page(standing.text, 200 if standing.is_ready else UNAVAILABLE)
+
+
+def status(node: Monitor) -> Page:
+    """Return the status of the node, and what it knows about the others, without asking them."""
+    standing = node.standing()
+    shown = {
+        "ready": standing.is_ready and not node.failure,
+        "state": standing.state,
+        "problem": node.failure or standing.problem,
+        **dataclasses.asdict(node.status()),
+        **node.extras(),
+    }
+    return Page(json.dumps(shown, indent=2).encode() + b"\n", content_type=JSON)
+
+
+def _metrics(exposition: Callable[[], tuple[bytes, str]]) -> Page:
+    body, content_type = exposition()
+    return Page(body, content_type=content_type)

@@ -1,0 +1,466 @@
+"""One node: creates all its parts and connects them.
+
+    DataDirectory -> Formation, JoinProcess (which nodes belong together) -> recover -> Group + ReplicatedLog   <- the gRPC server
+                        ^ hellos: KnownPeers                ^ frames
+                                 PeerNetwork
+
+A node is everything except the gRPC server, the signals and the process (serve.py).  It reaches the outside only through its ports, so the
+simulation can run it on virtual time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+
+from distlog.base.disk import ReservedDisk
+from distlog.base.reserve import Reserve, SpareDescriptors
+from distlog.base.runtime import Worker
+from distlog.cluster.raft.messages import Message
+from distlog.cluster.raft.rules import Rules, complete_rules
+from distlog.cluster.replica.checkpoints import Recovered
+from distlog.cluster.replica.formation import Formation
+from distlog.cluster.replica.members import ReplacementPolicy
+from distlog.cluster.replica.replica import GROUP, Group, GroupPorts
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.snapshot.file_channel import FileChannel, FileChannelPorts
+from distlog.cluster.snapshot.install import CopyIncomplete, open_state, put_in_place
+from distlog.cluster.snapshot.transfer import Copied
+from distlog.cluster.transport.handshake import Hello
+from distlog.cluster.transport.limits import Channel
+from distlog.errors import (
+    DistlogError,
+    PeerRefused,
+    StorageFull,
+)
+from distlog.node.membership.joining import JoinProcess, make_agreement
+from distlog.node.membership.known_peers import KnownPeers
+from distlog.node.membership.leaving import LeaveProcess
+from distlog.node.membership.node_discovery import NodeDiscovery
+from distlog.node.settings import NodePorts, NodeSettings, stored_configuration
+from distlog.state.configuration import Configuration
+from distlog.storage.data_directory import DataDirectory
+from distlog.storage.journal.journal import FILE_SIZE_MAX
+
+logger = logging.getLogger("distlog.node")
+
+# The journal is trimmed by whole files, so it has at least this many at its size limit.
+JOURNAL_FILES_MIN = 8
+# File descriptors in reserve, to complete accepted writes.  A new segment, a new journal file, a checkpoint and a cold read at the same
+# time need half of them.
+SPARE_COUNT = 32
+
+
+class Node:
+    """One node of a cluster.  It belongs to the event loop that created it."""
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        ports: NodePorts,
+        *,
+        rules: Callable[[Callable[[str, Message], None], int], Rules] = complete_rules,
+    ) -> None:
+        """Open the data directory.  Raises DataDirectoryInUse, DataDirectoryUnusable, FormatUnsupported or ConfigurationInvalid, and
+        then changes nothing.
+
+        rules: the safety rules around pysyncobj; only tests pass an incomplete set.
+        """
+        self.settings = settings
+        self._ports = ports
+        self._rules = rules
+        self._loop = asyncio.get_running_loop()
+        self._directory = DataDirectory.open(
+            ports.disk, settings.data_dir, settings.node_id, ports.random
+        )
+        spare_count = min(SPARE_COUNT, ports.disk.open_max() // 8)
+        self._spares = SpareDescriptors(ports.disk, self._directory.format_path, spare_count)
+        self._disk = ReservedDisk(ports.disk, spares=self._spares)
+        self.reserve = Reserve(
+            self._disk, self._directory.reserve_path, settings.reserve_size, self._spares
+        )
+        self._workers: list[Worker] = []
+        self._formation = Formation(
+            settings.node_id,
+            self._directory.directory_id,
+            set() if settings.joins else settings.peers.keys(),
+            stored_configuration(settings, self._directory),
+            make_agreement(settings, self._directory),
+        )
+        self.group: Group | None = None
+        self._known_peers = KnownPeers(
+            settings,
+            ports,
+            directory_id=self._directory.directory_id,
+            formation=self._formation,
+            group=lambda: self.group,
+            events=self,
+        )
+        self.peers = self._known_peers.peers
+        self.discovery = NodeDiscovery(settings, ports, self._known_peers, lambda: self.group)
+        self._joining = JoinProcess(
+            settings, ports, self._formation, self._known_peers, self.discovery
+        )
+        # Fails when the node cannot continue, with the reason.
+        self.failed: asyncio.Future[None] = self._loop.create_future()
+        self._read_worker = self._worker("read")
+        self.replicated_log = ReplicatedLog(
+            node_id=settings.node_id,
+            clock=ports.clock,
+            read_worker=self._read_worker,
+            settings=settings.replicated_log,
+            addresses_of=self._known_peers.addresses_of,
+            waiting_for=self._joining.waiting_for,
+            durability=settings.durability,
+        )
+        self.replicated_log.invite = self._known_peers.invite
+        self.replicated_log.kafka_address_of = self._known_peers.kafka_address_of
+        self.leaving = LeaveProcess(
+            settings, ports, self.replicated_log, self.discovery, lambda: self.group
+        )
+        self.replicated_log.leave = self.leaving.leave
+        self.files: FileChannel | None = None
+        # The replacement of the state by a copied one, while it runs.
+        self._switching: asyncio.Task[bool] | None = None
+
+    def _worker(self, name: str) -> Worker:
+        worker = self._ports.make_worker(f"{self.settings.node_id}-{name}")
+        self._workers.append(worker)
+        return worker
+
+    # --- Life ----------------------------------------------------------------------------------
+
+    @property
+    def is_formed(self) -> bool:
+        return self._formation.configuration is not None
+
+    async def start(self, client_address: str, kafka_address: str = "") -> None:
+        """Listen for peers, and take part in the cluster as soon as it is formed.
+
+        client_address: HOST:PORT that the node tells to clients; kafka_address: the same for Kafka clients, or "".
+        Raises AddressUnavailable, CorruptJournal, CorruptCheckpoint, DiskFailed, StorageFull.
+        """
+        self._known_peers.client_address = client_address
+        self._known_peers.kafka_address = kafka_address
+        settings = self.settings
+        configuration = self._formation.known()
+        if configuration is not None:
+            self._write_down(configuration)
+            # This may take long, so it must not block the event loop: Kubernetes would kill a node that does not answer its probes.
+            self._tell("the node opens its files")
+            recovered = await self._checkpoint_worker.submit(self._open_state)
+            self._take_part(configuration, recovered)
+        has_others = self._known_peers.has_others
+        if len(settings.peers) > 1 or settings.bootstrap or settings.joins or has_others:
+            await self._known_peers.listen()
+        await self.discovery.start()
+        self._joining.start()
+
+    async def hand_over(self, timeout_s: float) -> None:
+        """Transfer leadership if this node leads other nodes, so that clients need not wait for an election."""
+        log = self.replicated_log
+        if not log.is_leader or self.group is None or not self.group.raft.voters:
+            return
+        try:
+            async with asyncio.timeout(timeout_s):
+                leader_id = await log.transfer_leadership()
+        except (DistlogError, TimeoutError) as error:
+            # The others elect a leader when this node closes its connections.
+            logger.warning(
+                "stopping as the leader: writes wait for an election problem=%s",
+                str(error) or "it took too long",
+            )
+        else:
+            logger.info("leadership handed over leader_id=%s", leader_id)
+
+    async def stop(self) -> None:
+        """Sync everything, write a checkpoint, and close all connections and files."""
+        self._joining.stop()
+        self.replicated_log.close()
+        if self.files is not None:
+            self.files.close()
+        if self._switching is not None:
+            # The replacement must not be interrupted.
+            await asyncio.wait([self._switching])
+        if self.group is not None:
+            await self.group.stop()
+        await self.discovery.close()
+        await self.peers.stop()
+        self.close_files()
+
+    def abandon(self) -> None:
+        """Stop like a crash: write and send nothing more."""
+        self._joining.stop()
+        if self.files is not None:
+            self.files.close()
+        if self.group is not None:
+            self.group.abandon()
+        self.discovery.abandon()
+        self.peers.abandon()
+        self.replicated_log.close()
+
+    def close_files(self) -> None:
+        """Close the data directory and its files, and stop the threads.  `stop` includes this; call it after `abandon`."""
+        for worker in self._workers:
+            worker.close()
+        try:
+            if self.group is not None:
+                self.group.journal.close()
+                self.group.state_machine.close()
+            self.reserve.close()
+        finally:
+            # Also if the disk accepts no more writes.
+            self._spares.close()
+            self._directory.close()
+
+    def _write_down(self, configuration: Configuration) -> None:
+        """Store a new configuration durably, and create what a member needs."""
+        directory = self._directory
+        if directory.cluster_id is None:
+            directory.form(configuration.cluster_id, dict(configuration.voters))
+            if self.settings.node_id in configuration.voters:
+                logger.info(
+                    "cluster formed cluster_id=%s voters=%s",
+                    configuration.cluster_id,
+                    ",".join(sorted(configuration.voters)),
+                )
+        self._journal_worker = self._worker("journal")
+        self._checkpoint_worker = self._worker("checkpoint")
+        self.files = self._make_files()
+        self.replicated_log.files_status = self.files.status
+
+    def _take_part(self, configuration: Configuration, recovered: Recovered) -> None:
+        """Start to take part in the cluster with the opened state."""
+        assert self.files is not None
+        self._begin(configuration, recovered)
+        self._tell("")
+        self.files.start()
+        self.discovery.announce()
+
+    def _tell(self, words: str) -> None:
+        """Report the progress of opening the files.  Any thread may call this."""
+        self.replicated_log.opening = words
+
+    def _open_state(self) -> Recovered:
+        """Open the journal, the checkpoint and the logs.  Blocks."""
+        assert self.files is not None
+        directory, limit = self._directory, self.settings.replicated_log.journal_size_max
+        return open_state(
+            self.files.incoming,
+            journal_path=directory.journal_path,
+            checkpoint_path=directory.checkpoint_path,
+            topics_path=directory.topics_path,
+            journal_file_size_max=min(FILE_SIZE_MAX, limit // JOURNAL_FILES_MIN),
+            disk=ReservedDisk(self._ports.disk, self.reserve, self._spares),
+            durability=self.settings.durability,
+            tell=self._tell,
+        )
+
+    def _begin(self, configuration: Configuration, recovered: Recovered) -> None:
+        """Create the group with the opened state."""
+        assert self.files is not None
+        self._spares.close_idle = recovered.state_machine.close_idle_files
+        for note in recovered.notes:
+            logger.info("recovery note=%s", note)
+        settings = self.settings
+        self.group = Group(
+            node_id=settings.node_id,
+            directory_id=self._directory.directory_id,
+            configuration=configuration,
+            journal=recovered.journal,
+            state_machine=recovered.state_machine,
+            image=recovered.image,
+            checkpoint_path=self._directory.checkpoint_path,
+            ports=GroupPorts(
+                disk=ReservedDisk(self._ports.disk, self.reserve, self._spares),
+                reserve=self.reserve,
+                clock=self._ports.clock,
+                leader_clock=self.replicated_log.clock,
+                random=self._ports.random,
+                journal_worker=self._journal_worker,
+                checkpoint_worker=self._checkpoint_worker,
+                send=self.peers.send,
+                flush=self.peers.flush,
+                refuse=self.peers.refuse,
+                failed=self._fail,
+                tracer=self._ports.tracer,
+            ),
+            settings=replace(
+                settings.group, journal_size_max=settings.replicated_log.journal_size_max
+            ),
+            rules=self._rules,
+        )
+        membership = self.group.membership
+        membership.heard_at = self._known_peers.heard_at
+        membership.view = self.discovery.view
+        membership.policy = ReplacementPolicy(self.settings.dead_after_s)
+        membership.expect = self.settings.expect
+        membership.changed = self._known_peers.members_changed
+        self._formation.members = lambda: (self._known_peers.configuration, membership.committed)
+        self.group.raft.checkpoint_needed = self.files.catch_up.needed
+        self.group.state_machine.level_raised = self._known_peers.level_raised
+        self.replicated_log.attach(self.group)
+        self.group.start(self.replicated_log)
+
+    # --- Copies --------------------------------------------------------------------------------
+
+    def _make_files(self) -> FileChannel:
+        settings = self.settings
+        return FileChannel(
+            directory=self._directory,
+            group=lambda: self.group,
+            switch=self._switch,
+            ports=FileChannelPorts(
+                disk=self._disk,
+                clock=self._ports.clock,
+                client_read_worker=self._read_worker,
+                read_worker=self._worker("copy-read"),
+                write_worker=self._worker("copy-write"),
+                check_worker=self._worker("copy-check"),
+                send=lambda node_id, payload: self.peers.send(
+                    node_id, Channel.FILES, GROUP, payload
+                ),
+                waiting_size=self.peers.waiting_size,
+                connected=lambda: self.peers.connected_ids,
+                refuse=self.peers.refuse,
+                failed=self._fail,
+            ),
+            rate_max=settings.copy_rate_max,
+            spare_size=settings.reserve_size // 4,
+            scrub=settings.scrub,
+        )
+
+    async def _switch(self, copied: Copied) -> bool:
+        """Replace the state by a copied one.  Return False, and keep the old one, if the copy is incomplete or from another cluster."""
+        self._switching = self._loop.create_task(self._switch_states(copied))
+        try:
+            # The caller may be cancelled, but the replacement must complete.
+            return await asyncio.shield(self._switching)
+        finally:
+            self._switching = None if self._switching.done() else self._switching
+
+    async def _switch_states(self, copied: Copied) -> bool:
+        group, image = self.group, copied.image
+        assert group is not None
+        holds_last = group.journal.term_at(image.raft_index) == image.term
+        if holds_last or group.raft.last_applied >= image.raft_index:
+            return False
+        if image.configuration.cluster_id != group.configuration.cluster_id:
+            logger.error("refusing a checkpoint of another cluster: stop the node that sent it")
+            return False
+        logger.info("going over to a copied checkpoint raft_index=%d", image.raft_index)
+        self.replicated_log.detach("this node replaces its state by a copied checkpoint")
+        await group.stop(with_checkpoint=False)
+        # Wait until the group has trimmed its journal.
+        await self._journal_worker.submit(_nothing)
+        is_done, recovered = await self._checkpoint_worker.submit(self._change, group, copied)
+        # Wait for running reads of the old state.
+        self._read_worker.submit(group.state_machine.close_idle_files)
+        # The journal may have later configurations, which apply again with their entries.
+        base = self._formation.configuration
+        assert base is not None
+        self._begin(base, recovered)
+        self._tell("")
+        # Messages to the old state mean nothing to the new one, so all connections start again.
+        self.peers.restart_connections()
+        return is_done
+
+    def _change(self, group: Group, copied: Copied) -> tuple[bool, Recovered]:
+        """Close the old state and open the copied one.  Blocks."""
+        assert self.files is not None
+        group.state_machine.close()
+        group.journal.close()
+        is_done = True
+        try:
+            put_in_place(
+                self.files.incoming,
+                self._directory.checkpoint_path,
+                copied.image,
+                copied.listings,
+                durable_sequence=group.journal.durable_sequence,
+            )
+        except (CopyIncomplete, StorageFull) as error:
+            logger.warning(
+                "cannot switch to the copied checkpoint: free space, then the node copies it again problem=%s",
+                error,
+            )
+            is_done = False
+        return is_done, self._open_state()
+
+    def disk_free_size(self) -> int:
+        """Return how many bytes this node can still write to its disk.  Raises DiskFailed."""
+        return self._disk.free_space(self.settings.data_dir)
+
+    def _fail(self, error: BaseException) -> None:
+        if not self.failed.done():
+            self.failed.set_exception(error)
+        self.peers.abandon()
+        self.replicated_log.close()
+
+    # --- Peers ---------------------------------------------------------------------------------
+
+    def hello_received(self, hello: Hello) -> None:
+        """Take the addresses of a peer from its hello and, until the cluster is formed, its voters."""
+        if not self._known_peers.admit(hello) or self.is_formed:
+            return
+        agreement = self._formation.agreement
+        before = agreement.proposal if agreement is not None else None
+        try:
+            configuration = self._formation.hear(hello)
+            if configuration is None:
+                if agreement is not None and agreement.proposal is not before:
+                    # Tell the others the new proposal of this node.
+                    self.peers.restart_connections()
+                return
+            self._write_down(configuration)
+            self._take_part(configuration, self._open_state())
+        except Exception as error:
+            if isinstance(error, StorageFull) and self._directory.cluster_id is None:
+                # Nothing is stored yet, and no other node relies on it.  The next hello repeats this.
+                logger.warning(
+                    "cannot store the new cluster yet: free space, then the node continues by itself problem=%s",
+                    error,
+                )
+                self._formation.forget()
+                return
+            self._fail(error)
+            return
+        if self.settings.node_id not in configuration.voters:
+            logger.info("joined the cluster cluster_id=%s", configuration.cluster_id)
+        self._joining.arrived()
+        # From now on, the handshake must prove that a peer belongs to the cluster.
+        self.peers.restart_connections()
+
+    def peer_connected(self, node_id: str) -> None:
+        if self.group is not None:
+            hello = self.peers.connected_hello(node_id)
+            self.group.peer_connected(node_id, hello.directory_id, hello.level, hello.reports_clock)
+        self.discovery.peer_connected(node_id)
+
+    def peer_disconnected(self, node_id: str) -> None:
+        if self.files is not None:
+            self.files.peer_disconnected(node_id)
+        if self.group is not None:
+            self.group.peer_disconnected(node_id)
+
+    def frame_received(self, node_id: str, channel: Channel, group: int, payload: bytes) -> None:
+        """Handle a frame of a peer.  Refuse the peer if this version does not know the group or the channel."""
+        is_known = self.group is not None and group == GROUP
+        if is_known and channel is Channel.RAFT:
+            assert self.group is not None
+            self.group.frame_received(node_id, payload)
+        elif is_known and channel is Channel.FILES:
+            assert self.files is not None
+            self.files.frame_received(node_id, payload)
+        elif is_known and channel is Channel.GOSSIP:
+            if problem := self.discovery.frame_received(node_id, payload):
+                self.peers.refuse(node_id, PeerRefused(peer=node_id, problem=problem))
+        else:
+            problem = f"it sent a frame for channel {channel}, group {group}, which this node does not know"
+            self.peers.refuse(node_id, PeerRefused(peer=node_id, problem=problem))
+
+
+def _nothing() -> None:
+    """Do nothing: when a worker completes this, it has completed all earlier calls."""

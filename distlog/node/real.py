@@ -1,0 +1,160 @@
+"""Creates the settings and the ports of a node on a real machine.
+
+`distlog serve` and nodes that are embedded in a program both use this module.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import secrets
+from collections.abc import Mapping
+from random import Random
+from typing import TYPE_CHECKING
+
+from distlog.base.disk import RealDisk
+from distlog.base.programs import SystemPrograms
+from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker, resolve
+from distlog.client.members import members_at, node_at, remove_member_at
+from distlog.cluster.discovery.serf.agent import SerfOptions
+from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.raft.space import commands_cost
+from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.snapshot.scrub import ScrubSettings
+from distlog.cluster.transport.limits import ChannelLimits, PeerLimits
+from distlog.errors import ConfigurationInvalid
+from distlog.node.config import ServeConfig
+from distlog.node.config.kinds import Address
+from distlog.node.settings import (
+    RESERVE_SIZE,
+    DiscoverySettings,
+    MemberIdentity,
+    NodePorts,
+    NodeSettings,
+)
+from distlog.security.key_files import read_gossip_key, read_secret
+from distlog.server.common.limits import ServerLimits
+from distlog.state.commands import COMMAND_COUNT_MAX
+from distlog.state.machine import PARTITION_COUNT_MAX
+from distlog.storage.journal.durability import Durability
+
+if TYPE_CHECKING:
+    import grpc
+
+    from distlog.security.tls import Credentials
+
+MIB = 1 << 20
+
+
+def real_ports(credentials: Credentials | None = None, peers: Network | None = None) -> NodePorts:
+    """Return the ports of this machine.
+
+    credentials: for connections to other nodes as a client; None: no encryption.  peers: the network for connections between nodes.
+    """
+    clock = SystemClock()
+
+    def own() -> grpc.ChannelCredentials | None:
+        return credentials.channel_credentials() if credentials else None
+
+    async def ask_members(address: tuple[str, int]) -> Mapping[str, str]:
+        return await members_at(str(Address(*address)), own())
+
+    async def ask_node(address: tuple[str, int], known_as: str = "") -> tuple[NodeDescription, int]:
+        return await node_at(str(Address(*address)), own(), known_as)
+
+    async def remove_member(address: tuple[str, int], member: MemberIdentity) -> None:
+        await remove_member_at(str(Address(*address)), own(), **member._asdict())
+
+    return NodePorts(
+        disk=RealDisk(),
+        clock=clock,
+        random=Random(secrets.randbits(128)),
+        network=peers or TcpNetwork(),
+        make_worker=ThreadWorker,
+        ask_members=ask_members,
+        ask_node=ask_node,
+        remove_member=remove_member,
+        resolve=resolve,
+        programs=SystemPrograms(),
+        random_bytes=secrets.token_bytes,
+    )
+
+
+def server_limits(config: ServeConfig, open_max: int) -> ServerLimits:
+    """Return the limits for clients.
+
+    gRPC clients and Kafka clients may each use a quarter of the file descriptors, so that the rest is left for files.
+    """
+    limits = ServerLimits(record_size_max=config.record_size_max)
+    connection_count_max = min(limits.connection_count_max, open_max // 4)
+    return dataclasses.replace(limits, connection_count_max=connection_count_max)
+
+
+def node_settings(config: ServeConfig) -> NodeSettings:
+    """Return the settings of the node from the configuration."""
+    peers = config.peers or {config.node_id: config.peer_listen}
+    entry_size_max = max(8 * MIB, config.record_size_max + MIB)
+    # A message has at least one entry, whatever its size.
+    frame_size_max = max(32 * MIB, entry_size_max + MIB)
+    return NodeSettings(
+        reserve_size=_reserve_size(config.disk_reserve_size, entry_size_max),
+        durability=Durability(config.durability),
+        node_id=config.node_id,
+        data_dir=config.data_dir,
+        peer_listen=(config.peer_listen.host, config.peer_listen.port),
+        peers={node_id: (address.host, address.port) for node_id, address in peers.items()},
+        bootstrap=config.bootstrap,
+        join=tuple((address.host, address.port) for address in config.join or ()),
+        expect=config.expect or 0,
+        dead_after_s=config.dead_after_s,
+        discovery=DiscoverySettings(
+            config.discovery.backend,
+            config.discovery.host,
+            config.discovery.port,
+            _serf_options(config),
+        ),
+        peer_advertise=(config.peer_advertise.host, config.peer_advertise.port)
+        if config.peer_advertise
+        else None,
+        group=RaftGroupSettings(
+            raft=RaftSettings(
+                election_timeout_min_s=config.election_timeout_min_s,
+                election_timeout_max_s=config.election_timeout_max_s,
+                heartbeat_interval_s=config.heartbeat_interval_s,
+                entry_size_max=entry_size_max,
+            ),
+            checkpoint_interval_s=config.checkpoint_interval_s,
+            checkpoint_journal_size=config.checkpoint_journal_size,
+        ),
+        replicated_log=ReplicatedLogSettings(
+            journal_size_max=config.journal_size_max,
+            retention_interval_s=config.retention_interval_s,
+        ),
+        copy_rate_max=config.copy_rate_max,
+        scrub=ScrubSettings(config.scrub_interval_s, config.scrub_rate_max),
+        peer_limits=PeerLimits(raft=ChannelLimits(frame_size_max, frame_size_max)),
+    )
+
+
+def _serf_options(config: ServeConfig) -> SerfOptions:
+    """Return the settings of the Serf agent, with the secrets from their files.  Raises ConfigurationInvalid for these files."""
+    key_file, auth_file = config.serf_key_file, config.serf_rpc_auth_file
+    return SerfOptions(
+        program=config.serf_program,
+        listen=(config.serf_listen.host, config.serf_listen.port),
+        encrypt_key=read_gossip_key("--serf-key-file", key_file) if key_file else "",
+        rpc_auth=read_secret("--serf-rpc-auth-file", auth_file) if auth_file else "",
+        join=tuple(str(address) for address in config.serf_join or ()),
+    )
+
+
+def _reserve_size(configured: int | None, entry_size_max: int) -> int:
+    """Return the size of the reserve.  Raises ConfigurationInvalid if it is too small for the largest entry."""
+    needed = commands_cost(entry_size_max, COMMAND_COUNT_MAX, PARTITION_COUNT_MAX)
+    if configured is None:
+        return max(RESERVE_SIZE, needed)
+    if configured < needed:
+        problem = f"is {configured} bytes, but the largest possible records need {needed}"
+        raise ConfigurationInvalid(key="disk_reserve_size", problem=problem)
+    return configured

@@ -1,0 +1,472 @@
+"""Runs a node as a process: the gRPC server, Kafka, monitoring, signals and the log."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import gc
+import logging
+import os
+import resource
+import secrets
+import signal
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import grpc
+import uvloop
+
+from distlog import __version__
+from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker
+from distlog.base.tracing.process import ProcessTracing
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import ConfigurationInvalid, DistlogError
+from distlog.node.allocator import keep_buffers, return_memory
+from distlog.node.config import ServeConfig, unknown_variables
+from distlog.node.config.kinds import Address
+from distlog.node.config.table import REQUIRED
+from distlog.node.kafka_port import KafkaPort
+from distlog.node.logs import LogMemory, configure_logging, is_json, problem_with
+from distlog.node.monitoring.collector import SecurityCounters
+from distlog.node.monitoring.monitor import Monitor
+from distlog.node.node import Node
+from distlog.node.real import node_settings, real_ports, server_limits
+from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog
+from distlog.security.certificates import TlsPaths
+from distlog.security.files import DiskFileReader
+from distlog.security.key_files import read_password
+from distlog.security.logins import Logins
+from distlog.security.network import HTTP, KAFKA, TlsNetwork
+from distlog.security.passwords import new_credentials
+from distlog.security.peer_name import peer_name_problem
+from distlog.security.rotated_file import RotatedFile
+from distlog.security.tls import Credentials
+from distlog.security.users import StoredUser
+from distlog.server.common.authorization import Authorization, AuthorizationSettings
+from distlog.server.grpc.listen import Listener
+from distlog.storage.journal.durability import Durability
+
+logger = logging.getLogger("distlog.serve")
+
+# Time limits that fit into the 5 s for a stop: for the transfer of leadership, running calls, and the last sync and checkpoint.
+HAND_OVER_TIMEOUT_S = 1.0
+CALLS_STOP_TIMEOUT_S = 1.7
+NODE_STOP_TIMEOUT_S = 2.0
+# The rest of the time is for the audit log and the export of spans, which get at least their minimum.
+STOP_TIMEOUT_S = 4.8
+AUDIT_STOP_TIMEOUT_MIN_S = 0.1
+SPANS_STOP_TIMEOUT_S, SPANS_STOP_TIMEOUT_MIN_S = 1.0, 0.2
+# The fewest file descriptors with which a node starts: for a few clients, and the files of a few topics.
+DESCRIPTORS_MIN = 256
+# macOS reports no hard limit of open files, but may refuse more than this (OPEN_MAX).
+DESCRIPTORS_OF_MACOS = 10_240
+# Time limit for leaving the cluster with --leave-on-stop, before the stop.
+LEAVE_TIMEOUT_S = 10.0
+# How many new container objects trigger a garbage collection.
+GARBAGE_THRESHOLD = 20_000
+KAFKA_HANDSHAKE_COUNT_MAX = 1000
+# The audit file in the data directory, if the settings name no other.
+AUDIT_FILE = "audit.log"
+# What a failed node reports about acknowledged records.
+LOST_BY_FAILURE = {
+    Durability.FSYNC: "nothing acknowledged is lost",
+    Durability.OS: "records acknowledged in the last second may only be on the other nodes",
+}
+OS_DURABILITY_WARNING = (
+    "durability=os: this node acknowledges entries that it has written but not synced. A power cut can lose up to a second of "
+    "these entries, and then also acknowledged records that no other node has. If only the process is killed, nothing is lost. "
+    "Without --durability os, the node syncs every entry before it acknowledges it"
+)
+
+
+def run_node(config: ServeConfig, announce: Callable[[str], None]) -> int:
+    """Run a node until SIGTERM or SIGINT; return the exit code.
+
+    announce: receives one line for the user when the node is ready.  A JSON log has an event instead.
+    Raises DistlogError if the node cannot start; no data is lost then.
+    """
+    levels = config.log_level
+    if problem := problem_with(dict(levels.packages)):
+        raise ConfigurationInvalid(key="--log-level", problem=problem)
+    log = configure_logging(levels.level, dict(levels.packages), config.log_format)
+    open_max = _raise_descriptor_limit()
+    keep_buffers()
+    _tune_garbage_collector()
+    # A program that reads JSON expects no other lines.
+    told = None if is_json(config.log_format) else announce
+    return uvloop.run(_run(config, told, open_max, log))
+
+
+def _tune_garbage_collector() -> None:
+    """Collect garbage rarely, and exclude the objects from the start: records create no reference cycles."""
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(GARBAGE_THRESHOLD, 20, 100)
+
+
+def _raise_descriptor_limit() -> int:
+    """Raise the limit of open files to its maximum, because each connection and each open segment needs some.  Return the limit.
+
+    Raises ConfigurationInvalid if it is too low for a node.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in (hard, DESCRIPTORS_OF_MACOS):
+        if wanted > soft:
+            with contextlib.suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                soft = wanted
+    if soft < DESCRIPTORS_MIN:
+        raise ConfigurationInvalid(
+            key="open files",
+            problem=f"the system allows this process {soft}, but a node needs {DESCRIPTORS_MIN}: raise the limit (ulimit -n, "
+            "or LimitNOFILE of a service)",
+        )
+    return soft
+
+
+async def _run(
+    config: ServeConfig, announce: Callable[[str], None] | None, open_max: int, log: LogMemory
+) -> int:
+    loop = asyncio.get_running_loop()
+    credentials = tls_credentials(config)
+    stopping = _take_signals(loop, credentials)
+    tracing = ProcessTracing(os.environ, config.node_id, ThreadWorker)
+    peers, http, kafka_clients = networks(credentials, config)
+    ports = dataclasses.replace(real_ports(credentials, peers), tracer=tracing.tracer)
+    node = Node(node_settings(config), ports)
+    audit_worker = ThreadWorker(f"{config.node_id}-audit")
+    authorization = make_authorization(config, node.replicated_log, audit_worker)
+    listener = Listener(
+        node.replicated_log,
+        host=config.listen.host,
+        port=config.listen.port,
+        insecure=config.insecure,
+        random_bytes=secrets.token_bytes,
+        now=SystemClock().monotonic,
+        gate=authorization.gate,
+        credentials=server_credentials(credentials, config),
+        limits=server_limits(config, open_max),
+        itself=node.discovery.itself,
+        view=node.discovery.view,
+        about=lambda: monitor.about(),
+        tracer=tracing.tracer,
+        worker=ThreadWorker(f"{config.node_id}-unpack"),
+    )
+    shared = listener.limits, listener.room, secrets.token_bytes, node.disk_free_size
+    kafka = KafkaPort(config, node.replicated_log, authorization.gate, *shared, tracing.tracer)
+    monitor = Monitor(
+        node,
+        listener,
+        clock=SystemClock(),
+        log=log,
+        security=security_counters(
+            credentials, authorization, peer=peers, http=http, kafka=kafka_clients
+        ),
+        is_open=config.http_open,
+        kafka=kafka.listener,
+        spans=tracing.counts,
+    )
+    port = await listener.start()
+    address = client_address(config, port)
+    _say_what_starts(config)
+    try:
+        if config.http_listen is not None:
+            # Before the node, which may take long to start: probes need an answer in the meantime.
+            await monitor.start(http, config.http_listen.host, config.http_listen.port)
+        kafka_address = await kafka.start(kafka_clients)
+        await node.start(address, kafka_address)
+        authorization.start()
+    except BaseException:
+        # Otherwise gRPC prints a traceback below the line with the error.
+        await listener.stop(0)
+        await kafka.stop(0)
+        monitor.stop()
+        raise
+    _announce_when_ready(node, config, address, kafka_address, announce)
+    await _take_part(node, config, credentials, stopping)
+    stops_at = loop.time() + STOP_TIMEOUT_S
+    try:
+        return await _shut_down(node, listener, kafka, Durability(config.durability))
+    finally:
+        monitor.stop()
+        left_s = max(AUDIT_STOP_TIMEOUT_MIN_S, stops_at - loop.time())
+        if await authorization.stop(min(CLOSE_TIMEOUT_S, left_s)):
+            audit_worker.close()
+        left_s = max(SPANS_STOP_TIMEOUT_MIN_S, stops_at - loop.time())
+        await tracing.stop(min(SPANS_STOP_TIMEOUT_S, left_s))
+
+
+def client_address(config: ServeConfig, port: int) -> str:
+    """Return the address that the node tells to clients.  port: the port on which it listens."""
+    return str(config.advertise or Address(config.listen.host, port))
+
+
+async def _take_part(
+    node: Node, config: ServeConfig, credentials: Credentials | None, stopping: asyncio.Event
+) -> None:
+    """Return when the node should stop, after leaving the cluster if the settings say so."""
+    worker = ThreadWorker(f"{config.node_id}-memory")
+    beside = [asyncio.create_task(return_memory(worker, time.process_time))]
+    if credentials is not None:
+        beside.append(asyncio.create_task(credentials.watch()))
+    await _first(stopping, node.failed, node.leaving.left)
+    if config.leave_on_stop and not node.failed.done():
+        await _leave(node)
+    for task in beside:
+        task.cancel()
+    worker.close()
+
+
+def _take_signals(
+    loop: asyncio.AbstractEventLoop, credentials: Credentials | None
+) -> asyncio.Event:
+    """Return an event that SIGTERM and SIGINT set.  SIGHUP reloads the certificates.
+
+    Call this first: a start may take long, and a signal without a handler would end the process.
+    """
+    stopping = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stopping.set)
+    had_terminal = has_terminal()
+
+    def hang_up() -> None:
+        """Handle SIGHUP, which asks for a reload, or means that the terminal was closed."""
+        if had_terminal and not has_terminal():
+            stopping.set()
+        else:
+            logger.info("SIGHUP changes nothing: this node has no certificates to reload")
+
+    loop.add_signal_handler(signal.SIGHUP, credentials.read_again if credentials else hang_up)
+    return stopping
+
+
+def has_terminal() -> bool:
+    """Tell whether the process has an open terminal."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDWR))
+    except OSError:
+        return False
+    return True
+
+
+def _say_what_starts(config: ServeConfig) -> None:
+    logger.info(
+        "starting version=%s node_id=%s data_dir=%s reached_by=%s",
+        __version__,
+        config.node_id,
+        config.data_dir,
+        reached_by(config),
+    )
+    if ignored := unknown_variables(os.environ):
+        logger.info("ignoring variables that are not settings names=%s", ",".join(ignored))
+    if Durability(config.durability) is Durability.OS:
+        logger.warning(OS_DURABILITY_WARNING)
+
+
+async def _first(
+    stopping: asyncio.Event, failed: asyncio.Future[None], left: asyncio.Future[None]
+) -> None:
+    """Return when the process should stop, the node has failed, or it has left its cluster."""
+    for reason in (failed, left):
+        reason.add_done_callback(lambda _: stopping.set())
+    await stopping.wait()
+
+
+async def _leave(node: Node) -> None:
+    """Try to remove the node from its cluster.  It stops in any case."""
+    if node.leaving.left.done():
+        return
+    try:
+        await node.leaving.leave(LEAVE_TIMEOUT_S)
+    except DistlogError as error:
+        logger.warning(
+            "stopping as a member, because leaving failed: remove it with distlog cluster remove problem=%s",
+            error,
+        )
+
+
+async def _shut_down(
+    node: Node, listener: Listener, kafka: KafkaPort, durability: Durability
+) -> int:
+    failure = node.failed.exception() if node.failed.done() else None
+    if failure is not None:
+        what = str(failure) if isinstance(failure, DistlogError) else repr(failure)
+        logger.critical(
+            "stopping at once, since the node cannot go on; %s: fix the cause and start it again problem=%s",
+            LOST_BY_FAILURE[durability],
+            what,
+            exc_info=None if isinstance(failure, DistlogError) else failure,
+        )
+        await asyncio.gather(listener.stop(0), kafka.stop(0))
+        return 1
+    logger.info("stopping")
+    await node.hand_over(HAND_OVER_TIMEOUT_S)
+    node.replicated_log.refuse_new()
+    await asyncio.gather(listener.stop(CALLS_STOP_TIMEOUT_S), kafka.stop(CALLS_STOP_TIMEOUT_S))
+    try:
+        async with asyncio.timeout(NODE_STOP_TIMEOUT_S):
+            await node.stop()
+    except TimeoutError:
+        # This is safe: the next start reads the acknowledged entries from the journal, and writes to the logs what they lack.
+        logger.warning(
+            "stopped without a last checkpoint, because the disk is slow: the next start reads more of the journal"
+        )
+        return 0
+    logger.info("stopped")
+    return 0
+
+
+def _announce_when_ready(
+    node: Node,
+    config: ServeConfig,
+    address: str,
+    kafka_address: str,
+    announce: Callable[[str], None] | None,
+) -> None:
+    """Print the next command when this node first knows a leader.  announce: None: only log an event."""
+    log = node.replicated_log
+    announced = False
+
+    def ready() -> None:
+        nonlocal announced
+        if announced or not log.has_leader:
+            return
+        announced = True
+        if announce is None:
+            logger.info(
+                "this node is ready for clients address=%s kafka_address=%s", address, kafka_address
+            )
+            return
+        kafka = f", and for Kafka clients at {kafka_address}" if kafka_address else ""
+        is_secured = config.tls_cert is not None
+        flags = f" --tls-ca {config.tls_ca} --tls-cert CERT --tls-key KEY" if is_secured else ""
+        announce(
+            f"{config.node_id} is ready for clients at {address}{kafka}. Type next: distlog produce --server {address}{flags} FILE"
+        )
+
+    log.on_role_change(ready)
+    ready()
+
+
+def networks(
+    credentials: Credentials | None, config: ServeConfig
+) -> tuple[Network, Network, Network]:
+    """Return the networks for other nodes, for monitoring and for Kafka clients.
+
+    credentials: for encryption; None: none is encrypted.
+    """
+    if credentials is None:
+        return TcpNetwork(), TcpNetwork(), TcpNetwork()
+    clock = SystemClock()
+    peers = TlsNetwork(
+        TcpNetwork(), credentials.peer_context, clock, peer_name=config.tls_peer_name
+    )
+    http = TlsNetwork(TcpNetwork(), lambda _: credentials.http_context(), clock, what=HTTP)
+    needs_certificates = config.kafka_client_certificates == REQUIRED
+    kafka = TlsNetwork(
+        TcpNetwork(),
+        lambda _: credentials.kafka_context(needs_certificates=needs_certificates),
+        clock,
+        what=KAFKA,
+        # After a failover, all clients of a node connect at once.
+        handshake_count_max=KAFKA_HANDSHAKE_COUNT_MAX,
+    )
+    return peers, http, kafka
+
+
+def server_credentials(
+    credentials: Credentials | None, config: ServeConfig
+) -> Callable[[], grpc.ServerCredentials] | None:
+    """Return a function that creates the credentials of the gRPC server; None: no encryption."""
+    if credentials is None:
+        return None
+    needs_certificates = config.client_certificates == REQUIRED
+    return partial(credentials.server_credentials, needs_certificates=needs_certificates)
+
+
+def security_counters(
+    credentials: Credentials | None, authorization: Authorization, **networks: Network
+) -> SecurityCounters:
+    """Return the counters of refused connections and requests.  networks: by the name of the port."""
+    secured = {port: each for port, each in networks.items() if isinstance(each, TlsNetwork)}
+    return SecurityCounters(credentials, secured, authorization)
+
+
+def tls_credentials(config: ServeConfig) -> Credentials | None:
+    """Read the certificates; None if there are none.  Raises ConfigurationInvalid, also if they do not identify this node."""
+    if config.tls_cert is None or config.tls_key is None or config.tls_ca is None:
+        return None
+    paths = TlsPaths(config.tls_cert, config.tls_key, config.tls_ca, config.tls_peer_ca or "")
+
+    def node_problem(names: Sequence[str]) -> str | None:
+        return peer_name_problem(config.tls_peer_name, names, config.node_id)
+
+    return Credentials(paths, DiskFileReader(), SystemClock(), node_problem)
+
+
+def make_authorization(
+    config: ServeConfig, log: ReplicatedLog, audit_worker: ThreadWorker
+) -> Authorization:
+    """Return the authorization of requests.  Raises ConfigurationInvalid for an invalid policy file."""
+    lines = RotatedFile(
+        config.audit_log or f"{config.data_dir}/{AUDIT_FILE}",
+        size_max=config.audit_size_max,
+        count_max=config.audit_count_max,
+    )
+    lines.check_place()
+    return Authorization(
+        log.policy,
+        AuthorizationSettings(
+            policy_path=config.acl_policy or "",
+            model_path=config.acl_model or "",
+            is_strict=config.acl_replicated,
+            administrators=config.acl_administrators,
+            node_name=config.tls_peer_name if config.tls_peer_ca is None else "",
+            is_reachable=not (
+                config.listen.is_loopback
+                and (config.kafka_listen is None or config.kafka_listen.is_loopback)
+            ),
+            is_encrypted=config.tls_cert is not None,
+            allows_anonymous=config.allow_anonymous,
+            takes_certificates=config.tls_cert is not None
+            and config.client_certificates == REQUIRED,
+        ),
+        DiskFileReader(),
+        AuditLog(lines, audit_worker, SystemClock(), time_text),
+        secrets.token_bytes,
+        Logins(
+            log.users,
+            ThreadWorker(f"{config.node_id}-passwords"),
+            secrets.token_bytes,
+            takes_open_passwords=config.insecure_passwords,
+            local_users=local_administrators(config),
+        ),
+    )
+
+
+def local_administrators(config: ServeConfig) -> list[StoredUser]:
+    """Return the subjects of --acl-administrators as users, if they have a password.  Raises ConfigurationInvalid."""
+    path = config.acl_administrators_password_file
+    if path is None:
+        return []
+    password = read_password("--acl-administrators-password-file", path)
+    credentials = new_credentials(password, secrets.token_bytes)
+    return [StoredUser(name, credentials) for name in config.acl_administrators]
+
+
+def time_text(milliseconds: int) -> str:
+    """Return a time since the Unix epoch as 2026-01-31T12:00:00.123Z."""
+    moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(milliseconds // 1000))
+    return f"{moment}.{milliseconds % 1000:03d}Z"
+
+
+def reached_by(config: ServeConfig) -> str:
+    """Return what limits access to the ports for clients and nodes, as one word for the log."""
+    if config.tls_cert is not None:
+        is_open = config.kafka_listen is not None and config.kafka_client_certificates != REQUIRED
+        return "passwords" if is_open or config.client_certificates != REQUIRED else "certificates"
+    ports = (config.listen, config.peer_listen, config.kafka_listen)
+    is_here = all(address is None or address.is_loopback for address in ports)
+    return "loopback" if is_here else "anybody"

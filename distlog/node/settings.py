@@ -1,0 +1,163 @@
+"""The settings and the ports of a node."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from random import Random
+from typing import NamedTuple
+
+from distlog.base.disk import Disk
+from distlog.base.programs import Programs
+from distlog.base.runtime import Clock, Network, Worker
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.discovery.backend import Backend
+from distlog.cluster.discovery.dns import AskNode, Resolve
+from distlog.cluster.discovery.serf.agent import SerfOptions
+from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.snapshot.scrub import ScrubSettings
+from distlog.cluster.transport.limits import PeerLimits
+from distlog.errors import ConfigurationInvalid
+from distlog.state.configuration import Configuration
+from distlog.storage.data_directory import DataDirectory
+from distlog.storage.journal.durability import Durability
+
+
+class MemberIdentity(NamedTuple):
+    """Identifies one member of one cluster, even if other nodes have had the same id."""
+
+    cluster_id: str
+    node_id: str
+    directory_id: str
+
+
+# Asks the node at a client address for the members that it knows: HOST:PORT by node id.
+AskMembers = Callable[[tuple[str, int]], Awaitable[Mapping[str, str]]]
+# Returns when the member has been removed.  Raises the refusal of the leader.
+RemoveMember = Callable[[tuple[str, int], MemberIdentity], Awaitable[None]]
+RESERVE_SIZE = 64 << 20
+# How many bytes per second other nodes may copy.
+COPY_RATE_MAX = 64 << 20
+DEAD_AFTER_S = 600.0
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoverySettings:
+    """The discovery backend.  host, port: for dns, the name and the client port; for serf, the external agent; otherwise "" and 0."""
+
+    backend: Backend = Backend.STATIC
+    host: str = ""
+    port: int = 0
+    serf: SerfOptions = field(default_factory=SerfOptions)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSettings:
+    """The settings that an operator chooses."""
+
+    node_id: str
+    data_dir: str
+    peer_listen: tuple[str, int]
+    # The peer addresses of a fixed set of voters, including this node.  With this node alone: a cluster of one, or see below.
+    peers: Mapping[str, tuple[str, int]]
+    # Start a cluster of one that others can join; or the client addresses of members to join.  Both have no effect once the node belongs to
+    # a cluster.
+    bootstrap: bool = False
+    join: tuple[tuple[str, int], ...] = ()
+    # The number of nodes that form a new cluster if there is none to join; 0: form none.
+    expect: int = 0
+    # How long a voter must have failed before a learner replaces it.
+    dead_after_s: float = DEAD_AFTER_S
+    discovery: DiscoverySettings = field(default_factory=DiscoverySettings)
+    # The address of this node for other nodes; None: the address on which it listens.
+    peer_advertise: tuple[str, int] | None = None
+    # Disk space in reserve to complete accepted writes: more than the largest entry needs (cluster/raft/space.py).
+    reserve_size: int = RESERVE_SIZE
+    # How safely this node must have stored an entry before it acknowledges it.
+    durability: Durability = Durability.FSYNC
+    # How many bytes per second other nodes may copy from this one; 0: no limit.
+    copy_rate_max: int = COPY_RATE_MAX
+    scrub: ScrubSettings = field(default_factory=ScrubSettings)
+    group: RaftGroupSettings = field(default_factory=RaftGroupSettings)
+    replicated_log: ReplicatedLogSettings = field(default_factory=ReplicatedLogSettings)
+    peer_limits: PeerLimits = field(default_factory=PeerLimits)
+
+    @property
+    def joins(self) -> bool:
+        """Tell whether a node with an empty data directory joins a cluster, instead of forming one from its settings."""
+        is_found = (
+            self.discovery.backend.finds_strangers and not self.bootstrap and len(self.peers) == 1
+        )
+        return bool(self.join) or is_found
+
+
+async def _nobody_answers(_address: tuple[str, int]) -> Mapping[str, str]:
+    raise OSError("this node has no port to ask others")
+
+
+async def _nobody_removes(_address: tuple[str, int], _member: MemberIdentity) -> None:
+    raise OSError("this node has no port to ask others")
+
+
+async def _nobody_is_there(
+    address: tuple[str, int], known_as: str = ""
+) -> tuple[NodeDescription, int]:
+    raise OSError("this node has no port to ask others")
+
+
+async def _nothing_is_known(_name: str) -> Sequence[str]:
+    raise OSError("this node has no port to resolve names")
+
+
+@dataclass(frozen=True, slots=True)
+class NodePorts:
+    """The ports through which a node reaches the outside."""
+
+    disk: Disk
+    clock: Clock
+    random: Random
+    network: Network
+    make_worker: Callable[[str], Worker]
+    # Asks the node at a client address for the members and their peer addresses.  Used to join.
+    ask_members: AskMembers = _nobody_answers
+    # Asks the leader at a client address to remove a member.  Used to leave.
+    remove_member: RemoveMember = _nobody_removes
+    # Asks the node at a client address who it is; resolves a name.  Used by dns discovery.
+    ask_node: AskNode = _nobody_is_there
+    resolve: Resolve = _nothing_is_known
+    # Runs other programs; returns random bytes for keys.  Used by serf discovery.
+    programs: Programs | None = None
+    random_bytes: Callable[[int], bytes] = bytes
+    # Records traces of requests.
+    tracer: Tracer = NO_TRACER
+
+
+def stored_configuration(settings: NodeSettings, directory: DataDirectory) -> Configuration | None:
+    """Return the cluster that a data directory belongs to; None if there is none.  Raises ConfigurationInvalid if the settings differ."""
+    voters, cluster_id = directory.voters, directory.cluster_id
+    if voters is None or cluster_id is None:
+        agreed_on, is_agreed = directory.proposal
+        if is_agreed and not settings.joins:
+            # The others may have formed that cluster with this node, so it must not form another one.
+            names = ", ".join(sorted(agreed_on))
+            raise ConfigurationInvalid(
+                key="join",
+                problem=f"is missing, but {settings.data_dir} has agreed to form a cluster with {names}: start it with the same --join "
+                "and --expect as before, or with an empty --data-dir",
+            )
+        return None
+    if settings.bootstrap or settings.joins:
+        # --bootstrap and --join have no effect on a node that belongs to a cluster.
+        return Configuration(cluster_id, voters)
+    is_fixed = len(settings.peers) > 1
+    # A cluster of one may have grown, and a node that joined later is not among the first voters.
+    is_known = voters.keys() != {settings.node_id} and settings.node_id in voters
+    if (is_fixed or is_known) and voters.keys() != settings.peers.keys():
+        raise ConfigurationInvalid(
+            key="peers",
+            problem=f"names {', '.join(sorted(settings.peers))}, but {settings.data_dir} belongs to the cluster of "
+            f"{', '.join(sorted(voters))}: name these, or use another --data-dir",
+        )
+    return Configuration(cluster_id, voters)

@@ -1,0 +1,231 @@
+"""Checks a record batch of a Kafka client before a node stores it.
+
+Nodes store batches as producers sent them, and do not check them again.  A batch that consumers cannot read would stop every consumer of
+its partition.  The checksum does not prevent that: a faulty client computes it over its own faulty bytes.
+"""
+
+from __future__ import annotations
+
+import struct
+from contextlib import suppress
+from typing import NamedTuple
+
+from distlog.records.block import crc32c
+from distlog.records.kafka.columns import (
+    COLUMNS_COUNT_MAX,
+    COLUMNS_COUNT_MIN,
+    ColumnReader,
+    Malformed,
+)
+from distlog.records.kafka.header import (
+    ATTRIBUTES_POSITION,
+    CODEC_MASK,
+    CONTROL,
+    CRC_POSITION,
+    GREATEST_TIMESTAMP_POSITION,
+    HEADER,
+    HEADER_SIZE,
+    LOG_APPEND_TIME,
+    MAGIC,
+    MAGIC_POSITION,
+    SIZE_START,
+    TRANSACTIONAL,
+)
+from distlog.records.kafka.records import ATTRIBUTES_MAX, NULL, largest_record_size, read_records
+from distlog.records.kafka.refusals import (
+    BatchChanged,
+    BatchFormatUnsupported,
+    BatchMalformed,
+    BatchTooLarge,
+    TransactionsUnsupported,
+)
+from distlog.records.kafka.unpacking import CODEC_NAMES, UNPACKED_SIZE, UNPACKED_SIZE_MAX, unpack
+
+# Batches up to this size take 0.5 to 1.4 ms, so a thread would cost more than it saves.  Larger and compressed ones take longer than an
+# event loop should wait.
+LARGE_SIZE = 1 << 20
+# Up to this size, a copy takes less time than reading through a view.
+COPIED_SIZE_MAX = 32 << 10
+# Far above any real time, and sums with it fit in 64 bits.
+TIMESTAMP_MAX = 1 << 62
+# A record without key, value and headers.
+RECORD_SIZE_MIN = 7
+KEY_AND_VALUE = range(2)
+# The largest that a number of two bytes can be, with its sign.
+NUMBER_MAX = (1 << 14) - 1
+
+
+class CheckedBatch(NamedTuple):
+    """A record batch that every Kafka client can read, with fields of its header."""
+
+    # The bytes to store: those that were checked, or a copy with the right greatest timestamp.
+    data: bytes | memoryview
+    # The number of offsets and of sequences, at least 1.
+    record_count: int
+    # Milliseconds since the Unix epoch, by the producer's clock; -1: none.
+    greatest_timestamp: int
+    # -1, with epoch and sequence: the producer is not idempotent.
+    producer_id: int
+    producer_epoch: int
+    base_sequence: int
+    # The size of the largest record if it is above `record_size_max`; otherwise 0.
+    oversize: int = 0
+
+
+def is_large(*batches: bytes | memoryview) -> bool:
+    """Tell whether `check_batch` should run in a worker for these batches together."""
+    size = 0
+    for batch in batches:
+        size += len(batch)
+        if len(batch) > HEADER_SIZE and batch[ATTRIBUTES_POSITION + 1] & CODEC_MASK:
+            return True
+    return size > LARGE_SIZE
+
+
+def check_batch(
+    batch: bytes | memoryview,
+    *,
+    size_max: int,
+    unpacked_size_max: int = UNPACKED_SIZE,
+    record_size_max: int = 0,
+) -> CheckedBatch:
+    """Check one batch as a producer sent it, records included.  Pure: it may run in any thread.
+
+    size_max: bytes that the batch may have; unpacked_size_max: bytes that its records may have when they are decompressed.
+    record_size_max: a larger record is reported as `oversize`; 0: no limit.
+    Raises a BatchRefused, and nothing else.
+    """
+    if len(batch) > size_max:
+        raise BatchTooLarge(len(batch), size_max)
+    if len(batch) <= COPIED_SIZE_MAX:
+        batch = bytes(batch)
+    if len(batch) > MAGIC_POSITION and batch[MAGIC_POSITION] < MAGIC:
+        raise BatchFormatUnsupported(batch[MAGIC_POSITION])
+    if len(batch) < HEADER_SIZE:
+        raise BatchMalformed(f"it has {len(batch)} bytes, less than its header")
+    (
+        _, size, _, magic, crc, attributes, last_offset_delta, first_timestamp, greatest_timestamp,
+        producer_id, producer_epoch, base_sequence, record_count,
+    ) = HEADER.unpack_from(batch)  # fmt: skip
+    if magic != MAGIC:
+        raise BatchFormatUnsupported(magic)
+    if size != len(batch) - SIZE_START:
+        raise BatchMalformed(f"its size is {size + SIZE_START}, and {len(batch)} bytes were sent")
+    if crc32c(batch[ATTRIBUTES_POSITION:]) != crc:
+        raise BatchChanged
+    if attributes:
+        _check_attributes(attributes)
+    if record_count < 1 or last_offset_delta != record_count - 1:
+        problem = f"it has {record_count} records, and its last offset delta is {last_offset_delta}"
+        raise BatchMalformed(problem)
+    if abs(first_timestamp) > TIMESTAMP_MAX:
+        raise BatchMalformed(f"its first timestamp is {first_timestamp}")
+    data, position = batch, HEADER_SIZE
+    if codec := attributes & CODEC_MASK:
+        limit = min(unpacked_size_max, UNPACKED_SIZE_MAX)
+        data, position = unpack(codec, batch[HEADER_SIZE:], limit), 0
+    greatest = _check_records(data, position, record_count, first_timestamp)
+    if greatest != greatest_timestamp:
+        # Some clients write nothing here.  Searches by time need it, so the node corrects it, as Kafka's brokers do.
+        batch = _with_greatest_timestamp(batch, greatest)
+    oversize = 0
+    if record_size_max and len(data) - position > record_size_max:
+        largest = largest_record_size(data, position)
+        oversize = largest if largest > record_size_max else 0
+    return CheckedBatch(
+        batch, record_count, greatest, producer_id, producer_epoch, base_sequence, oversize
+    )
+
+
+def _check_attributes(attributes: int) -> None:
+    if attributes & CONTROL:
+        raise BatchMalformed("clients may not write control batches")
+    if attributes & TRANSACTIONAL:
+        raise TransactionsUnsupported
+    if attributes & LOG_APPEND_TIME:
+        raise BatchMalformed("only a broker may set the timestamp type LogAppendTime")
+    if attributes & ~CODEC_MASK or attributes >= len(CODEC_NAMES):
+        raise BatchMalformed(f"unknown attributes {attributes & 0xFFFF:#x}")
+
+
+def _check_records(
+    data: bytes | memoryview, position: int, record_count: int, first_timestamp: int
+) -> int:
+    """Return the greatest timestamp of the records.  Raises BatchMalformed unless `data` is exactly these records."""
+    if record_count * RECORD_SIZE_MIN > len(data) - position:
+        problem = f"its {len(data) - position} bytes of records cannot be {record_count} records"
+        raise BatchMalformed(problem)
+    if record_count < COLUMNS_COUNT_MIN:
+        delta = greatest_delta(data, position, record_count)
+        if delta is not None:
+            return first_timestamp + delta
+    reader, records_data = None, b""
+    if record_count >= COLUMNS_COUNT_MIN:
+        reader = ColumnReader(data)
+    greatest = []
+    for index in range(0, record_count, COLUMNS_COUNT_MAX):
+        count = min(record_count - index, COLUMNS_COUNT_MAX)
+        if reader:
+            with suppress(Malformed):
+                columns = reader.read(position, count, index)
+                greatest.append(first_timestamp + int(columns.timestamp_deltas.max()))
+                position = columns.end
+                continue
+        records_data = records_data or bytes(data)
+        records, position = read_records(records_data, position, count, 0, first_timestamp, index)
+        greatest.append(max(record.timestamp_ms for record in records))
+    if position != len(data):
+        raise BatchMalformed(f"{len(data) - position} bytes follow its {record_count} records")
+    return max(greatest)
+
+
+def greatest_delta(data: bytes | memoryview, position: int, record_count: int) -> int | None:
+    """Return the greatest timestamp of a few records relative to the first; None: `read_records` has to read them.
+
+    This reads only the usual records: numbers of one or two bytes, and no headers.  It is one long function because every single record
+    passes it.
+    """
+    greatest = 0
+    try:
+        for number in range(record_count):
+            # In each number, the lowest bit is the sign, and the highest bit of a byte says whether another one follows.
+            size = data[position]
+            position += 1
+            if size > 127:
+                size += (data[position] << 7) - 128
+                position += 1
+            end = position + (size >> 1)
+            attributes, delta = data[position], data[position + 1]
+            position += 2
+            if delta > 127:
+                delta += (data[position] << 7) - 128
+                position += 1
+            if attributes > ATTRIBUTES_MAX or data[position] != number << 1:
+                return None
+            greatest = max(greatest, delta >> 1)
+            position += 1
+            signs = size | delta
+            for _ in KEY_AND_VALUE:
+                field = data[position]
+                position += 1
+                if field == NULL:
+                    continue
+                if field > 127:
+                    field += (data[position] << 7) - 128
+                    position += 1
+                signs |= field
+                position += field >> 1
+            # A negative number, one of more than two bytes, or a header.
+            if signs & 1 or signs > NUMBER_MAX or data[position] or position + 1 != end:
+                return None
+            position = end
+    except IndexError:
+        return None
+    return greatest if position == len(data) else None
+
+
+def _with_greatest_timestamp(batch: bytes | memoryview, greatest_timestamp: int) -> bytes:
+    changed = bytearray(batch)
+    struct.pack_into(">q", changed, GREATEST_TIMESTAMP_POSITION, greatest_timestamp)
+    struct.pack_into(">I", changed, CRC_POSITION, crc32c(changed[ATTRIBUTES_POSITION:]))
+    return bytes(changed)

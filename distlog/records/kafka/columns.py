@@ -1,0 +1,227 @@
+"""Reads the records of a large Kafka batch into arrays, many at once.
+
+The size of a record leads to the next one, so Python walks from record to record, unless several have the same size.
+numpy reads and checks all other fields.  That takes 0.1 to 0.3 us a record; see `records` for the format.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+import numpy.typing as npt
+
+from distlog.records.kafka.records import ATTRIBUTES_MAX, SIZE_GROUPS, TIME_GROUPS
+
+Numbers = npt.NDArray[np.int64]
+
+# With fewer records than this, reading one after the other is faster.
+COLUMNS_COUNT_MIN = 24
+# Records that are read at once.  Their arrays fit in the cache of a processor, and memory does not grow with the batch.
+COLUMNS_COUNT_MAX = 1 << 13
+# This many steps of a walk take as long as one search for records of the same size.
+WALK_COUNT_MIN = 16
+HEADERS_COUNT_MIN = 256
+# For 0 to 8 bytes: a mask of them, and a mask of their high bits.
+BYTE_MASKS = np.array([(1 << 8 * size) - 1 for size in range(9)], dtype=np.uint64)
+HIGH_BITS = BYTE_MASKS & np.uint64(0x8080_8080_8080_8080)
+
+
+class Malformed(Exception):
+    """A record is malformed: `read_records` says which one, and why."""
+
+
+@dataclass(frozen=True, slots=True)
+class Columns:
+    """Consecutive records of one batch; a row of each array belongs to one record.  Starts are positions in the data."""
+
+    # Relative to the first timestamp of the batch.
+    timestamp_deltas: Numbers
+    key_starts: Numbers
+    # -1: null; the same for values.
+    key_sizes: Numbers
+    value_starts: Numbers
+    value_sizes: Numbers
+    header_counts: Numbers
+    # Name, value, name, value, ... of the headers of all records.
+    header_starts: Numbers
+    header_sizes: Numbers
+    # Where the records end.
+    end: int
+
+
+class ColumnReader:
+    """Reads records that lie somewhere in `data`."""
+
+    def __init__(self, data: bytes | memoryview) -> None:
+        """data: at least 8 bytes."""
+        self._data = data
+        # The eight bytes from each position on, as a number: little-endian, as the groups of a varint are.
+        self._words = np.ndarray(len(data) - 7, dtype="<u8", buffer=data, strides=(1,))
+
+    def read(self, position: int, count: int, index: int = 0) -> Columns:
+        """Read `count` records, 1 or more, from `position` on; the first of them is record `index` of the batch.
+
+        Raises Malformed unless all are well-formed.
+        """
+        try:
+            starts, end = self._record_starts(position, count)
+            sizes, at = self._varints(starts)
+            ends = at + sizes
+            _require(int(sizes.min()) >= 0 and bool((starts[1:] == ends[:-1]).all()))
+            _require(int((self._words_at(at) & 0xFF).max()) <= ATTRIBUTES_MAX)
+            deltas, at = self._varints(at + 1, TIME_GROUPS)
+            offsets, at = self._varints(at)
+            _require(bool((offsets == np.arange(index, index + count)).all()))
+            key_sizes, key_starts = self._varints(at)
+            _require(int(key_sizes.min()) >= -1)
+            value_sizes, value_starts = self._varints(key_starts + np.maximum(key_sizes, 0))
+            _require(int(value_sizes.min()) >= -1)
+            header_counts, at = self._varints(value_starts + np.maximum(value_sizes, 0))
+            header_starts, header_sizes, at = self._headers(at, header_counts)
+        except IndexError:
+            raise Malformed from None
+        _require(end <= len(self._data) and bool((at == ends).all()))
+        return Columns(
+            deltas, key_starts, key_sizes, value_starts, value_sizes, header_counts, header_starts, header_sizes, end,
+        )  # fmt: skip
+
+    def slices(self, starts: Numbers, sizes: Numbers) -> list[bytes | None]:
+        """Return the bytes of each row, None where the size is -1."""
+        ends = starts + np.maximum(sizes, 0)
+        places = map(slice, starts.tolist(), ends.tolist())
+        found: list[bytes | None] = [bytes(self._data[place]) for place in places]
+        for row in np.flatnonzero(sizes < 0).tolist():
+            found[row] = None
+        return found
+
+    def _record_starts(self, position: int, count: int) -> tuple[Numbers, int]:
+        """Return where each record begins, and where the last one ends, as far as their sizes say so."""
+        starts = np.empty(count, dtype=np.int64)
+        done, look_count, walk_count = 0, WALK_COUNT_MIN, WALK_COUNT_MIN
+        while done < count:
+            # Records of one size lie at equal distances, and their first bytes are the same.
+            distance = _walk(self._data, position, 1)[1] - position
+            mask = BYTE_MASKS[1 if distance <= 64 else 2 if distance <= 8193 else 5]
+            behind = position + distance * min(look_count, count - done)
+            words = self._words[position:behind:distance]
+            if not len(words):
+                # The last record is shorter than a word.
+                starts[done:], position = _walk(self._data, position, count - done)
+                break
+            equal_count = int(((words ^ words[0]) & mask).astype(bool).argmax()) or len(words)
+            starts[done : done + equal_count] = position + distance * np.arange(equal_count)
+            done, position = done + equal_count, position + distance * equal_count
+            if equal_count == look_count:
+                look_count *= 8
+            elif equal_count < WALK_COUNT_MIN:
+                # Walk further each time before looking again.
+                walked, position = _walk(self._data, position, min(walk_count, count - done))
+                starts[done : done + len(walked)] = walked
+                done, look_count, walk_count = done + len(walked), WALK_COUNT_MIN, 2 * walk_count
+        return starts, position
+
+    def _words_at(self, at: Numbers) -> npt.NDArray[np.uint64]:
+        """Return the word at each position; zeros follow the data.  Raises IndexError for positions behind it."""
+        last = len(self._words) - 1
+        if int(at.max(initial=0)) <= last:
+            return self._words[at]
+        missing = np.maximum(at - last, 0)
+        if int(missing.max()) > 7:
+            raise IndexError
+        words: npt.NDArray[np.uint64] = self._words[np.minimum(at, last)]
+        return words >> (8 * missing).astype(np.uint64)
+
+    def _varints(self, at: Numbers, groups: int = SIZE_GROUPS) -> tuple[Numbers, Numbers]:
+        """Return the number at each position, and where it ends."""
+        words = self._words_at(at)
+        numbers = words & 0x7F
+        ends = at + 1
+        # 1 where another group of 7 bits follows.
+        more = words >> 7 & 1
+        for group in range(1, groups):
+            if not more.any():
+                break
+            numbers |= (words >> group & (0x7F << 7 * group)) * more
+            ends += more.view(np.int64)
+            more &= words >> (8 * group + 7)
+        _require(not more.any() and (groups > SIZE_GROUPS or int(numbers.max()) < 1 << 32))
+        return (numbers >> 1).view(np.int64) ^ -(numbers & 1).view(np.int64), ends
+
+    def _headers(self, at: Numbers, counts: Numbers) -> tuple[Numbers, Numbers, Numbers]:
+        """Return starts and sizes of all names and values of headers, and where the headers of each record end."""
+        if not counts.any():
+            return counts[:0], counts[:0], at
+        _require(int(counts.min()) >= 0 and int(counts.sum()) <= len(self._data))
+        field_counts = 2 * counts
+        slots = np.cumsum(field_counts) - field_counts
+        starts = np.empty(int(field_counts.sum()), dtype=np.int64)
+        sizes, ends, rows = np.empty_like(starts), at.copy(), np.flatnonzero(counts)
+        # One round reads one more field of each record that has one.
+        number = 0
+        while len(rows) >= HEADERS_COUNT_MIN:
+            slot = slots[rows] + number
+            sizes[slot], starts[slot] = self._varints(ends[rows])
+            ends[rows] = starts[slot] + np.maximum(sizes[slot], 0)
+            number += 1
+            rows = rows[field_counts[rows] > number]
+        places: list[int] = []
+        walked: list[int] = []
+        for row, slot, count in zip(
+            rows.tolist(), slots[rows].tolist(), field_counts[rows].tolist(), strict=True
+        ):
+            fields, ends[row] = _walk(self._data, int(ends[row]), count - number)
+            places += range(slot + number, slot + count)
+            walked += fields
+        if places:
+            sizes[places], starts[places] = self._varints(np.array(walked, dtype=np.int64))
+        _require(int(sizes.min()) >= -1 and int(sizes[::2].min()) >= 0)
+        _require(self._are_texts(starts[::2], sizes[::2]))
+        return starts, sizes, ends
+
+    def _are_texts(self, starts: Numbers, sizes: Numbers) -> bool:
+        """Tell whether the bytes of each row are UTF-8."""
+        # Nearly all names are short and have no high bit.
+        high_bits = HIGH_BITS[np.minimum(sizes, 8)]
+        is_plain = (sizes <= 8) & (self._words_at(starts) & high_bits == 0)
+        others = np.flatnonzero(~is_plain)
+        texts = set(self.slices(starts[others], sizes[others]))
+        return all(map(_is_text, texts))
+
+
+def _walk(data: bytes | memoryview, position: int, count: int) -> tuple[list[int], int]:
+    """Return the positions of `count` sizes, each followed by as many bytes, and where the last one ends.
+
+    Null has no bytes.  Other negative sizes lead anywhere behind them: whoever reads the sizes refuses them.
+    """
+    found: list[int] = []
+    for _ in range(count):
+        found.append(position)
+        # Of the lowest group of 7 bits, the lowest bit is the sign.
+        if (first := data[position]) < 128:
+            position += 1 + (first >> 1)
+        elif (second := data[position + 1]) < 128:
+            position += 2 + ((first & 127) >> 1) + (second << 6)
+        else:
+            size, shift = (first & 127) >> 1 | (second & 127) << 6, 13
+            position += 2
+            while (octet := data[position]) > 127:
+                _require(shift < 27)
+                size |= (octet & 127) << shift
+                shift += 7
+                position += 1
+            position += 1 + (size | octet << shift)
+    return found, position
+
+
+def _is_text(name: bytes | None) -> bool:
+    try:
+        (name or b"").decode()
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def _require(condition: bool) -> None:
+    if not condition:
+        raise Malformed

@@ -1,0 +1,130 @@
+"""Encodes records as a Kafka batch; see `records` for the format."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+
+import google_crc32c
+import numpy as np
+
+from distlog.records.kafka.columns import Numbers
+from distlog.records.kafka.header import ATTRIBUTES_POSITION, HEADER, HEADER_SIZE, MAGIC, SIZE_START
+from distlog.records.kafka.records import SIZE_GROUPS
+
+NULL = b"\1"
+# With fewer values than this, encoding one after the other is faster.
+VALUES_COUNT_MIN = 48
+
+
+def encode_batch(
+    records: bytes,
+    record_count: int,
+    base_offset: int,
+    leader_epoch: int,
+    timestamp_ms: int,
+    attributes: int = 0,
+    greatest_delta_ms: int = 0,
+) -> bytes:
+    """Return a batch of encoded records.
+
+    timestamp_ms: the time that the records' timestamp deltas count from.  attributes: their compression.
+    """
+    size = HEADER_SIZE - SIZE_START + len(records)
+    first = (base_offset, size, leader_epoch, MAGIC)
+    greatest_ms = timestamp_ms + greatest_delta_ms
+    last = (attributes, record_count - 1, timestamp_ms, greatest_ms, -1, -1, -1, record_count)
+    covered = HEADER.pack(*first, 0, *last)[ATTRIBUTES_POSITION:]
+    crc = google_crc32c.extend(google_crc32c.value(covered), records)
+    return HEADER.pack(*first, crc, *last) + records
+
+
+def encode_values(values: Sequence[bytes]) -> bytes:
+    """Return records that have only a value."""
+    count = len(values)
+    if count < VALUES_COUNT_MIN:
+        return b"".join(map(encode_record, range(count), values))
+    sizes = np.fromiter(map(len, values), dtype=np.int64, count=count)
+    # Before a value stand the header count of the record before it, which is 0, and: size, attributes, timestamp delta, offset
+    # delta, null for the key, size of the value.
+    offsets = np.arange(count)
+    offset_sizes, value_size_sizes = _varint_sizes(offsets), _varint_sizes(sizes)
+    record_sizes = 2 + offset_sizes + 1 + value_size_sizes + sizes + 1
+    record_size_sizes = _varint_sizes(record_sizes)
+    head_sizes = 1 + record_size_sizes + 2 + offset_sizes + 1 + value_size_sizes
+    ends = np.cumsum(head_sizes)
+    heads = np.zeros(int(ends[-1]), dtype=np.uint8)
+    at = ends - head_sizes + 1
+    _put_varints(heads, at, record_sizes, record_size_sizes)
+    at += record_size_sizes + 2
+    _put_varints(heads, at, offsets, offset_sizes)
+    at += offset_sizes
+    heads[at] = NULL[0]
+    _put_varints(heads, at + 1, sizes, value_size_sizes)
+    places = map(slice, (ends - head_sizes).tolist(), ends.tolist())
+    parts = [b"\0"] * (2 * count + 1)
+    parts[:-1:2] = map(heads.tobytes().__getitem__, places)
+    parts[1::2] = values
+    # There is no record before the first.
+    parts[0] = parts[0][1:]
+    return b"".join(parts)
+
+
+def encode_record(
+    index: int, value: bytes, key: bytes | None = None, headers: Sequence[tuple[str, bytes]] = ()
+) -> bytes:
+    """Return the record with offset delta `index`."""
+    return encode_placed(index, encode_fields(value, key, headers))
+
+
+def encode_fields(
+    value: bytes | None, key: bytes | None, headers: Sequence[tuple[str, bytes | None]]
+) -> bytes:
+    """Return the part of a record that does not depend on its batch: key, value and headers."""
+    parts = [NULL] if key is None else [_varint(len(key)), key]
+    parts += (NULL,) if value is None else (_varint(len(value)), value)
+    parts.append(_varint(len(headers)))
+    for name, content in headers:
+        encoded = name.encode()
+        parts += _varint(len(encoded)), encoded
+        parts += (NULL,) if content is None else (_varint(len(content)), content)
+    return b"".join(parts)
+
+
+def encode_placed(index: int, fields: bytes, delta_ms: int = 0) -> bytes:
+    """Return the record with offset delta `index`, a result of `encode_fields`, and a timestamp delta of 0 or more."""
+    head = b"\0" + _varint(delta_ms) + _varint(index)
+    return b"".join((_varint(len(head) + len(fields)), head, fields))
+
+
+# The same sizes and indexes come often.
+@lru_cache(maxsize=1 << 13)
+def _varint(number: int) -> bytes:
+    """Return a number of 0 or more, zigzag-encoded."""
+    rest = number << 1
+    octets = bytearray()
+    while rest > 127:
+        octets.append(rest & 127 | 128)
+        rest >>= 7
+    octets.append(rest)
+    return bytes(octets)
+
+
+def _varint_sizes(numbers: Numbers) -> Numbers:
+    """Return how many bytes each number of 0 or more takes."""
+    sizes = np.ones_like(numbers)
+    for group in range(1, SIZE_GROUPS):
+        more = numbers >> 7 * group - 1 > 0
+        if not more.any():
+            break
+        sizes += more
+    return sizes
+
+
+def _put_varints(octets: np.ndarray, at: Numbers, numbers: Numbers, sizes: Numbers) -> None:
+    """Write each number of 0 or more at its position; `sizes` are those of `_varint_sizes`."""
+    rest = numbers << 1
+    for group in range(int(sizes.max())):
+        rows = sizes > group
+        is_last = sizes[rows] == group + 1
+        octets[at[rows] + group] = rest[rows] >> 7 * group & 0x7F | np.where(is_last, 0, 0x80)

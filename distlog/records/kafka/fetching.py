@@ -1,0 +1,91 @@
+"""Reads a log for Kafka consumers: Kafka batches as they were produced, and other records as a Kafka batch."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from google.protobuf.message import DecodeError
+
+from distlog.api.log.v1 import log_pb2
+from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, split_exactly
+from distlog.records.block import PREFIX as FRAME_PREFIX
+from distlog.records.block import PREFIX_SIZE as FRAME_PREFIX_SIZE
+from distlog.records.kafka.encoding import encode_batch, encode_record, encode_values
+from distlog.records.kafka.header import (
+    LAST_OFFSET_DELTA,
+    LAST_OFFSET_DELTA_POSITION,
+    PREFIX,
+    PREFIX_SIZE,
+    SIZE_START,
+)
+from distlog.records.kafka.reading import StoredRecords
+
+
+class FetchableBatch(StoredRecords, Protocol):
+    """A batch of a log, with its term."""
+
+    @property
+    def term(self) -> int: ...
+
+
+def kafka_frames(
+    stored: FetchableBatch, offset: int, size_max: int, *, at_least_one: bool = True
+) -> list[bytes | memoryview]:
+    """Return the Kafka batches of `stored` from the one with `offset` on, as pieces to send one after the other.
+
+    They have at most `size_max` bytes together; at_least_one: the first one may be larger.  It may also begin before `offset`: clients skip
+    records that they did not ask for.  Every node returns the same bytes.
+    """
+    if not stored.attributes & ATTRIBUTE_KAFKA:
+        batch = _converted(stored)
+        return [batch] if at_least_one or len(batch) <= size_max else []
+    pieces: list[bytes | memoryview] = []
+    frames, term = memoryview(stored.frames), stored.term
+    position, first = 0, stored.base_offset
+    # One loop without calls, since there may be thousands of batches with a single record.
+    while position < len(frames):
+        start = position + FRAME_PREFIX_SIZE
+        size = FRAME_PREFIX.unpack_from(frames, position)[0]
+        position = start + size
+        behind = (
+            first + LAST_OFFSET_DELTA.unpack_from(frames, start + LAST_OFFSET_DELTA_POSITION)[0] + 1
+        )
+        if behind > offset:
+            size_max -= size
+            if size_max < 0 and (pieces or not at_least_one):
+                break
+            pieces += (
+                PREFIX.pack(first, size - SIZE_START, term),
+                frames[start + PREFIX_SIZE : position],
+            )
+        first = behind
+    return pieces
+
+
+def _converted(stored: FetchableBatch) -> bytes:
+    """Return the records of gRPC clients as one uncompressed Kafka batch."""
+    records = encoded_records(stored.frames, stored.record_count, stored.attributes)
+    return encode_batch(
+        records, stored.record_count, stored.base_offset, stored.term, stored.timestamp_ms
+    )
+
+
+def encoded_records(frames: bytes | memoryview, record_count: int, attributes: int) -> bytes:
+    """Return the records of gRPC clients as Kafka encodes them."""
+    data = split_exactly(bytes(frames), record_count)
+    if attributes & ATTRIBUTE_STRUCTURED:
+        return b"".join(map(_encode_structured, range(len(data)), data))
+    return encode_values(data)
+
+
+def _encode_structured(index: int, data: bytes) -> bytes:
+    """Return a record that is stored as a `Record` message."""
+    try:
+        record = log_pb2.Record.FromString(data)
+    except DecodeError:
+        # The producer sent no such message.  All readers get the bytes as the value.
+        return encode_record(index, data)
+    key = record.key if record.HasField("key") else None
+    # The check is faster than a loop over none.
+    headers = [(each.name, each.value) for each in record.headers] if record.headers else ()
+    return encode_record(index, record.value, key, headers)

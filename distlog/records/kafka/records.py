@@ -1,0 +1,129 @@
+"""Reads the records of a Kafka batch one by one.
+
+    record   size varint | attributes i8 | timestamp delta varint | offset delta varint | key | value | header count varint | headers
+    key, value, and value of a header: size varint (-1: null) | bytes.    Name of a header: the same in UTF-8, never null
+
+Varints are zigzag-encoded, little-endian groups of 7 bits.  This module defines a well-formed record, and explains errors.
+`columns` reads many records faster, and leaves malformed ones to this module.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from distlog.records.kafka.refusals import BatchMalformed
+
+# The most groups of 7 bits in a number.  Java refuses sizes with more than five.  No real time has more than eight.
+SIZE_GROUPS, TIME_GROUPS = 5, 8
+# Nothing is defined here.  With bit 3 librdkafka takes another timestamp, and with bit 7 aiokafka reads a second byte.
+ATTRIBUTES_MAX = 7
+# The size -1.
+NULL = 1
+
+Headers = tuple[tuple[str, bytes | None], ...]
+
+
+class KafkaRecord(NamedTuple):
+    """One record as a Kafka consumer sees it."""
+
+    offset: int
+    value: bytes | None
+    key: bytes | None
+    headers: Headers
+    # Milliseconds since the Unix epoch, given by the producer; -1: none.
+    timestamp_ms: int
+
+
+class _Malformed(Exception):
+    """The error in a record, as text."""
+
+
+def read_records(
+    data: bytes, position: int, count: int, base_offset: int, first_timestamp: int, index: int = 0
+) -> tuple[list[KafkaRecord], int]:
+    """Return `count` records from `position` on, the first of them record `index` of its batch, and where they end.
+
+    Raises BatchMalformed unless all are well-formed.
+    """
+    records = []
+    for number in range(index, index + count):
+        try:
+            record, position = _read_record(data, position, number, base_offset, first_timestamp)
+        except _Malformed as error:
+            raise BatchMalformed(f"record {number}: {error}") from None
+        except IndexError:
+            raise BatchMalformed(f"record {number} runs over the end of the batch") from None
+        except UnicodeDecodeError:
+            raise BatchMalformed(f"record {number}: the name of a header is not UTF-8") from None
+        records.append(record)
+    return records, position
+
+
+def largest_record_size(data: bytes | memoryview, position: int) -> int:
+    """Return the size of the largest of the well-formed records from `position` to the end."""
+    largest = 0
+    while position < len(data):
+        size, position = _varint(data, position)
+        position += size
+        largest = max(largest, size)
+    return largest
+
+
+def _read_record(
+    data: bytes, position: int, number: int, base_offset: int, first_timestamp: int
+) -> tuple[KafkaRecord, int]:
+    size, start = _varint(data, position)
+    end = start + size
+    if size < 0 or end > len(data):
+        raise _Malformed(f"its size is {size}, and {len(data) - start} bytes follow")
+    if data[start] > ATTRIBUTES_MAX:
+        raise _Malformed(f"unknown attributes {data[start]:#x}")
+    delta, position = _varint(data, start + 1, TIME_GROUPS)
+    offset, position = _varint(data, position)
+    if offset != number:
+        raise _Malformed(f"its offset delta is {offset}")
+    key, position = _bytes(data, position, end)
+    value, position = _bytes(data, position, end)
+    header_count, position = _varint(data, position)
+    if not 0 <= header_count <= end - position:
+        raise _Malformed(f"it has {header_count} headers")
+    headers = []
+    for _ in range(header_count):
+        name, position = _bytes(data, position, end)
+        if name is None:
+            raise _Malformed("the name of a header is null")
+        content, position = _bytes(data, position, end)
+        headers.append((name.decode(), content))
+    if position != end:
+        raise _Malformed(f"its size is {size}, and its fields have {position - start} bytes")
+    record = KafkaRecord(base_offset + number, value, key, tuple(headers), first_timestamp + delta)
+    return record, end
+
+
+def _bytes(data: bytes, position: int, end: int) -> tuple[bytes | None, int]:
+    """Return the bytes behind the size at `position`, and their end."""
+    if data[position] == NULL:
+        return None, position + 1
+    size, position = _varint(data, position)
+    if not 0 <= size <= end - position:
+        raise _Malformed(f"a field of {size} bytes, and the record has {end - position} more")
+    return data[position : position + size], position + size
+
+
+def _varint(data: bytes | memoryview, position: int, groups: int = SIZE_GROUPS) -> tuple[int, int]:
+    """Return the number at `position`, and its end."""
+    octet = data[position]
+    position += 1
+    if octet < 128:
+        return (octet >> 1) ^ -(octet & 1), position
+    number, shift = octet & 127, 7
+    while octet > 127:
+        if shift == 7 * groups:
+            raise _Malformed(f"a number is encoded in more than {groups} bytes")
+        octet = data[position]
+        position += 1
+        number |= (octet & 127) << shift
+        shift += 7
+    if groups == SIZE_GROUPS and number >> 32:
+        raise _Malformed("a number is too large")
+    return (number >> 1) ^ -(number & 1), position

@@ -1,0 +1,70 @@
+"""The errors for invalid record batches, each with the Kafka error code that makes clients do the right thing."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from distlog.errors.base import DistlogError
+
+
+@dataclass(eq=False)
+class BatchRefused(DistlogError):
+    """The batch is not stored.  Catch this to catch all of them."""
+
+    # The error code in the answer to a Produce.
+    kafka_error: ClassVar[int]
+
+
+@dataclass(eq=False)
+class BatchChanged(BatchRefused):
+    """The bytes are not those that the producer wrote.  Clients send the batch again."""
+
+    reason = "KAFKA_BATCH_CHANGED"
+    text = "the checksum of the record batch is wrong: it was changed on its way, so send it again"
+    kafka_error = 2
+
+
+@dataclass(eq=False)
+class BatchTooLarge(BatchRefused):
+    """The batch, packed or unpacked, is larger than what is accepted (bytes).  Clients split it, or fail its records."""
+
+    reason = "KAFKA_BATCH_TOO_LARGE"
+    text = "the record batch has {size} bytes{when}, and the limit is {size_max}: send smaller batches{otherwise}"
+    kafka_error = 10
+    # For a compressed batch, the size that was unpacked before it reached the limit.
+    size: int
+    size_max: int
+    # " unpacked", or nothing.
+    when: str = ""
+    # Another way out: the limit of a compressed batch grows with that of a record.
+    otherwise: str = ", or raise max.message.bytes of the topic, or --record-size-max on every node, to 32MiB at most"
+
+
+@dataclass(eq=False)
+class BatchFormatUnsupported(BatchRefused):
+    """The batch has a format that Kafka used before version 0.11.  No client repeats it."""
+
+    reason = "KAFKA_BATCH_FORMAT_UNSUPPORTED"
+    text = "record batches of format {magic} are not supported, only format 2: use a client for Kafka 0.11 or newer"
+    kafka_error = 43
+    magic: int
+
+
+@dataclass(eq=False)
+class TransactionsUnsupported(BatchRefused):
+    """The batch belongs to a transaction.  Clients end the transaction with a fatal error."""
+
+    reason = "KAFKA_TRANSACTIONS_UNSUPPORTED"
+    text = "the record batch belongs to a transaction, and there are none here: use a producer without a transactional id"
+    kafka_error = 53
+
+
+@dataclass(eq=False)
+class BatchMalformed(BatchRefused):
+    """A consumer would stop at the batch.  No client repeats it."""
+
+    reason = "KAFKA_BATCH_MALFORMED"
+    text = "the record batch is malformed: {problem}"
+    kafka_error = 87
+    problem: str

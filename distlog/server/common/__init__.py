@@ -1,0 +1,1 @@
+"""What gRPC and Kafka's protocol share: permissions, the audit log, deadlines, limits and memory budgets."""

@@ -1,0 +1,205 @@
+"""Puts authorization together for one node: the source of the policy, the gate and the audit log.
+
+authorization = Authorization(policy, settings, files, audit, random_bytes)
+Listener(..., gate=authorization.gate);  authorization.start()  ...  await authorization.stop(timeout_s)
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from distlog.cluster.replica.access import ReplicatedPolicy
+from distlog.errors import ConfigurationInvalid, DistlogError
+from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog
+from distlog.security.authorizer import Authorizer
+from distlog.security.certificates import names_in_pem
+from distlog.security.enforcer import PolicyDecider
+from distlog.security.files import FileReader
+from distlog.security.lockout import watch_for_lockout
+from distlog.security.logins import KnownUsers, Logins
+from distlog.security.peer_name import NODE, peer_name_problem
+from distlog.security.policy_file import PolicyFile
+from distlog.server.common.gate import Gate
+
+logger = logging.getLogger("distlog.server.authorization")
+
+# Between two looks at the policy file.
+FILE_INTERVAL_S = 1.0
+LEARN_TIMEOUT_S = 5.0
+LEARN_PAUSE_S = 0.05
+OPEN_WARNING = (
+    "there is no policy: whoever can connect may do everything; if that is not meant, begin with "
+    "`distlog acl add NAME administer '*'`"
+)
+BOTH = (
+    "the cluster has agreed on a policy, and this node was given a file: take its rules away with `distlog acl`, or start "
+    "without --acl-policy"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class AuthorizationSettings:
+    """The operator's settings."""
+
+    # "": the policy that the cluster has agreed on.
+    policy_path: str = ""
+    # "": the model of deciding.py.
+    model_path: str = ""
+    # Nothing is allowed until the node has caught up, even if it knows no rule and no user.
+    is_strict: bool = False
+    administrators: tuple[str, ...] = ()
+    # The name in certificates of nodes (--tls-peer-name); "": clients may have such names, too.
+    node_name: str = ""
+    # Other machines can connect.
+    is_reachable: bool = False
+    # The ports use TLS.  Then the first user shuts out anonymous clients, unless `allows_anonymous`.
+    is_encrypted: bool = False
+    allows_anonymous: bool = False
+    # gRPC clients show a certificate.
+    takes_certificates: bool = False
+
+
+class Authorization:
+    """The authorization of one node."""
+
+    def __init__(
+        self,
+        policy: ReplicatedPolicy,
+        settings: AuthorizationSettings,
+        files: FileReader,
+        audit: AuditLog,
+        random_bytes: Callable[[int], bytes],
+        logins: Logins | None = None,
+    ) -> None:
+        """Read the policy file, if there is one.  Raises ConfigurationInvalid if it cannot be used.
+
+        logins: as for `Gate`.
+        """
+        self._policy = policy
+        self._settings = settings
+        self._audit = audit
+        self._file: PolicyFile | None = None
+        decider = None
+        if settings.policy_path:
+            self._file = PolicyFile(files, settings.policy_path, settings.model_path)
+            decider = self._file.load()
+        self.authorizer = Authorizer(
+            decider, administrators=settings.administrators, file=settings.policy_path
+        )
+        if logins is not None and settings.is_encrypted and not settings.allows_anonymous:
+            follow_users(logins, self.authorizer)
+        self.gate = Gate(self.authorizer, audit, random_bytes, self._is_node, logins)
+        self._tasks: list[asyncio.Task[None]] = []
+        self._has_warned = False
+
+    def start(self) -> None:
+        """Follow changes of the policy from now on.  Raises ConfigurationInvalid if the cluster has one and the node a file."""
+        loop = asyncio.get_running_loop()
+        if self._file is None:
+            self.authorizer.changed.append(self._warn_if_open)
+        else:
+            if self._policy.current.rules:
+                raise ConfigurationInvalid(key="--acl-policy", problem=BOTH)
+            self._policy.changed.append(self._complain_of_both)
+            self._tasks.append(loop.create_task(self._watch(self._file)))
+        logins, is_encrypted = self.gate.logins, self._settings.is_encrypted
+        if logins is not None and not self._settings.takes_certificates:
+            watching = watch_for_lockout(self.authorizer, logins, is_encrypted=is_encrypted)
+            self._tasks.append(loop.create_task(watching))
+        users = None if logins is None else logins.users
+        following = follow_policy(
+            self._policy, self.authorizer, is_strict=self._settings.is_strict, users=users
+        )
+        self._tasks.append(loop.create_task(following))
+
+    @property
+    def decision_counts(self) -> Mapping[tuple[str, str], int]:
+        """How many requests were allowed and denied, by action."""
+        return self.gate.decision_counts
+
+    @property
+    def login_counts(self) -> Mapping[str, int]:
+        """The number of logins with a password, by outcome."""
+        return {} if self.gate.logins is None else self.gate.logins.counts
+
+    @property
+    def audit_counts(self) -> dict[str, int]:
+        """The number of lines of the audit log, by outcome."""
+        return {
+            "written": self._audit.written_count,
+            "left_out": self._audit.left_out_count,
+            "lost": self._audit.lost_count,
+        }
+
+    async def stop(self, timeout_s: float = CLOSE_TIMEOUT_S) -> bool:
+        """Stop, and write the rest of the audit log; return False if its disk did not take it in time."""
+        for task in self._tasks:
+            task.cancel()
+        return await self._audit.close(timeout_s)
+
+    def _is_node(self, certificate: bytes, node_id: str) -> bool:
+        template = self._settings.node_name
+        if NODE not in template or not node_id:
+            # Any node may have such a name.
+            return False
+        return peer_name_problem(template, names_in_pem(certificate), node_id) is None
+
+    async def _watch(self, file: PolicyFile) -> None:
+        while True:
+            await asyncio.sleep(FILE_INTERVAL_S)
+            file.refresh(self.authorizer)
+
+    def _warn_if_open(self) -> None:
+        if self.authorizer.is_open and self._settings.is_reachable and not self._has_warned:
+            self._has_warned = True
+            logger.warning(OPEN_WARNING)
+
+    def _complain_of_both(self) -> None:
+        if self._policy.current.rules:
+            logger.error("%s; until then the file counts here", BOTH)
+
+
+def follow_users(logins: Logins, authorizer: Authorizer) -> None:
+    """Require a login from now on whenever there is a user."""
+    logins.users.changed.append(lambda: authorizer.require_login(logins.is_used))
+    authorizer.require_login(logins.is_used)
+
+
+async def follow_policy(
+    policy: ReplicatedPolicy,
+    authorizer: Authorizer,
+    *,
+    is_strict: bool,
+    users: KnownUsers | None = None,
+) -> None:
+    """Put the replicated policy into force on this node, and every change of it.  Returns once the node has caught up.
+
+    A node that starts has old rules and users, or none, so it decides nothing until it has caught up.  The exception keeps local reads
+    available in an open cluster: the node began as a member, knows no rule and no user, and is not `is_strict`.
+    """
+
+    def use() -> None:
+        seems_open = not (is_strict or policy.current.rules or (users is not None and len(users)))
+        # The rules of a file are never behind.
+        is_member = bool(authorizer.file) or policy.began_as_member
+        authorizer.is_behind = not (policy.has_caught_up or (seems_open and is_member))
+        authorizer.is_joining = authorizer.is_behind and seems_open
+        authorizer.replace(None if authorizer.file else PolicyDecider(policy.current))
+
+    def use_until_caught_up() -> None:
+        if not policy.has_caught_up:
+            use()
+
+    policy.changed.append(use)
+    if users is not None:
+        users.changed.append(use_until_caught_up)
+    use()
+    while not policy.has_caught_up:
+        try:
+            async with asyncio.timeout(LEARN_TIMEOUT_S):
+                await policy.learn()
+        except (DistlogError, TimeoutError):
+            await asyncio.sleep(LEARN_PAUSE_S)

@@ -1,0 +1,419 @@
+"""Decides whether a call may go on: before its handler runs, for each request of a stream, and again when the policy changes.
+
+    call -> Gate.admit -> Access -> check(topic) -> Authorizer           NotAuthorized -> audit log
+                            ^
+    the policy changes -> Gate checks all open streams again, and ends those that are not allowed any more within a second
+
+Without a policy and without users, calls that answer once and administer nothing pass without any check (`Gate.admits_all`).
+
+`security/operations.py` lists the rights that each operation needs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from typing import Any, Protocol
+
+from distlog.api.login import told_login
+from distlog.errors import DistlogError, NotAuthenticated, NotAuthorized
+from distlog.security.audit import DENIED
+from distlog.security.authorizer import Authorizer
+from distlog.security.logins import ACCEPTED, REFUSED, TOO_OPEN, Logins
+from distlog.security.operations import On, Operation
+from distlog.security.policy import ANY, CLUSTER, TOPICS, Action, group_resource, topic_resource
+from distlog.security.subject import (
+    ANONYMOUS,
+    certificate_of,
+    is_encrypted,
+    is_subject,
+    subject_of,
+)
+from distlog.security.users import StoredUser
+from distlog.server.common.deadlines import expire_now
+
+# "" stands for it in every request.
+DEFAULT_TOPIC = "default"
+REQUEST_ID_SIZE = 8
+# Permissions that are checked again in one step of the event loop: each takes 0.1 ms, and 1 ms if a hundred rules concern the subject.
+QUESTIONS_PER_STEP = 10
+# Topics of a stream that are checked again when the policy changes; each of its requests is checked anyway.
+STREAM_TOPIC_COUNT_MAX = 1000
+DONE, CANCELLED = "DONE", "CANCELLED"
+# Between a change of the users and the end of their streams.
+USERS_DELAY_S = 0.2
+LOGGED_OUT = "the user is gone, or has another password"
+# Actions whose answers contain data, and not the outcome of a write.
+READING = (Action.CONSUME, Action.DESCRIBE)
+# The subject in the error for a certificate without a usable name.
+NAMELESS = "anonymous (the certificate has no usable name: docs/operate/security.md#certificates)"
+# As a metric names them.
+ALLOWED, DENIED_OUTCOME = "allowed", "denied"
+
+
+class Audit(Protocol):
+    """Records calls that are denied or administrative."""
+
+    def note(
+        self, *, subject: str, peer: str, method: str, topic: str, outcome: str, request_id: str
+    ) -> None: ...
+
+
+class NoAudit:
+    """Records nothing."""
+
+    def note(
+        self, *, subject: str, peer: str, method: str, topic: str, outcome: str, request_id: str
+    ) -> None:
+        return
+
+
+class Gate:
+    """Checks all calls of one node."""
+
+    def __init__(
+        self,
+        authorizer: Authorizer,
+        audit: Audit,
+        random_bytes: Callable[[int], bytes],
+        is_node: Callable[[bytes, str], bool] = lambda certificate, node_id: False,
+        logins: Logins | None = None,
+    ) -> None:
+        """is_node(certificate, node_id): whether a client with this certificate, in PEM, is that node.
+
+        logins: checks passwords; None: nobody has one.
+        """
+        self.logins = logins
+        self.is_node = is_node
+        self.authorizer = authorizer
+        # There is no policy, so everybody may do everything: `Authorizer.is_open`, kept here for every record.
+        self.is_open = authorizer.is_open
+        # There are no users either, so most calls need no check at all.
+        self.admits_all = self.is_open and not self._has_users
+        self.audit = audit
+        self.random_bytes = random_bytes
+        # How many requests were allowed and denied, by action.
+        self.decision_counts = {
+            (str(action), outcome): 0 for action in Action for outcome in (ALLOWED, DENIED_OUTCOME)
+        }
+        self._watched: dict[Access, asyncio.Timeout] = {}
+        self._asking: asyncio.Task[None] | None = None
+        self._is_outdated = False
+        # How often the policy changed.
+        self.change_count = 0
+        authorizer.changed.append(self._policy_changed)
+        if logins is not None:
+            logins.users.changed.append(self._users_changed)
+        self._is_looking_at_users = False
+
+    async def admit(
+        self, method: str, operation: Operation, context: Any, *, is_stream: bool
+    ) -> Access | None:
+        """Find out who calls, and return what checks the call; None: it needs no check.
+
+        Raises NotAuthenticated for a wrong password, after a delay that only this caller waits for, and as `Logins.check` does.
+        """
+        if not operation.needs_permission:
+            return None
+        login = told_login(context.invocation_metadata() or ()) if self._has_users else None
+        user = None if login is None else await self._log_in(login, method, context)
+        return self.enter(method, operation, context, is_stream=is_stream, user=user)
+
+    @property
+    def _has_users(self) -> bool:
+        return self.logins is not None and self.logins.is_used
+
+    async def _log_in(self, login: tuple[str, str], method: str, context: Any) -> StoredUser:
+        assert self.logins is not None, "without users there are no logins"
+        if not (self.logins.takes_open_passwords or is_encrypted(context.auth_context())):
+            raise NotAuthenticated(TOO_OPEN)
+        name, password = login
+        # Each call has its login with it.
+        if user := self.logins.remembered(name, password):
+            return user
+        try:
+            user = await self.logins.check(name, password)
+        except NotAuthenticated as error:
+            self.logins.counts[REFUSED] += 1
+            request_id = self.login_refused(name, context.peer(), method)
+            await asyncio.sleep(self.logins.refusal_delay_s)
+            problem = f"{error.problem} (request {request_id} in the audit log)"
+            raise NotAuthenticated(problem) from None
+        self.logins.counts[ACCEPTED] += 1
+        return user
+
+    def enter(
+        self,
+        method: str,
+        operation: Operation,
+        context: Any,
+        *,
+        is_stream: bool,
+        user: StoredUser | None = None,
+    ) -> Access | None:
+        """Return what checks a call; None: it needs no check.  user: who has logged in; None: the certificate names the caller."""
+        if not operation.needs_permission:
+            return None
+        if self.is_open and not (is_stream or operation.is_administrative):
+            return None
+        shown = context.auth_context()
+        subject = subject_of(shown) if user is None else user.name
+        access = Access(self, method, operation, subject, context.peer(), is_stream=is_stream)
+        access.user = user
+        if operation is Operation.CHANGE_MEMBERS:
+            access.certificate = certificate_of(shown)
+        access.is_nameless = not access.subject and certificate_of(shown) != b""
+        return access
+
+    def login_refused(self, name: str, peer: str, method: str) -> str:
+        """Record a failed login with this name; return the id of the record in the audit log."""
+        request_id = self.random_bytes(REQUEST_ID_SIZE).hex()
+        self.audit.note(
+            subject=name if is_subject(name) else ANONYMOUS,
+            peer=peer,
+            method=method,
+            topic=ANY,
+            outcome=DENIED,
+            request_id=request_id,
+        )
+        return request_id
+
+    @asynccontextmanager
+    async def watch(self, access: Access) -> AsyncIterator[None]:
+        """Interrupt the body with NotAuthorized as soon as the policy denies something that was allowed to it."""
+        # A timeout that is due only then, as in `OpenStreams`.
+        scope = asyncio.timeout(None)
+        try:
+            async with scope:
+                self._watched[access] = scope
+                # One topic, or none yet.
+                for topic in access.topics:
+                    access.check_again(topic)
+                yield
+        except TimeoutError:
+            if scope.expired() and access.refusal is not None:
+                raise access.refusal from None
+            raise
+        finally:
+            self._watched.pop(access, None)
+
+    def _policy_changed(self) -> None:
+        self.is_open = self.authorizer.is_open
+        self.admits_all = self.is_open and not self._has_users
+        self.change_count += 1
+        self._is_outdated = True
+        if self._watched and self._asking is None:
+            self._asking = asyncio.get_running_loop().create_task(self._ask_again())
+
+    def _users_changed(self) -> None:
+        self.admits_all = self.is_open and not self._has_users
+        if self._watched and not self._is_looking_at_users:
+            # Many may change at once.
+            self._is_looking_at_users = True
+            asyncio.get_running_loop().call_later(USERS_DELAY_S, self._end_logged_out)
+
+    def _end_logged_out(self) -> None:
+        """End the streams of users who are gone, or have another password."""
+        self._is_looking_at_users = False
+        assert self.logins is not None, "users change only where there are logins"
+        for access, scope in tuple(self._watched.items()):
+            if access.user is not None and not self.logins.is_current(access.user):
+                access.refusal = NotAuthenticated(LOGGED_OUT)
+                expire_now(scope)
+
+    async def _ask_again(self) -> None:
+        try:
+            await self._ask_watched()
+        finally:
+            self._asking = None
+
+    async def _ask_watched(self) -> None:
+        while self._is_outdated:
+            self._is_outdated = False
+            watched = list(self._watched)
+            questions = ((access, topic) for access in watched for topic in access.topics)
+            for count, (access, topic) in enumerate(questions, 1):
+                scope = self._watched.get(access)
+                if scope is not None and access.refusal is None:
+                    try:
+                        access.check_again(topic)
+                    except DistlogError:
+                        expire_now(scope)
+                if count % QUESTIONS_PER_STEP == 0:
+                    await asyncio.sleep(0)
+
+
+class Access:
+    """One call: who makes it, and what was allowed to it."""
+
+    __slots__ = (
+        "_changes_seen",
+        "_gate",
+        "_topics",
+        "certificate",
+        "is_nameless",
+        "is_stream",
+        "method",
+        "operation",
+        "peer",
+        "refusal",
+        "request_id",
+        "subject",
+        "topic",
+        "unconfirmed",
+        "user",
+    )
+
+    def __init__(
+        self,
+        gate: Gate,
+        method: str,
+        operation: Operation,
+        subject: str,
+        peer: str,
+        *,
+        is_stream: bool,
+    ) -> None:
+        self._gate = gate
+        self._changes_seen = gate.change_count
+        self.operation = operation
+        self.is_stream = is_stream
+        # The resources that were allowed, each with its action.
+        self._topics: dict[str, Action] = {}
+        self.method = method
+        self.subject = subject
+        self.peer = peer
+        # In PEM; b"": it does not matter for this call.
+        self.certificate = b""
+        # The certificate has no name that could be a subject.
+        self.is_nameless = False
+        # None: nobody has logged in with a password.
+        self.user: StoredUser | None = None
+        # The first resource that was allowed, for the audit log.
+        self.topic = ANY
+        self.request_id = ""
+        # Why the call was refused.
+        self.refusal: DistlogError | None = None
+        # Why the node could not catch up before this call.  Every check raises it.
+        self.unconfirmed: DistlogError | None = None
+
+    def check(self, topic: str) -> None:
+        """Return if the policy allows the call for a topic.  Raises NotAuthorized, and NoLeader while the policy is unknown."""
+        action = self.operation.topic_action
+        assert action is not None, "the operation names no topic"
+        self._check(action, topic_resource(topic or DEFAULT_TOPIC))
+
+    async def check_each(self, topics: Iterable[str]) -> None:
+        """As `check`, for many topics, in several steps of the event loop."""
+        for count, topic in enumerate(topics, 1):
+            self.check(topic)
+            if count % QUESTIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+
+    def check_group(self, name: str) -> None:
+        """As `check`, for a consumer group."""
+        self._check(self.operation.rights[On.GROUP], group_resource(name))
+
+    def check_cluster(self) -> None:
+        """As `check`, for the cluster."""
+        self._check(self.operation.rights[On.CLUSTER], ANY)
+
+    def check_all_topics(self) -> None:
+        """As `check`, for all topics at once: the refusal names none of them."""
+        self._check(self.operation.rights[On.TOPIC], TOPICS)
+
+    def _check(self, action: Action, resource: str) -> None:
+        if self.unconfirmed is not None:
+            raise self.unconfirmed
+        gate = self._gate
+        # A stream asks for each request: the answer holds until the policy changes.
+        is_known = resource in self._topics and self._changes_seen == gate.change_count
+        if not is_known and not gate.authorizer.is_allowed(self.subject, action, resource):
+            raise self._denied(action, resource)
+        gate.decision_counts[action, ALLOWED] += 1
+        if not is_known and len(self._topics) < STREAM_TOPIC_COUNT_MAX:
+            self.topic = self.topic if self._topics else resource
+            self._topics[resource] = action
+
+    def allows(self, topic: str) -> bool:
+        """Tell whether the response may show a topic, without a record of it.  Raises NoLeader while the policy is unknown."""
+        action = self.operation.rights.get(On.LISTED_TOPIC) or self.operation.rights[On.TOPIC]
+        return self._gate.authorizer.is_allowed(self.subject, action, topic_resource(topic))
+
+    def allows_group(self, name: str) -> bool:
+        """As `allows`, for a consumer group."""
+        action = self.operation.rights[On.LISTED_GROUP]
+        return self._gate.authorizer.is_allowed(self.subject, action, group_resource(name))
+
+    def is_node(self, node_id: str) -> bool:
+        """Tell whether the caller is this node."""
+        return self.certificate != b"" and self._gate.is_node(self.certificate, node_id)
+
+    async def check_some(self) -> None:
+        """Return if the policy allows the call for at least one topic.  Raises NotAuthorized, and NoLeader."""
+        authorizer, action = self._gate.authorizer, self.operation.rights[On.SOME_TOPIC]
+        # In a question, these two patterns mean the cluster.  The default topic stands for a rule about everything.
+        patterns = (p for p in authorizer.topics(self.subject, action) if p not in (ANY, CLUSTER))
+        for topic in (DEFAULT_TOPIC, *patterns):
+            if authorizer.is_allowed(self.subject, action, topic):
+                self._gate.decision_counts[action, ALLOWED] += 1
+                return
+            # An operator's model may have a thousand.
+            await asyncio.sleep(0)
+        raise self._denied(action, ANY)
+
+    @property
+    def topics(self) -> tuple[str, ...]:
+        """The resources that were allowed, up to a limit."""
+        return tuple(self._topics)
+
+    @property
+    def is_outdated(self) -> bool:
+        """Tell whether the policy has changed since the call began."""
+        return self._changes_seen != self._gate.change_count
+
+    def check_again(self, topic: str) -> None:
+        """As `check`, for one of `topics`; the error is kept, too."""
+        try:
+            self._check(self._topics[topic], topic)
+        except DistlogError as error:
+            self.refusal = error
+            raise
+
+    def check_answer(self) -> None:
+        """Check a call that reads again if the policy has changed since it began: it may have waited for its answer."""
+        if self.is_outdated and not self.operation.is_administrative:
+            for resource, action in tuple(self._topics.items()):
+                if action in READING:
+                    self._check(action, resource)
+
+    def watched(self) -> Any:
+        """Return the context in which a stream runs: `Gate.watch`."""
+        return self._gate.watch(self)
+
+    def ended(self, outcome: str) -> None:
+        """Record the end of an administrative call.  A denied one is recorded already."""
+        if self.operation.is_administrative and outcome != NotAuthorized.reason:
+            self._note(self.topic, outcome)
+
+    def _denied(self, action: Action, topic: str) -> NotAuthorized:
+        self._gate.decision_counts[action, DENIED_OUTCOME] += 1
+        self._note(topic, DENIED)
+        return NotAuthorized(
+            subject=self.subject or (NAMELESS if self.is_nameless else "anonymous"),
+            action=str(action),
+            resource=topic,
+            request_id=self.request_id,
+        )
+
+    def _note(self, topic: str, outcome: str) -> None:
+        self.request_id = self.request_id or self._gate.random_bytes(REQUEST_ID_SIZE).hex()
+        self._gate.audit.note(
+            subject=self.subject,
+            peer=self.peer,
+            method=self.method,
+            topic=topic,
+            outcome=outcome,
+            request_id=self.request_id,
+        )

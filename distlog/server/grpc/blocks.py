@@ -1,0 +1,160 @@
+"""Converts the records of produce requests to checked blocks.
+
+Each record is stored in the simplest form that keeps all of it:
+
+    only a value                        that value
+    with a key or headers               a `Record` message                  attribute bit 0
+    with a null, or its own time        a record of a Kafka batch           attribute bit 1
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from distlog.api.log.v1 import log_pb2
+from distlog.errors import InvalidRequest, RecordTooLarge
+from distlog.records.block import ATTRIBUTE_STRUCTURED, KAFKA_HEADER_SIZE, PREFIX_SIZE, Block
+from distlog.records.kafka import BatchRefused, check_batch
+from distlog.records.kafka.packing import NO_TIME, TIME_MAX_MS, kafka_block, loose_record, stamped
+from distlog.records.kafka.refusals import BatchTooLarge
+
+# Kafka's encoding adds at most this to a record, beside its value, key and headers.
+RECORD_OVERHEAD = 64
+# The event loop converts `ProduceBatchRequest.records` one by one, so their number is limited.
+RECORD_COUNT_MAX = 1000
+# How far a record's time may be ahead of the leader's clock, as for Kafka clients.
+AHEAD_MAX_S = 3600
+
+
+class LeaderTime(NamedTuple):
+    """The time that records without one get, and the time that those with one are checked against."""
+
+    now_ms: int
+    latest_ms: int
+
+
+def block_of(
+    request: log_pb2.ProduceRequest, record_size_max: int, time: Callable[[], LeaderTime]
+) -> Block:
+    """Return the record of a request as a block.  Raises RecordTooLarge, with the size that would be stored."""
+    data, attributes = request.record, 0
+    if request.headers or request.HasField("key"):
+        key = request.key if request.HasField("key") else None
+        record = log_pb2.NewRecord(key=key, headers=request.headers, value=data)
+        if _needs_kafka(record):
+            return block_of_records((record,), record_size_max, record_size_max, time())
+        data, attributes = _stored(record), ATTRIBUTE_STRUCTURED
+    if len(data) > record_size_max:
+        raise RecordTooLarge(size=len(data), size_max=record_size_max)
+    return Block.from_records((data,), attributes)
+
+
+def block_of_records(
+    records: Sequence[log_pb2.NewRecord],
+    record_size_max: int,
+    batch_size_max: int,
+    time: LeaderTime,
+) -> Block:
+    """Return one or more records as a block.  Raises InvalidRequest and RecordTooLarge."""
+    if len(records) > RECORD_COUNT_MAX:
+        problem = f"there are {len(records)}, at most {RECORD_COUNT_MAX} are possible: split them"
+        raise InvalidRequest("records", problem)
+    block = Block.from_records([_stored(record) for record in records], ATTRIBUTE_STRUCTURED)
+    # The limits apply to this form, so they are the same with and without nulls and times.
+    check_block(block, record_size_max, batch_size_max)
+    if any(map(_needs_kafka, records)):
+        return kafka_block([_loose(record, time) for record in records])
+    return block
+
+
+def _stored(record: log_pb2.NewRecord) -> bytes:
+    key = record.key if record.HasField("key") else None
+    message = log_pb2.Record(key=key, headers=record.headers, value=record.value)
+    data: bytes = message.SerializeToString()
+    return data
+
+
+def _needs_kafka(record: log_pb2.NewRecord) -> bool:
+    return (
+        record.is_null
+        or _time_of(record) != NO_TIME
+        or any(header.is_null for header in record.headers)
+    )
+
+
+def _time_of(record: log_pb2.NewRecord) -> int:
+    return record.timestamp_ms if record.HasField("timestamp_ms") else NO_TIME
+
+
+def _loose(record: log_pb2.NewRecord, time: LeaderTime) -> bytes:
+    timestamp_ms = _time_of(record)
+    if not NO_TIME <= timestamp_ms <= TIME_MAX_MS:
+        raise InvalidRequest("timestamp_ms", f"{timestamp_ms} is not a time from 1970 to 9999")
+    _check_time(timestamp_ms, time)
+    return loose_record(
+        _value_of(record),
+        record.key if record.HasField("key") else None,
+        [(header.name, _value_of(header)) for header in record.headers],
+        time.now_ms if timestamp_ms == NO_TIME else timestamp_ms,
+    )
+
+
+def _value_of(message: log_pb2.NewRecord | log_pb2.Header) -> bytes | None:
+    if message.is_null and message.value:
+        raise InvalidRequest("is_null", "is set beside a value: leave out one of them")
+    return None if message.is_null else message.value
+
+
+def _check_time(timestamp_ms: int, time: LeaderTime) -> None:
+    """Raise InvalidRequest for a time that is too far in the future."""
+    ahead_s = (timestamp_ms - time.latest_ms) // 1000
+    if ahead_s > AHEAD_MAX_S:
+        problem = f"a record is {ahead_s} s ahead of the leader's clock, the limit is {AHEAD_MAX_S} s: check its unit and the clocks"
+        raise InvalidRequest("timestamp_ms", problem)
+
+
+def check_block(block: Block, record_size_max: int, batch_size_max: int) -> None:
+    """Raise RecordTooLarge or InvalidRequest for a block over the limits."""
+    if block.size > record_size_max:
+        record_size = int(block.lengths.max())
+        if record_size > record_size_max:
+            raise RecordTooLarge(size=record_size, size_max=record_size_max)
+    if block.size > batch_size_max and block.record_count > 1:
+        problem = (
+            f"its frames have {block.size} bytes, at most {batch_size_max} are possible: split it"
+        )
+        raise InvalidRequest(field="block", problem=problem)
+
+
+def checked_kafka_block(
+    block: Block, record_size_max: int, batch_size_max: int, time: LeaderTime
+) -> Block:
+    """Check a client's block that holds a Kafka batch, and return it with times.  Pure: it may run in any thread.
+
+    Raises InvalidRequest and RecordTooLarge.
+    """
+    is_one = block.record_count == 1
+    size_max = record_size_max if is_one else batch_size_max
+    records_size_max = size_max + RECORD_OVERHEAD * block.record_count
+    try:
+        found = check_batch(
+            block.frames[PREFIX_SIZE:],
+            size_max=KAFKA_HEADER_SIZE + RECORD_OVERHEAD + size_max,
+            unpacked_size_max=records_size_max,
+            record_size_max=record_size_max + RECORD_OVERHEAD,
+        )
+    except BatchTooLarge as error:
+        if is_one:
+            raise RecordTooLarge(error.size, size_max) from None
+        raise InvalidRequest("block", str(error)) from None
+    except BatchRefused as error:
+        raise InvalidRequest("block", str(error)) from None
+    if found.oversize:
+        raise RecordTooLarge(found.oversize, record_size_max)
+    if found.producer_id != -1:
+        raise InvalidRequest("block", "a Kafka batch has no producer here: the request names it")
+    if found.greatest_timestamp == NO_TIME:
+        return Block.from_kafka(stamped(found.data, time.now_ms))
+    _check_time(found.greatest_timestamp, time)
+    return Block.from_kafka(found.data)

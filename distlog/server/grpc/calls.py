@@ -1,0 +1,359 @@
+"""Runs every gRPC call: finds its handler, turns errors into statuses, and logs internal errors.
+
+One wrapper around each handler does everything that all calls share: the permission check, counts, tracing and errors.  There are no gRPC
+interceptors, since each takes time in every call.  Handlers take and return messages; streams read and write them through the context of
+the call.
+
+A stop ends all open streams, which would otherwise stay open for ever (`OpenStreams`), and waits for the other calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import re
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+import grpc
+import grpc.aio
+from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+from distlog.api.status import CODES, status_of
+from distlog.base.histogram import DURATIONS_S, Histogram
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.replica.replicated_log import STOP_RETRY_DELAY_S
+from distlog.errors import DistlogError, InternalError, NoLeader, Overloaded, ShuttingDown
+from distlog.security.operations import On, Operation
+from distlog.server.common.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S, expire_now
+from distlog.server.common.gate import CANCELLED, DONE, Access, Gate
+from distlog.server.grpc.requests import as_named, check_count, check_topic, parse
+from distlog.server.grpc.rpc_operations import (
+    GROUP_TOPICS,
+    LEAVE,
+    OPERATIONS,
+    REMOVE_MEMBER,
+    STATUS,
+    WITH_ACCESS,
+    operation_of,
+)
+from distlog.server.grpc.traced import begin_call, end_call, is_traced
+from distlog.state.groups.stored import check_group_name
+
+logger = logging.getLogger("distlog.server.calls")
+
+INCIDENT_ID_SIZE = 6
+CODE_OK, CODE_CANCELLED = grpc.StatusCode.OK.name, grpc.StatusCode.CANCELLED.name
+# Metrics have these from the start, at 0: an alert must see the first one as an increase.
+UNEXPECTED = (grpc.StatusCode.INTERNAL.name, grpc.StatusCode.DATA_LOSS.name)
+# Streams whose service serializes its messages itself: they are large, and this makes fewer copies.
+ANSWERED_IN_BYTES = ("ConsumeBatch",)
+# These calls change nothing, and may catch up with the leader while they run.
+READS = (Operation.READ_RECORDS, Operation.DESCRIBE_TOPIC, Operation.DESCRIBE_CLUSTER)
+# A node that is asked to leave waits this long for the end of an election.
+LEAVE_WAIT_S = 10.0
+
+# handler(request, context).  A handler that reads a stream of requests gets an Access instead of a request, and checks each one with it.
+Handler = Callable[[Any, Any], Awaitable[Any]]
+
+
+class CallStats:
+    """Finished calls of one method, or answered requests of its streams: how many by status code, and how long they took.
+
+    How long a stream was open says nothing about this node, so it is not measured.
+    """
+
+    def __init__(self, *, is_stream: bool = False) -> None:
+        self.is_stream = is_stream
+        self.codes: Counter[str] = Counter(dict.fromkeys(UNEXPECTED, 0))
+        self.durations = Histogram(DURATIONS_S)
+
+    def add(self, code: str, duration_s: float) -> None:
+        """Count one."""
+        self.codes[code] += 1
+        if not self.is_stream:
+            self.durations.add(duration_s)
+
+
+class Calls:
+    """Turns services into handlers for gRPC."""
+
+    def __init__(
+        self,
+        random_bytes: Callable[[int], bytes],
+        now: Callable[[], float],
+        gate: Gate,
+        catch_up: Callable[[], Awaitable[None]],
+        tracer: Tracer = NO_TRACER,
+    ) -> None:
+        """now(): a clock in seconds that never goes back.  gate: checks each call before its handler runs.
+
+        catch_up(): returns when this node has the present rules and users; raises NoLeader.
+        """
+        self._catch_up = catch_up
+        self._random_bytes = random_bytes
+        self._now = now
+        self._gate = gate
+        self._tracer = tracer
+        # By the full name of the method: log.v1.Log.Produce.
+        self.ended: dict[str, CallStats] = {}
+        # New calls are refused.
+        self.stopping = False
+        # Calls that run now.
+        self.running_count = 0
+        # Set when the last of them has ended while stopping.
+        self._drained = asyncio.Event()
+        # How many calls were refused, by the reason of the error.
+        self.refused: Counter[str] = Counter()
+
+    async def drain(self, timeout_s: float) -> None:
+        """Refuse new calls from now on, and return when the running ones have ended, or after `timeout_s`.
+
+        Do this before gRPC's own shutdown, which cuts calls that arrive meanwhile without an error.
+        """
+        self.stopping = True
+        if self.running_count:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self._drained.wait()
+
+    def handlers(
+        self, descriptor: ServiceDescriptor, service: object, *, while_stopping: bool = False
+    ) -> grpc.GenericRpcHandler:
+        """Return the handlers of a service: rpc `GetServers` is the method `get_servers` of `service`.
+
+        while_stopping: the service answers until the connection closes.
+        """
+        return grpc.method_handlers_generic_handler(
+            descriptor.full_name,
+            {
+                method.name: self._method_handler(
+                    method, getattr(service, snake_case(method.name)), while_stopping
+                )
+                for method in descriptor.methods
+            },
+        )
+
+    def _method_handler(
+        self, method: MethodDescriptor, handler: Handler, while_stopping: bool
+    ) -> grpc.RpcMethodHandler:
+        # Requests arrive here as bytes, since gRPC answers UNKNOWN and logs a traceback when a deserializer fails.
+        serialize = GetMessageClass(method.output_type).SerializeToString
+        if method.client_streaming:
+            assert method.server_streaming, "no call takes a stream and answers once"
+            return grpc.stream_stream_rpc_method_handler(
+                self._guarded(method, handler, None, while_stopping), None, serialize
+            )
+        request_class = GetMessageClass(method.input_type)
+        guarded = self._guarded(method, handler, request_class, while_stopping)
+        if method.name in ANSWERED_IN_BYTES:
+            return grpc.unary_stream_rpc_method_handler(guarded, None, None)
+        if method.server_streaming:
+            return grpc.unary_stream_rpc_method_handler(guarded, None, serialize)
+        return grpc.unary_unary_rpc_method_handler(guarded, None, serialize)
+
+    def _guarded(
+        self,
+        method: MethodDescriptor,
+        handler: Handler,
+        request_class: type[Message] | None,
+        while_stopping: bool,
+    ) -> Handler:
+        name, is_stream = method.full_name, method.server_streaming
+        operation, gate = OPERATIONS[name], self._gate
+        stats = self.ended[name] = CallStats(is_stream=is_stream)
+        traced = is_traced(self._tracer, method)
+        # Streams are checked again when the policy changes, and the audit log has administrative calls.
+        is_always_checked = is_stream or operation.is_administrative
+        is_read, takes_access = operation in READS, name in WITH_ACCESS
+
+        async def guarded(data: Any, context: Any) -> Any:
+            span = begin_call(self._tracer, method, context) if traced else None
+            self.running_count += 1
+            # The code is for metrics, the outcome for the audit log.
+            began_at, code = self._now(), CODE_CANCELLED
+            access, outcome = None, CANCELLED
+            try:
+                if self.stopping and not while_stopping:
+                    raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
+                request = None if request_class is None else parse(request_class, data)
+                if is_always_checked or not gate.admits_all:
+                    access = await self._admit(name, request, context, is_stream=is_stream)
+                if access is not None:
+                    answer = await _checked(access, handler, request, context)
+                else:
+                    was_open = is_read and gate.is_open
+                    answer = await handler(request, None if takes_access else context)
+                    if was_open and not gate.is_open:
+                        raise NoLeader("the first access rules have just arrived", RETRY_DELAY_S)
+                code, outcome = CODE_OK, DONE
+                return answer
+            except DistlogError as error:
+                refusal = as_named(error)
+                if type(refusal) not in CODES:
+                    # No caller should see an error of this class.
+                    refusal = self._incident(name)
+                code, outcome = CODES[type(refusal)].name, refusal.reason
+            except grpc.aio.AbortError:
+                # Only the health service aborts calls itself: for services that it does not know.
+                code = grpc.StatusCode.NOT_FOUND.name
+                raise
+            except grpc.aio.BaseError:
+                # The client left while the node was writing.  gRPC would log a traceback for each of its calls.
+                raise asyncio.CancelledError from None
+            except Exception:
+                refusal = self._incident(name)
+                code, outcome = CODES[type(refusal)].name, refusal.reason
+            finally:
+                stats.add(code, self._now() - began_at)
+                if span is not None:
+                    end_call(span, code)
+                self.running_count -= 1
+                if self.stopping and not self.running_count:
+                    self._drained.set()
+                if access is not None:
+                    access.ended(outcome)
+            return await self._refuse(context, refusal)
+
+        return guarded
+
+    async def _admit(
+        self, method: str, request: Any, context: Any, *, is_stream: bool
+    ) -> Access | None:
+        """As `Gate.admit`.  Before an administrative call the node catches up, so that it decides by the present rules and users."""
+        operation = operation_of(method, request)
+        if operation.is_administrative:
+            gives_up_at_s = self._now() + LEAVE_WAIT_S
+            while True:
+                try:
+                    await self._catch_up()
+                    break
+                except NoLeader:
+                    # Clients repeat all other calls at another node.
+                    if method != LEAVE or self.stopping or self._now() >= gives_up_at_s:
+                        raise
+                await asyncio.sleep(RETRY_DELAY_S)
+        elif method == STATUS and self._gate.authorizer.is_joining:
+            # Operators must see why a node does not join.  The response has no topics yet.
+            return None
+        elif operation.needs_permission and self._gate.authorizer.is_behind:
+            with contextlib.suppress(DistlogError, TimeoutError):
+                async with asyncio.timeout(FIRST_CATCH_UP_S):
+                    await self._catch_up()
+        return await self._gate.admit(method, operation, context, is_stream=is_stream)
+
+    async def _refuse(self, context: Any, error: DistlogError) -> None:
+        self.refused[error.reason] += 1
+        status = status_of(error)
+        await context.abort(status.code, status.text, status.trailers)
+
+    def _incident(self, method: str) -> InternalError:
+        incident_id = self._random_bytes(INCIDENT_ID_SIZE).hex()
+        logger.exception(
+            "internal error: please report it, with the lines below incident_id=%s method=%s",
+            incident_id,
+            method,
+        )
+        return InternalError(incident_id=incident_id)
+
+
+async def _checked(access: Access, handler: Handler, request: Any, context: Any) -> Any:
+    """Run a handler if the policy allows its call; a stream runs only as long as that holds."""
+    if request is None:
+        return await handler(access, context)
+    method, rights = access.method, access.operation.rights
+    if On.GROUP in rights:
+        check_group_name(request.group)
+        access.check_group(request.group)
+        if On.TOPIC in rights:
+            await access.check_each(_named_topics(GROUP_TOPICS[method](request)))
+    elif On.TOPIC in rights:
+        check_topic(request.topic)
+        access.check(request.topic)
+    elif On.SOME_TOPIC in rights:
+        await access.check_some()
+    elif On.CLUSTER in rights and not (method == REMOVE_MEMBER and access.is_node(request.node_id)):
+        # A node that leaves needs no permission to have itself removed.
+        access.check_cluster()
+    if method in WITH_ACCESS:
+        context = access
+    if not access.is_stream:
+        answer = await handler(request, context)
+        access.check_answer()
+        return answer
+    async with access.watched():
+        return await handler(request, context)
+
+
+def _named_topics(elements: Sequence[Any]) -> Collection[str]:
+    """Return each topic of a request about a group once.  Raises InvalidRequest."""
+    check_count("partitions", elements)
+    names = dict.fromkeys(each if isinstance(each, str) else each.topic for each in elements)
+    for name in names:
+        check_topic(name)
+    return names
+
+
+class OpenStreams:
+    """The open streams of a node: limits how many tails there are, and ends all of them when the node stops.
+
+    A stream then ends with ShuttingDown, and its client goes to another node.
+    """
+
+    def __init__(self, tail_count_max: int) -> None:
+        self._tail_count_max = tail_count_max
+        self.tail_count = 0
+        # Requests of streams that read many, by the method of the stream.  They take from their arrival until their answer is written.
+        self.answered: dict[str, CallStats] = {}
+        self._scopes: set[asyncio.Timeout] = set()
+        self._ended = False
+
+    def stats_of(self, method: str) -> CallStats:
+        """Return the counts for the requests of a method's streams."""
+        return self.answered.setdefault(method, CallStats())
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[None]:
+        """Run a stream as the body: it is interrupted with ShuttingDown as soon as `end_all` is called."""
+        if self._ended:
+            raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
+        # A timeout that is due only when the node stops: so a stop differs from a client that cancels.
+        scope = asyncio.timeout(None)
+        try:
+            async with scope:
+                self._scopes.add(scope)
+                yield
+        except TimeoutError:
+            if scope.expired():
+                raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S) from None
+            raise
+        finally:
+            self._scopes.discard(scope)
+
+    @asynccontextmanager
+    async def open_tail(self) -> AsyncIterator[None]:
+        """As `open`, for a limited number of tails.  Raises Overloaded at the limit."""
+        if self.tail_count >= self._tail_count_max:
+            raise Overloaded(queue="tails open on this node", limit=self._tail_count_max)
+        self.tail_count += 1
+        try:
+            async with self.open():
+                yield
+        finally:
+            self.tail_count -= 1
+
+    def end_all(self) -> None:
+        """End every stream, and every one that would open later."""
+        self._ended = True
+        for scope in self._scopes:
+            expire_now(scope)
+
+
+def snake_case(name: str) -> str:
+    """Return GetServers as get_servers."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).lower()

@@ -1,0 +1,395 @@
+"""The service `log.v1.Cluster`: topics, members, the policy and users."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.discovery.view import NOTHING_SEEN, DiscoveredNode, DiscoverySnapshot
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.status import (
+    CopyStatus,
+    MemberStatus,
+    Retention,
+    SegmentLimits,
+    TopicDescription,
+)
+from distlog.errors import InvalidRequest, NoLeader
+from distlog.server.common.access import PolicyCalls, UserCalls
+from distlog.server.common.deadlines import read_deadline, write_deadline
+from distlog.server.common.gate import Access
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.about import NOTHING_KNOWN, About
+from distlog.server.grpc.requests import check_topic, log_of
+from distlog.state.settings import NO_SETTINGS, SettingsChange, TopicSettings
+
+# Topics that are described in one step of the event loop.
+TOPICS_PER_STEP = 200
+
+
+class ClusterService:
+    """One method for each rpc."""
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        limits: ServerLimits,
+        version: str,
+        policy: PolicyCalls,
+        itself: Callable[[], DiscoveredNode | None] = lambda: None,
+        view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN,
+        about: Callable[[], About] = lambda: NOTHING_KNOWN,
+    ) -> None:
+        """itself(): the description of this node; None: it has only begun to start.  view(): what it knows of all nodes.
+
+        about(): facts about its process.
+        """
+        self._log = log
+        self._limits = limits
+        self._version = version
+        self._policy = policy
+        users = UserCalls(log, limits)
+        self.set_user, self.remove_user, self.list_users = users.set, users.remove, users.list
+        self._itself = itself
+        self._view = view
+        self._about = about
+
+    async def status(self, request: log_pb2.StatusRequest, context: Any) -> log_pb2.StatusResponse:
+        """Describe this node and the state that it knows.  It asks no other node, so this works without a leader."""
+        status, standing = self._log.status(with_topics=False), self._log.standing()
+        response = log_pb2.StatusResponse(
+            node_id=status.node_id,
+            cluster_id=status.cluster_id,
+            role=status.role,
+            term=status.term,
+            leader_id=status.leader_id,
+            leader_address=status.leader_address,
+            commit_index=status.commit_index,
+            applied_index=status.applied_index,
+            last_index=status.last_index,
+            checkpoint_index=status.checkpoint_index,
+            journal_size=status.journal_size,
+            members=[member_message(member) for member in status.members],
+            version=self._version,
+            storage_full=status.is_storage_full,
+            stall_max_ms=1000 * status.stalls.longest_s,
+            stall_count=status.stalls.count,
+            durability=status.durability,
+            copy=copy_message(status.copy),
+            scrub=log_pb2.ScrubStatus(**asdict(status.scrub)),
+            target=status.target,
+            planned=[
+                log_pb2.PlannedChange(
+                    change=each.change,
+                    node_id=each.node_id,
+                    why=each.why,
+                    waits_for=each.waits_for,
+                )
+                for each in status.planned
+            ],
+            ready=standing.is_ready,
+            state=standing.state,
+            problem=standing.problem,
+            level=status.level,
+            group_count=status.group_count,
+        )
+        add_about(response, self._about())
+        # A node that waits for its cluster, or gets a copy of the state, has no topics.
+        with contextlib.suppress(NoLeader):
+            if not self._policy.is_joining:
+                await self._add_topics(response)
+        return response
+
+    async def _add_topics(
+        self, response: log_pb2.StatusResponse | log_pb2.ListTopicsResponse
+    ) -> None:
+        """Add all topics to a response, in several steps of the event loop: there may be ten thousand."""
+        for page in self._log.topic_pages(TOPICS_PER_STEP):
+            response.topics.extend([topic_message(topic) for topic in page])
+            await asyncio.sleep(0)
+
+    async def describe_topic(
+        self, request: log_pb2.DescribeTopicRequest, context: Any
+    ) -> log_pb2.DescribeTopicResponse:
+        """Describe a topic with everything that was acknowledged before the call."""
+        check_topic(request.topic)
+        async with read_deadline(self._limits.read_timeout_s):
+            topic = await self._log.confirmed_topic(request.topic)
+        return log_pb2.DescribeTopicResponse(topic=topic_message(topic))
+
+    async def transfer_leadership(
+        self, request: log_pb2.TransferLeadershipRequest, context: Any
+    ) -> log_pb2.TransferLeadershipResponse:
+        """Transfer leadership to another node."""
+        leader_id = await self._log.transfer_leadership(request.node_id or None)
+        return log_pb2.TransferLeadershipResponse(leader_id=leader_id)
+
+    async def members(
+        self, request: log_pb2.MembersRequest, context: Any
+    ) -> log_pb2.MembersResponse:
+        """List the members as this node knows them: a node that joins may ask any of them."""
+        status, view = self._log.status(with_topics=False), self._view()
+        return log_pb2.MembersResponse(
+            cluster_id=status.cluster_id,
+            leader_id=status.leader_id,
+            members=[member_message(member) for member in status.members],
+            answering=description_message(self._itself()),
+            seen=[seen_message(view.members[each], view.now) for each in sorted(view.members)],
+            seen_age_s=view.age_s if view.members else None,
+        )
+
+    async def add_member(
+        self, request: log_pb2.AddMemberRequest, context: Any
+    ) -> log_pb2.AddMemberResponse:
+        """Invite a node that waits to join."""
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.add_member(request.node_id, request.peer_address)
+        return log_pb2.AddMemberResponse()
+
+    async def remove_member(
+        self, request: log_pb2.RemoveMemberRequest, context: Any
+    ) -> log_pb2.RemoveMemberResponse:
+        """Remove a member."""
+        if not request.node_id:
+            raise InvalidRequest(field="node_id", problem="name the member that is to be removed")
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.remove_member(
+                request.node_id,
+                force=request.force,
+                cluster_id=request.cluster_id,
+                directory_id=request.directory_id,
+            )
+        return log_pb2.RemoveMemberResponse()
+
+    async def set_target(
+        self, request: log_pb2.SetTargetRequest, context: Any
+    ) -> log_pb2.SetTargetResponse:
+        """Set the number of voters that the cluster aims for."""
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.set_target(request.voter_count)
+        return log_pb2.SetTargetResponse()
+
+    async def leave(self, request: log_pb2.LeaveRequest, context: Any) -> log_pb2.LeaveResponse:
+        """Remove this node from the cluster for good, and stop it."""
+        own_id = self._log.status(with_topics=False).node_id
+        if request.node_id != own_id:
+            problem = f"this is {own_id}, and {request.node_id or 'nobody'} was named"
+            raise InvalidRequest(field="node_id", problem=problem)
+        await self._log.leave()
+        return log_pb2.LeaveResponse()
+
+    async def get_policy(
+        self, request: log_pb2.GetPolicyRequest, context: Any
+    ) -> log_pb2.GetPolicyResponse:
+        """Return the rules of the cluster's policy."""
+        return await self._policy.get()
+
+    async def change_policy(
+        self, request: log_pb2.ChangePolicyRequest, access: Access
+    ) -> log_pb2.ChangePolicyResponse:
+        """Change the rules of the cluster's policy."""
+        return await self._policy.change(request, access.subject)
+
+    async def list_topics(
+        self, request: log_pb2.ListTopicsRequest, context: Any
+    ) -> log_pb2.ListTopicsResponse:
+        """Describe all topics that were created before the call."""
+        async with read_deadline(self._limits.read_timeout_s):
+            await self._log.confirm()
+        response = log_pb2.ListTopicsResponse()
+        await self._add_topics(response)
+        return response
+
+    async def create_topic(
+        self, request: log_pb2.CreateTopicRequest, context: Any
+    ) -> log_pb2.CreateTopicResponse:
+        """Create a topic, with the default for each missing limit."""
+        check_topic(request.topic)
+        limits = SegmentLimits()
+        limits = SegmentLimits(
+            request.segment_size_max or limits.store_size_max,
+            request.segment_record_count_max or limits.row_count_max,
+        )
+        retention = Retention(request.retention_size, request.retention_age_ms)
+        partition_count = request.partition_count or 1
+        record_size_max = self._checked_size(request.record_size_max)
+        settings = TopicSettings(record_size_max) if record_size_max else NO_SETTINGS
+        async with write_deadline(self._limits.write_timeout_s):
+            created = await self._log.create_topic(
+                request.topic, limits, retention, partition_count, settings
+            )
+        return log_pb2.CreateTopicResponse(
+            topic_id=created.topic_id,
+            partition_count=partition_count,
+            record_size_max=record_size_max,
+        )
+
+    def _checked_size(self, record_size_max: int) -> int:
+        """Return the record size limit for a topic.  Raises InvalidRequest if it is more than this node accepts."""
+        most = self._limits.topic_record_size_max
+        if record_size_max > most:
+            problem = f"is at most {most}, unless nodes are started with a larger --record-size-max"
+            raise InvalidRequest(field="record_size_max", problem=problem)
+        return record_size_max
+
+    async def add_partitions(
+        self, request: log_pb2.AddPartitionsRequest, context: Any
+    ) -> log_pb2.AddPartitionsResponse:
+        """Give a topic more partitions."""
+        check_topic(request.topic)
+        async with write_deadline(self._limits.write_timeout_s):
+            added = await self._log.add_partitions(request.topic, request.partition_count)
+        return log_pb2.AddPartitionsResponse(partition_count=added.partition_count)
+
+    async def configure_topic(
+        self, request: log_pb2.ConfigureTopicRequest, context: Any
+    ) -> log_pb2.ConfigureTopicResponse:
+        """Change the retention, the segment size or the record size limit of a topic."""
+        check_topic(request.topic)
+        change = self._change_of(request)
+        size, age_ms = change.retention_size, change.retention_age_ms
+        async with write_deadline(self._limits.write_timeout_s):
+            if change == SettingsChange(size, age_ms):
+                # Nodes of the first release know only this command.
+                await self._log.configure_topic(
+                    request.topic, retention_size=size, retention_age_ms=age_ms
+                )
+            else:
+                await self._log.change_settings(request.topic, change)
+        limits, retention, settings = self._log.configuration(request.topic)
+        return log_pb2.ConfigureTopicResponse(
+            retention_size=retention.size,
+            retention_age_ms=retention.age_ms,
+            segment_size_max=limits.store_size_max,
+            segment_record_count_max=limits.row_count_max,
+            record_size_max=settings.record_size_max,
+        )
+
+    def _change_of(self, request: log_pb2.ConfigureTopicRequest) -> SettingsChange:
+        """Return the change in a request.  Raises InvalidRequest."""
+        usual = SegmentLimits()
+
+        def value(name: str, otherwise: int = 0) -> int | None:
+            return (getattr(request, name) or otherwise) if request.HasField(name) else None
+
+        self._checked_size(request.record_size_max)
+        return SettingsChange(
+            retention_size=value("retention_size"),
+            retention_age_ms=value("retention_age_ms"),
+            segment_size_max=value("segment_size_max", usual.store_size_max),
+            segment_record_count_max=value("segment_record_count_max", usual.row_count_max),
+            record_size_max=value("record_size_max"),
+        )
+
+    async def trim_topic(
+        self, request: log_pb2.TrimTopicRequest, context: Any
+    ) -> log_pb2.TrimTopicResponse:
+        """Delete the records before an offset."""
+        log = log_of(request)
+        async with write_deadline(self._limits.write_timeout_s):
+            trimmed = await self._log.trim_topic(log, request.start_offset)
+        return log_pb2.TrimTopicResponse(
+            start_offset=trimmed.start_offset, partition=request.partition
+        )
+
+    async def delete_topic(
+        self, request: log_pb2.DeleteTopicRequest, context: Any
+    ) -> log_pb2.DeleteTopicResponse:
+        """Delete a topic with everything in it."""
+        check_topic(request.topic)
+        if not request.topic:
+            # In other calls, "" is the default topic.  Nobody should delete it by forgetting a field.
+            raise InvalidRequest(field="topic", problem="name the topic that is to be deleted")
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.delete_topic(request.topic, request.topic_id)
+        return log_pb2.DeleteTopicResponse()
+
+
+def copy_message(copy: CopyStatus | None) -> log_pb2.CopyStatus | None:
+    """Return the progress of a copy as a message; None if there is none."""
+    return None if copy is None else log_pb2.CopyStatus(**asdict(copy))
+
+
+def member_message(member: MemberStatus) -> log_pb2.MemberStatus:
+    """Return the member as a message, without the fields that are None."""
+    return log_pb2.MemberStatus(
+        node_id=member.node_id,
+        client_address=member.client_address,
+        is_leader=member.is_leader,
+        connected=member.connected,
+        match_index=member.match_index,
+        lag=member.lag,
+        storage_full=member.is_storage_full,
+        learner=not member.is_voter,
+        peer_address=member.peer_address,
+        level_max=member.level_max,
+    )
+
+
+def description_message(member: DiscoveredNode | None) -> log_pb2.NodeDescription | None:
+    """Return the description of a node as a message."""
+    if member is None:
+        return None
+    description = member.description
+    return log_pb2.NodeDescription(
+        node_id=description.node_id,
+        directory_id=description.directory_id,
+        peer_address=description.peer_address,
+        client_address=description.client_address,
+        cluster_id=description.cluster_id,
+        expect=description.expect,
+        version=description.version,
+        run=member.run,
+    )
+
+
+def seen_message(member: DiscoveredNode, now: float) -> log_pb2.SeenNode:
+    """Return a node as discovery sees it as a message."""
+    return log_pb2.SeenNode(
+        description=description_message(member),
+        status=member.status.value,
+        for_s=max(0.0, now - member.since),
+    )
+
+
+def topic_message(topic: TopicDescription) -> log_pb2.TopicStatus:
+    """Return the topic as a message."""
+    return log_pb2.TopicStatus(
+        name=topic.name,
+        topic_id=topic.topic_id,
+        start_offset=topic.start_offset,
+        high_watermark=topic.high_watermark,
+        last_timestamp_ms=topic.last_timestamp_ms,
+        size=topic.size,
+        segment_size_max=topic.limits.store_size_max,
+        segment_record_count_max=topic.limits.row_count_max,
+        retention_size=topic.retention.size,
+        retention_age_ms=topic.retention.age_ms,
+        record_size_max=topic.settings.record_size_max,
+        partitions=[
+            log_pb2.PartitionStatus(
+                partition=each.partition,
+                start_offset=each.start_offset,
+                high_watermark=each.high_watermark,
+                last_timestamp_ms=each.last_timestamp_ms,
+                size=each.size,
+            )
+            for each in topic.partitions
+        ],
+    )
+
+
+def add_about(response: log_pb2.StatusResponse, about: About) -> None:
+    """Add the facts about the process to a response."""
+    response.uptime_s = about.uptime_s
+    if about.disk_free is not None:
+        response.disk_free = about.disk_free
+    response.reserve, response.reserve_max = about.reserve, about.reserve_max
+    response.last_problems.extend(
+        log_pb2.LogLine(time_ms=line.time_ms, level=line.level, logger=line.logger, text=line.text)
+        for line in about.last_problems
+    )

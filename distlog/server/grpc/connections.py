@@ -1,0 +1,99 @@
+"""Warns when clients have too many connections: gRPC closes those above its limit without a word.
+
+The number of connections comes from gRPC's debugging service (channelz), through an interface that is not public.  With a gRPC that lacks
+it, a node does not warn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from grpc._cython import cygrpc
+
+logger = logging.getLogger("distlog.server.connections")
+
+LOOK_INTERVAL_S = 5.0
+# Between two warnings while the limit is reached.
+WARNING_INTERVAL_S = 60.0
+# Sockets that are listed in one step of the event loop: less than a millisecond.
+SOCKETS_PER_STEP = 500
+
+
+class ConnectionWatch:
+    """Warns while a gRPC server of this node is at its limit."""
+
+    def __init__(self, connection_count_max: int, server_count: int = 1) -> None:
+        """Watch the gRPC servers that were made last.  connection_count_max: the limit of all together."""
+        self._count_max = connection_count_max
+        self._server_count = server_count
+        # Empty: gRPC does not list them.
+        self._server_ids = sorted(_server_ids())[-server_count:]
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        if self._server_ids:
+            self._task = asyncio.get_running_loop().create_task(self._look_for_ever())
+
+    def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _look_for_ever(self) -> None:
+        while True:
+            is_full = await self.look()
+            await asyncio.sleep(WARNING_INTERVAL_S if is_full else LOOK_INTERVAL_S)
+
+    async def look(self) -> bool:
+        """Tell whether gRPC closes new connections, and warn if so."""
+        counts = [await self._count(server_id) for server_id in self._server_ids]
+        if max(counts) < self._count_max // self._server_count:
+            return False
+        logger.warning(
+            "new clients are turned away, since as many are connected as this node takes: connect some of them to other nodes, or raise "
+            "the limit of open files, a quarter of which is for them, up to 10,000 connections=%d limit=%d",
+            sum(counts),
+            self._count_max,
+        )
+        return True
+
+    async def _count(self, server_id: int) -> int:
+        """Return the number of connections of a server."""
+        count = 0
+        for sockets in _pages(_list_sockets(server_id), "socketRef", "socketId"):
+            count += len(sockets)
+            await asyncio.sleep(0)
+        return count
+
+
+# Lists objects from an id on, as JSON.
+Listing = Callable[[int], bytes]
+
+
+def _list_sockets(server_id: int) -> Listing:
+    def listing(first: int) -> bytes:
+        found: bytes = cygrpc.channelz_get_server_sockets(server_id, first, SOCKETS_PER_STEP)
+        return found
+
+    return listing
+
+
+def _server_ids() -> Iterator[int]:
+    if not hasattr(cygrpc, "channelz_get_servers"):
+        return
+    for servers in _pages(cygrpc.channelz_get_servers, "server", "serverId"):
+        yield from servers
+
+
+def _pages(listing: Listing, name: str, id_name: str) -> Iterator[list[int]]:
+    """Yield the ids of all objects under `name`, page by page."""
+    first, is_last = 0, False
+    while not is_last:
+        page: dict[str, Any] = json.loads(listing(first))
+        ids = [int(each.get("ref", each)[id_name]) for each in page.get(name, ())]
+        yield ids
+        is_last = page.get("end", False) or not ids
+        first = max(ids, default=0) + 1

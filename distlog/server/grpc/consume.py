@@ -1,0 +1,476 @@
+"""Reading by gRPC: the calls Consume, ConsumeStream and ConsumeBatch.
+
+    Consume         the record at one offset
+    ConsumeStream   all records from an offset on, then new ones as they are appended, until somebody ends it
+    ConsumeBatch    the same in whole batches, as they are stored
+
+A stream is a *tail* of one log:
+
+    log -> read up to READ_SIZE -> render messages -> write, as fast as the client reads -> wait for more records
+
+A log holds only committed records, so a tail sends them without asking the leader.  Only the start of a tail needs the leader: it confirms
+that an offset does not exist.
+
+Kafka clients write Kafka batches.  Clients that read single records, or do not know Kafka batches, get the records in them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Any, NamedTuple, NoReturn
+
+from google.protobuf.message import DecodeError
+
+from distlog.api import large_field
+from distlog.api.log.v1 import log_pb2
+from distlog.base.runtime import Worker
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.status import Consistency
+from distlog.errors import InvalidRequest, OffsetOutOfRange, TopicNotFound
+from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, PREFIX, PREFIX_SIZE, Block
+from distlog.records.kafka import KafkaRecord, is_large
+from distlog.records.kafka.reading import records_from
+from distlog.server.common.deadlines import read_deadline
+from distlog.server.common.gate import DEFAULT_TOPIC
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.calls import OpenStreams
+from distlog.server.grpc.read_budget import Reader, Unread
+from distlog.server.grpc.requests import log_of
+from distlog.storage.stored_batch import StoredBatch
+
+CONSISTENCIES = {
+    log_pb2.CONSISTENCY_LINEARIZABLE: Consistency.LINEARIZABLE,
+    log_pb2.CONSISTENCY_LOCAL: Consistency.LOCAL,
+}
+# Enough for one batch: a read returns at least one.
+ONE_BATCH = 1
+# A tail holds this much in memory, or a single larger batch: 10,000 tails may do so at once.
+READ_SIZE = 256 << 10
+# Larger Kafka batches are unpacked in the worker: that takes up to a microsecond for each record.
+UNPACKED_AT_ONCE_SIZE_MAX = 32 << 10
+# The size of the blocks that Kafka batches become, unless a single record is larger.
+BLOCK_SIZE_MAX = 1 << 20
+# Unpacked Kafka batches that are kept for clients that read record by record.
+KEPT_COUNT_MAX = 8
+KEPT_SIZE_MAX = 4 << 20
+FRAMES_FIELD = log_pb2.ConsumeBatchResponse.FRAMES_FIELD_NUMBER
+
+
+class ConsumeCalls:
+    """The three calls, and what they share."""
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        limits: ServerLimits,
+        streams: OpenStreams,
+        worker: Worker | None = None,
+    ) -> None:
+        """worker: unpacks large Kafka batches; None: the event loop does."""
+        self._log = log
+        self._limits = limits
+        self._streams = streams
+        self._kafka = KafkaRecords(worker)
+        self.unread = Unread(limits)
+
+    async def consume(
+        self, request: log_pb2.ConsumeRequest, context: Any
+    ) -> log_pb2.ConsumeResponse:
+        """Return the record at one offset."""
+        log, offset = log_of(request), request.offset
+        consistency = consistency_of(request)
+        async with read_deadline(self._limits.read_timeout_s):
+            if request.HasField("min_offset"):
+                await self._log.wait_for(log, request.min_offset)
+            batch, *_ = await self._log.read(
+                log, offset, size_max=ONE_BATCH, consistency=consistency
+            )
+        if batch.attributes & ATTRIBUTE_KAFKA:
+            record = await self._kafka.read_one(log, batch, offset)
+            return kafka_response(record, request.partition)
+        return next(responses_from(batch, offset, request.partition))
+
+    async def consume_stream(self, request: log_pb2.ConsumeRequest, context: Any) -> None:
+        """Send all records from an offset on."""
+        log, offset = log_of(request), request.offset
+        consistency = consistency_of(request)
+        async with self._streams.open_tail():
+            async with read_deadline(self._limits.read_timeout_s):
+                await check_start(self._log, log, offset, consistency)
+            # Send the metadata before the first record, which may take long to come.  If the first write sent it and were interrupted,
+            # nobody would know whether it was sent, and so how the call can end.
+            await context.send_initial_metadata(())
+            with self.unread.reader(context.peer()) as reader:
+                await tail_records(
+                    self._log, log, offset, context.write, reader, self._kafka, request.partition
+                )
+
+    async def consume_batch(self, request: log_pb2.ConsumeBatchRequest, context: Any) -> None:
+        """Send all batches from an offset on."""
+        log = log_of(request)
+        consistency = consistency_of(request)
+        tail = BatchTail(self._log, request, context.write, self._kafka, self._limits)
+        async with self._streams.open_tail():
+            async with read_deadline(self._limits.read_timeout_s):
+                if request.HasField("min_offset"):
+                    await self._log.wait_for(log, request.min_offset)
+                await check_start(self._log, log, request.offset, consistency)
+            # As in `consume_stream`.
+            await context.send_initial_metadata(())
+            with self.unread.reader(context.peer()) as reader:
+                await tail.run(reader)
+
+
+def consistency_of(
+    request: log_pb2.ConsumeRequest | log_pb2.ConsumeBatchRequest | log_pb2.OffsetForTimeRequest,
+) -> Consistency:
+    """Return the consistency that a request asks for.  Raises InvalidRequest for an unknown one."""
+    try:
+        return CONSISTENCIES[request.consistency]
+    except KeyError:
+        raise InvalidRequest(
+            field="consistency",
+            problem=f"{request.consistency} is not known: 0 (linearizable) and 1 (local) are",
+        ) from None
+
+
+async def check_start(log: ReplicatedLog, name: str, offset: int, consistency: Consistency) -> None:
+    """Return if a tail may begin at `offset`: it exists, or it is the end of the log.
+
+    Raises OffsetOutOfRange and TopicNotFound, confirmed by the leader unless LOCAL, and NoLeader when nobody can confirm.  A LOCAL tail may
+    begin beyond the records of this node: it waits for them.
+    """
+    if consistency is Consistency.LINEARIZABLE:
+        try:
+            extent = log.extent(name)
+        except TopicNotFound:
+            extent = None
+        if extent is None or offset > extent.high_watermark:
+            await log.confirm()
+            extent = log.extent(name)
+            if offset > extent.high_watermark:
+                raise OffsetOutOfRange(offset, extent.start_offset, extent.high_watermark)
+
+
+# --- Tails ---------------------------------------------------------------------------------------
+
+
+class Rendered(NamedTuple):
+    """The next messages of a tail."""
+
+    # Made one by one, while they are sent.
+    messages: Iterable[Any]
+    # Bytes of the records in them.
+    size: int
+    # The offset after them.
+    next_offset: int
+
+
+# render(batches, offset) returns messages for one or more records from `offset` on, which is in the first batch.
+Render = Callable[[Sequence[StoredBatch], int], Awaitable[Rendered]]
+
+
+async def tail_rendered(
+    log: ReplicatedLog,
+    name: str,
+    offset: int,
+    size_max: int,
+    render: Render,
+    write: Callable[[Any], Awaitable[None]],
+    reader: Reader,
+    wait: Callable[[int], Awaitable[None]] | None = None,
+) -> NoReturn:
+    """Write the messages that `render` makes of the log `name` from `offset` on, for ever; `offset` exists or is the end of the log.
+
+    size_max: bytes of one read, unless a single batch is larger.  write(message): returns when there is room for more.
+    reader: limits the bytes that were read and not taken.  wait(offset): returns when the log may be longer; None: waits only for that.
+    Raises Overloaded if there is no room for long, OffsetOutOfRange if the log was trimmed past this tail, TopicNotFound if the topic was
+    deleted (also if another one has its name now), ShuttingDown.
+    """
+    log_id = log.extent(name).log_id
+    expected_size = size_max
+    while True:
+        extent = log.extent(name)
+        if extent.log_id != log_id:
+            raise TopicNotFound(topic=name or DEFAULT_TOPIC)
+        if extent.high_watermark <= offset:
+            await (log.wait_for(name, offset) if wait is None else wait(offset))
+            continue
+        await reader.room_for(expected_size)
+        batches = await log.read(name, offset, size_max=size_max, consistency=Consistency.LOCAL)
+        rendered = await render(batches, offset)
+        size = rendered.size
+        if reader.has_read(size):
+            await _write_all(rendered.messages, write)
+            offset = rendered.next_offset
+            reader.release()
+            size = size_max
+        # A tail keeps nothing in memory while it waits: for room, or for more records.
+        del batches, rendered
+        expected_size = size
+
+
+async def _write_all(messages: Iterable[Any], write: Callable[[Any], Awaitable[None]]) -> None:
+    # A function of its own, so that the last message is not kept either.
+    for message in messages:
+        await write(message)
+
+
+async def tail_records(
+    log: ReplicatedLog,
+    name: str,
+    offset: int,
+    write: Callable[[log_pb2.ConsumeResponse], Awaitable[None]],
+    reader: Reader,
+    kafka: KafkaRecords,
+    partition: int = 0,
+) -> NoReturn:
+    """Write the records of the log `name` from `offset` on, for ever; raises as `tail_rendered` does."""
+
+    async def render(batches: Sequence[StoredBatch], offset: int) -> Rendered:
+        first = batches[0]
+        if first.attributes & ATTRIBUTE_KAFKA:
+            records, size = await kafka.read(first, offset)
+            messages = (kafka_response(record, partition) for record in records)
+            return Rendered(messages, size, records[-1].offset + 1)
+        batches = before_kafka(batches)
+        responses = (
+            responses_from(each, max(offset, each.base_offset), partition) for each in batches
+        )
+        return Rendered(chain.from_iterable(responses), frames_size(batches), end_of(batches))
+
+    await tail_rendered(log, name, offset, READ_SIZE, render, write, reader)
+
+
+class BatchTail:
+    """One ConsumeBatch call."""
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        request: log_pb2.ConsumeBatchRequest,
+        write: Callable[[bytes], Awaitable[None]],
+        kafka: KafkaRecords,
+        limits: ServerLimits,
+    ) -> None:
+        self._log = log
+        self._request = request
+        self._name = log_of(request)
+        self._write = write
+        self._kafka = kafka
+        self._limits = limits
+        # The number of partitions that the client knows.
+        self._partition_count = 1
+
+    async def run(self, reader: Reader) -> NoReturn:
+        """Write batches, the first one with the offset in it, for ever; raises as `tail_rendered` does."""
+        wait = None
+        if self._request.counts_partitions:
+            await self._tell_partition_count()
+            wait = self._wait
+        knows_kafka = self._request.attributes_known & ATTRIBUTE_KAFKA
+        render = self._as_stored if knows_kafka else self._converted
+        await tail_rendered(
+            self._log,
+            self._name,
+            self._request.offset,
+            READ_SIZE,
+            render,
+            self._write,
+            reader,
+            wait,
+        )
+
+    async def _as_stored(self, batches: Sequence[StoredBatch], offset: int) -> Rendered:
+        await self._tell_partition_count()
+        partition = self._request.partition
+        messages = (serialized(batch, partition) for batch in batches)
+        return Rendered(messages, frames_size(batches), end_of(batches))
+
+    async def _converted(self, batches: Sequence[StoredBatch], offset: int) -> Rendered:
+        first = batches[0]
+        if not first.attributes & ATTRIBUTE_KAFKA:
+            return await self._as_stored(before_kafka(batches), offset)
+        records, size = await self._kafka.read(first, offset)
+        messages = self._blocks(records, first.timestamp_ms)
+        return Rendered(messages, size, records[-1].offset + 1)
+
+    def _blocks(self, records: Sequence[KafkaRecord], timestamp_ms: int) -> Iterator[bytes]:
+        for block, offset in kafka_blocks(records):
+            response = log_pb2.ConsumeBatchResponse(
+                base_offset=offset,
+                record_count=block.record_count,
+                attributes=block.attributes,
+                timestamp_ms=timestamp_ms,
+                data_crc32c=block.data_crc32c,
+                partition=self._request.partition,
+            )
+            yield large_field.join(response.SerializeToString(), FRAMES_FIELD, block.frames)
+
+    async def _wait(self, offset: int) -> None:
+        """Return when the log may be longer, and tell the client about new partitions."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.partitions_look_interval_s):
+                await self._log.wait_for(self._name, offset)
+        await self._tell_partition_count()
+
+    async def _tell_partition_count(self) -> None:
+        """Tell a client that reads all partitions how many there are, if it does not know."""
+        if not self._request.counts_partitions:
+            return
+        partition_count = self._log.partition_count(self._request.topic)
+        if partition_count > self._partition_count:
+            self._partition_count = partition_count
+            response = log_pb2.ConsumeBatchResponse(
+                partition=self._request.partition, partition_count=partition_count
+            )
+            await self._write(response.SerializeToString())
+
+
+def before_kafka(batches: Sequence[StoredBatch]) -> Sequence[StoredBatch]:
+    """Return the batches before the first one that holds Kafka batches."""
+    for number, batch in enumerate(batches):
+        if batch.attributes & ATTRIBUTE_KAFKA:
+            return batches[:number]
+    return batches
+
+
+def frames_size(batches: Sequence[StoredBatch]) -> int:
+    return sum(len(batch.frames) for batch in batches)
+
+
+def end_of(batches: Sequence[StoredBatch]) -> int:
+    """Return the offset after the last batch."""
+    return batches[-1].base_offset + batches[-1].record_count
+
+
+# --- Responses -----------------------------------------------------------------------------------
+
+
+def serialized(batch: StoredBatch, partition: int = 0) -> bytes:
+    """Return a ConsumeBatchResponse as it is sent."""
+    response = log_pb2.ConsumeBatchResponse(
+        base_offset=batch.base_offset,
+        record_count=batch.record_count,
+        attributes=batch.attributes,
+        timestamp_ms=batch.timestamp_ms,
+        data_crc32c=batch.data_crc32c,
+        partition=partition,
+    )
+    return large_field.join(response.SerializeToString(), FRAMES_FIELD, batch.frames)
+
+
+def responses_from(
+    batch: StoredBatch, offset: int, partition: int = 0
+) -> Iterator[log_pb2.ConsumeResponse]:
+    """Yield a response for each record of `batch` from `offset` on, which is in it.  The batch holds no Kafka batches."""
+    frames, position = batch.frames, 0
+    for _ in range(offset - batch.base_offset):
+        position += PREFIX_SIZE + PREFIX.unpack_from(frames, position)[0]
+    structured = batch.attributes & ATTRIBUTE_STRUCTURED
+    timestamp_ms = batch.timestamp_ms
+    while position < len(frames):
+        start = position + PREFIX_SIZE
+        position = start + PREFIX.unpack_from(frames, position)[0]
+        data = frames[start:position]
+        if structured:
+            response = structured_response(data, offset, timestamp_ms)
+            response.partition = partition
+            yield response
+        else:
+            yield log_pb2.ConsumeResponse(
+                record=data, offset=offset, timestamp_ms=timestamp_ms, partition=partition
+            )
+        offset += 1
+
+
+def structured_response(data: bytes, offset: int, timestamp_ms: int) -> log_pb2.ConsumeResponse:
+    """Return the response for a record that is stored as a `Record` message."""
+    try:
+        record = log_pb2.Record.FromString(data)
+    except DecodeError:
+        # The producer sent no such message.  Its record exists, and the records behind it must be readable.
+        return log_pb2.ConsumeResponse(record=data, offset=offset, timestamp_ms=timestamp_ms)
+    response = log_pb2.ConsumeResponse(
+        record=record.value, offset=offset, headers=record.headers, timestamp_ms=timestamp_ms
+    )
+    if record.HasField("key"):
+        response.key = record.key
+    return response
+
+
+# --- Kafka batches -------------------------------------------------------------------------------
+
+
+class KafkaRecords:
+    """Unpacks Kafka batches, large ones in a worker."""
+
+    def __init__(self, worker: Worker | None = None) -> None:
+        """worker: None: the event loop unpacks all of them."""
+        self._worker = worker
+        # Records that were read last, by the log, the offset and the checksum of their stored batch.
+        self._kept: OrderedDict[tuple[str, int, int], Sequence[KafkaRecord]] = OrderedDict()
+
+    async def read(self, batch: StoredBatch, offset: int) -> tuple[Sequence[KafkaRecord], int]:
+        """Return records from `offset` on, at least one, and their size in bytes."""
+        if self._worker is None or not _is_slow(batch):
+            return records_from(batch, offset, READ_SIZE)
+        return await self._worker.submit(records_from, batch, offset, READ_SIZE)
+
+    async def read_one(self, log: str, batch: StoredBatch, offset: int) -> KafkaRecord:
+        """Return one record, and keep the next ones for a while: clients often ask for them next."""
+        key = (log, batch.base_offset, batch.data_crc32c)
+        records = self._kept.pop(key, ())
+        if not (records and records[0].offset <= offset <= records[-1].offset):
+            records, size = await self.read(batch, offset)
+            if size > KEPT_SIZE_MAX:
+                return records[0]
+        self._kept[key] = records
+        if len(self._kept) > KEPT_COUNT_MAX:
+            self._kept.popitem(last=False)
+        return records[offset - records[0].offset]
+
+
+def _is_slow(batch: StoredBatch) -> bool:
+    """Tell whether unpacking would hold up the event loop.  All Kafka batches of a stored batch are alike."""
+    return len(batch.frames) > UNPACKED_AT_ONCE_SIZE_MAX or is_large(batch.frames[PREFIX_SIZE:])
+
+
+def kafka_response(record: KafkaRecord, partition: int) -> log_pb2.ConsumeResponse:
+    """Return the response for one record."""
+    return log_pb2.ConsumeResponse(
+        record=record.value or b"",
+        offset=record.offset,
+        key=record.key,
+        headers=_headers(record),
+        timestamp_ms=record.timestamp_ms,
+        partition=partition,
+        is_null=record.value is None,
+    )
+
+
+def kafka_blocks(records: Sequence[KafkaRecord]) -> Iterator[tuple[Block, int]]:
+    """Yield records as blocks that every client knows, each with its first offset."""
+    data: list[bytes] = []
+    size, offset = 0, records[0].offset
+    for record in records:
+        message = log_pb2.Record(
+            value=record.value or b"", key=record.key, headers=_headers(record)
+        ).SerializeToString()
+        if data and size + len(message) > BLOCK_SIZE_MAX:
+            yield Block.from_records(data, ATTRIBUTE_STRUCTURED), offset
+            data, size, offset = [], 0, record.offset
+        data.append(message)
+        size += len(message)
+    yield Block.from_records(data, ATTRIBUTE_STRUCTURED), offset
+
+
+def _headers(record: KafkaRecord) -> list[log_pb2.Header]:
+    return [
+        log_pb2.Header(name=name, value=value, is_null=value is None)
+        for name, value in record.headers
+    ]

@@ -1,0 +1,387 @@
+"""The service `log.v1.Groups`: consumer groups, on top of `consensus.group_coordinator`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from distlog.api.status import message_of
+from distlog.cluster.replica.group_coordinator import GroupView, NewOffset, PartitionProgress
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.status import Consistency
+from distlog.errors import (
+    DistlogError,
+    GroupNotEmpty,
+    GroupNotFound,
+    GroupProtocolMismatch,
+    InvalidRequest,
+    OffsetOutOfRange,
+    Overloaded,
+    PartitionNotFound,
+)
+from distlog.records.partitions import log_name
+from distlog.server.common.deadlines import read_deadline, write_deadline
+from distlog.server.common.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP, Access
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.requests import check_count, check_topic
+from distlog.state.groups.classic import MemberRefused
+from distlog.state.groups.consumer_protocol import Partition
+from distlog.state.groups.cooperative import AttendRequest
+from distlog.state.groups.limits import SESSIONS
+from distlog.state.groups.stored import NAME_SIZE_MAX, OUTSIDE, StoredMember, is_group_name
+
+# Groups that are described in one step of the event loop.
+GROUPS_PER_STEP = 50
+# The name of the protocol in errors for other members.
+KAFKA = "Kafka's protocol"
+
+
+class GroupService:
+    """One method for each rpc."""
+
+    def __init__(self, log: ReplicatedLog, limits: ServerLimits) -> None:
+        self._log = log
+        self._limits = limits
+        # Members that wait for news.
+        self._attending_count = 0
+
+    # --- Members ---
+
+    async def attend_group(
+        self, request: log_pb2.AttendGroupRequest, context: Any
+    ) -> log_pb2.AttendGroupResponse:
+        """Join a group or stay in it.  The answer comes when the member has to change something, or after a part of its session."""
+        for field, text in (("member_id", request.member_id), ("client_id", request.client_id)):
+            if not is_group_name(text) and (text or field == "member_id"):
+                problem = f"is 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters"
+                raise InvalidRequest(field, problem)
+        check_count("topics", request.topics)
+        session_s = request.session_timeout_ms / 1000
+        asked = AttendRequest(
+            request.member_id,
+            request.number,
+            request.generation,
+            request.client_id,
+            host_of(context.peer()),
+            session_s,
+            request.release_timeout_ms / 1000,
+            tuple(_topic(topic) for topic in request.topics),
+            frozenset(_partitions(request.held)),
+            request.is_at_end,
+        )
+        if self._attending_count >= self._limits.attending_count_max:
+            limit = self._limits.attending_count_max
+            raise Overloaded("consumers that wait for news of their group", limit)
+        self._attending_count += 1
+        try:
+            # The group itself answers earlier.
+            timeout_s = SESSIONS.parked_part * session_s + self._limits.read_timeout_s
+            async with read_deadline(timeout_s):
+                answer = await self._log.groups.attend(request.group, asked)
+        finally:
+            self._attending_count -= 1
+        return log_pb2.AttendGroupResponse(
+            generation=answer.generation,
+            partitions=_messages(answer.partitions),
+            is_finished=answer.is_finished,
+        )
+
+    async def leave_group(
+        self, request: log_pb2.LeaveGroupRequest, context: Any
+    ) -> log_pb2.LeaveGroupResponse:
+        """Remove a member from a group."""
+        groups = self._log.groups
+        groups.leave_cooperative(request.group, request.member_id)
+        async with write_deadline(self._limits.write_timeout_s):
+            await groups.until_left(request.group, request.member_id)
+        return log_pb2.LeaveGroupResponse()
+
+    # --- Offsets ---
+
+    async def commit_offsets(
+        self, request: log_pb2.CommitOffsetsRequest, context: Any
+    ) -> log_pb2.CommitOffsetsResponse:
+        """Commit the offsets of a group."""
+        check_count("offsets", request.offsets)
+        offsets = [
+            NewOffset(_topic(each.topic), each.partition, each.offset, metadata=each.metadata)
+            for each in request.offsets
+        ]
+        partitions = [Partition(each.topic, each.partition) for each in offsets]
+        async with write_deadline(self._limits.write_timeout_s):
+            try:
+                errors = await self._log.groups.commit(
+                    request.group,
+                    offsets,
+                    member_id=request.member_id,
+                    generation=request.generation if request.member_id else OUTSIDE,
+                )
+            except MemberRefused:
+                raise GroupProtocolMismatch(request.group, KAFKA) from None
+        return log_pb2.CommitOffsetsResponse(refused=_refusals(partitions, errors))
+
+    async def fetch_offsets(
+        self, request: log_pb2.FetchOffsetsRequest, access: Access | None
+    ) -> log_pb2.FetchOffsetsResponse:
+        """Return the committed offsets of a group."""
+        partitions, groups = _partitions(request.partitions), self._log.groups
+        if request.begin_at_end:
+            async with write_deadline(self._limits.write_timeout_s):
+                await groups.begin_at_end(
+                    request.group,
+                    dict.fromkeys(partition.topic for partition in partitions),
+                    member_id=request.member_id,
+                    generation=request.generation,
+                )
+        async with read_deadline(self._limits.read_timeout_s):
+            found = await groups.committed(request.group, partitions or None)
+        hidden = await _hidden_topics(access, (partition.topic for partition in found))
+        return log_pb2.FetchOffsetsResponse(
+            offsets=[
+                log_pb2.GroupOffset(
+                    topic=partition.topic,
+                    partition=partition.number,
+                    offset=committed.offset,
+                    metadata=committed.metadata,
+                )
+                for partition, committed in sorted(found.items())
+                if partition.topic not in hidden
+            ]
+        )
+
+    async def delete_offsets(
+        self, request: log_pb2.DeleteOffsetsRequest, context: Any
+    ) -> log_pb2.DeleteOffsetsResponse:
+        """Delete the committed offsets of some partitions."""
+        partitions = _partitions(request.partitions)
+        async with write_deadline(self._limits.write_timeout_s):
+            errors = await self._log.groups.delete_offsets(request.group, partitions)
+        return log_pb2.DeleteOffsetsResponse(refused=_refusals(partitions, errors))
+
+    async def reset_offsets(
+        self, request: log_pb2.ResetOffsetsRequest, access: Access | None
+    ) -> log_pb2.ResetOffsetsResponse:
+        """Set other committed offsets for a group without members."""
+        check_topic(request.topic)
+        check_count("partitions", request.partitions)
+        target = request.WhichOneof("target")
+        if target is None:
+            raise InvalidRequest("target", "say where the group is to go on")
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.confirm()
+            chosen = await self._to_reset(request, access)
+            if target == "offset" and len(chosen) > 1:
+                problem = "each has offsets of its own: name one"
+                raise InvalidRequest("partitions", problem)
+            resets = [
+                log_pb2.OffsetReset(
+                    topic=each.topic,
+                    partition=each.partition,
+                    old_offset=each.offset,
+                    new_offset=await self._target_of(each, request, target),
+                )
+                for each in chosen
+            ]
+            if not request.dry_run:
+                new = [NewOffset(each.topic, each.partition, each.new_offset) for each in resets]
+                for error in await self._log.groups.commit(request.group, new):
+                    if error is not None:
+                        raise error
+        return log_pb2.ResetOffsetsResponse(resets=resets)
+
+    async def _to_reset(
+        self, request: log_pb2.ResetOffsetsRequest, access: Access | None
+    ) -> Sequence[PartitionProgress]:
+        """Return the partitions of a request.  Raises GroupNotFound, GroupNotEmpty, NotAuthorized, TopicNotFound, PartitionNotFound."""
+        groups, name = self._log.groups, request.group
+        known: dict[Partition, PartitionProgress] = {}
+        try:
+            view = groups.describe(name)
+        except GroupNotFound:
+            # With a topic, this sets the start of a new group.
+            if not request.topic:
+                raise
+        else:
+            if view.members:
+                raise GroupNotEmpty(name, len(view.members))
+            known = {Partition(each.topic, each.partition): each for each in groups.progress(view)}
+        topics = [request.topic] if request.topic else sorted({each.topic for each in known})
+        if access is not None and await _hidden_topics(access, topics):
+            access.check_all_topics()
+        chosen = []
+        for topic in topics:
+            partition_count = self._log.partition_count(topic)
+            for number in dict.fromkeys(request.partitions) or range(partition_count):
+                if number >= partition_count:
+                    raise PartitionNotFound(topic, number)
+                extent = self._log.extent(log_name(topic, number))
+                found = known.get(Partition(topic, number))
+                offset = None if found is None else found.offset
+                ends = extent.start_offset, extent.high_watermark
+                chosen.append(PartitionProgress(topic, number, offset, *ends))
+        return chosen
+
+    async def _target_of(
+        self, partition: PartitionProgress, request: log_pb2.ResetOffsetsRequest, target: str
+    ) -> int:
+        """Return the new offset for one partition.  Raises OffsetOutOfRange."""
+        start_offset, high_watermark = partition.start_offset, partition.high_watermark
+        if target == "earliest":
+            return start_offset
+        if target == "latest":
+            return high_watermark
+        if target == "timestamp_ms":
+            found = await self._log.offset_for_time(
+                log_name(partition.topic, partition.partition),
+                request.timestamp_ms,
+                consistency=Consistency.LOCAL,
+            )
+            return max(found.offset, start_offset)
+        if not start_offset <= request.offset <= high_watermark:
+            raise OffsetOutOfRange(request.offset, start_offset, high_watermark)
+        return request.offset
+
+    # --- Groups ---
+
+    async def list_groups(
+        self, request: log_pb2.ListGroupsRequest, access: Access | None
+    ) -> log_pb2.ListGroupsResponse:
+        """List the groups, in several steps of the event loop: there may be thousands."""
+        response, groups = log_pb2.ListGroupsResponse(), self._log.groups
+        async with read_deadline(self._limits.read_timeout_s):
+            await self._log.confirm()
+        for number, name in enumerate(groups.names(), 1):
+            # Groups that are deleted meanwhile are left out.
+            with contextlib.suppress(GroupNotFound):
+                if access is None or access.allows_group(name):
+                    response.groups.append(await self._summary(groups.describe(name), access))
+            if number % (GROUPS_PER_STEP if access is None else QUESTIONS_PER_STEP) == 0:
+                await asyncio.sleep(0)
+        return response
+
+    async def _progress(self, view: GroupView, access: Access | None) -> list[PartitionProgress]:
+        """Return the progress of a group in the topics that the caller may describe."""
+        progress = self._log.groups.progress(view)
+        hidden = await _hidden_topics(access, (each.topic for each in progress))
+        return [each for each in progress if each.topic not in hidden]
+
+    async def _summary(self, view: GroupView, access: Access | None) -> log_pb2.GroupSummary:
+        progress = await self._progress(view, access)
+        return log_pb2.GroupSummary(
+            group=view.name,
+            state=view.state,
+            protocol=view.protocol,
+            member_count=len(view.members),
+            lag=sum(each.lag for each in progress),
+            topics=dict.fromkeys(each.topic for each in progress),
+        )
+
+    async def describe_group(
+        self, request: log_pb2.DescribeGroupRequest, access: Access | None
+    ) -> log_pb2.DescribeGroupResponse:
+        """Describe the members and the offsets of a group."""
+        async with read_deadline(self._limits.read_timeout_s):
+            await self._log.confirm()
+        view = self._log.groups.describe(request.group)
+        return log_pb2.DescribeGroupResponse(
+            group=view.name,
+            state=view.state,
+            protocol=view.protocol,
+            generation=view.generation,
+            members=map(_member_message, view.members, self._log.groups.assignments(view)),
+            partitions=[
+                log_pb2.GroupPartition(
+                    topic=each.topic,
+                    partition=each.partition,
+                    offset=each.offset,
+                    start_offset=each.start_offset,
+                    high_watermark=each.high_watermark,
+                    lag=each.lag,
+                    metadata=each.metadata,
+                )
+                for each in await self._progress(view, access)
+            ],
+        )
+
+    async def delete_group(
+        self, request: log_pb2.DeleteGroupRequest, context: Any
+    ) -> log_pb2.DeleteGroupResponse:
+        """Delete a group with its offsets."""
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.groups.delete(request.group)
+        return log_pb2.DeleteGroupResponse()
+
+    async def get_offset_lifetime(
+        self, request: log_pb2.GetOffsetLifetimeRequest, context: Any
+    ) -> log_pb2.GetOffsetLifetimeResponse:
+        """Return how long a group without members keeps its offsets."""
+        async with read_deadline(self._limits.read_timeout_s):
+            await self._log.confirm()
+        return log_pb2.GetOffsetLifetimeResponse(lifetime_ms=self._log.groups.lifetime.get())
+
+    async def set_offset_lifetime(
+        self, request: log_pb2.SetOffsetLifetimeRequest, context: Any
+    ) -> log_pb2.SetOffsetLifetimeResponse:
+        """Change how long a group without members keeps its offsets."""
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.groups.lifetime.set(request.lifetime_ms)
+        return log_pb2.SetOffsetLifetimeResponse()
+
+
+async def _hidden_topics(access: Access | None, topics: Iterable[str]) -> set[str]:
+    """Return those of `topics` that the caller may not describe."""
+    hidden: set[str] = set()
+    if access is not None:
+        for count, topic in enumerate(dict.fromkeys(topics), 1):
+            if not access.allows(topic):
+                hidden.add(topic)
+            if count % QUESTIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+    return hidden
+
+
+def _member_message(member: StoredMember, partitions: Iterable[Partition]) -> log_pb2.GroupMember:
+    return log_pb2.GroupMember(
+        member_id=member.member_id,
+        client_id=member.client_id,
+        host=member.client_host.removeprefix("/"),
+        partitions=_messages(partitions),
+    )
+
+
+def host_of(peer: str) -> str:
+    """Return the address of a client in the form of Kafka's tools: ipv4:10.0.0.7:4711 is /10.0.0.7."""
+    host = peer.partition(":")[2].rpartition(":")[0]
+    return "/" + host.replace("%5B", "").replace("%5D", "").strip("[]")
+
+
+def _topic(name: str) -> str:
+    check_topic(name)
+    return name or DEFAULT_TOPIC
+
+
+def _partitions(messages: Sequence[log_pb2.TopicPartition]) -> list[Partition]:
+    check_count("partitions", messages)
+    return [Partition(_topic(each.topic), each.partition) for each in messages]
+
+
+def _messages(partitions: Iterable[Partition]) -> list[log_pb2.TopicPartition]:
+    return [
+        log_pb2.TopicPartition(topic=each.topic, partition=each.number)
+        for each in sorted(partitions)
+    ]
+
+
+def _refusals(
+    partitions: Sequence[Partition], errors: Sequence[DistlogError | None]
+) -> list[log_pb2.OffsetRefusal]:
+    return [
+        log_pb2.OffsetRefusal(
+            topic=partition.topic, partition=partition.number, error=message_of(error)
+        )
+        for partition, error in zip(partitions, errors, strict=True)
+        if error is not None
+    ]

@@ -1,0 +1,207 @@
+"""Serves gRPC clients at an address.
+
+Use: `listener = Listener(log, ...)`, `port = await listener.start()`, and at the end `await listener.stop()`, before the
+replicated log is closed, so that writes in flight still get their answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+import grpc
+import grpc.aio
+
+from distlog.api.wake_ups import all_wake_ups_read
+from distlog.base.addresses import address_text, is_loopback
+from distlog.base.runtime import Worker, claim_address
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.discovery.view import NOTHING_SEEN, DiscoveredNode, DiscoverySnapshot
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import AddressUnavailable, ConfigurationInvalid
+from distlog.server.common.gate import Gate
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.about import NOTHING_KNOWN, About
+from distlog.server.grpc.calls import CallStats
+from distlog.server.grpc.connections import ConnectionWatch
+from distlog.server.grpc.produce import LargeRecordsWait
+from distlog.server.grpc.services import Services
+
+# The time for running calls at a stop.  The whole node stops within 5 s.
+STOP_TIMEOUT_S = 4.0
+# If the machine of a client vanishes, its tails stay open until a ping fails.
+KEEPALIVE_INTERVAL_MS = 60_000
+KEEPALIVE_TIMEOUT_MS = 20_000
+# A client may ping this often, also without a call.  The node disconnects one that pings more often.
+CLIENT_PING_INTERVAL_MIN_MS = 10_000
+
+
+class Listener:
+    """Serves a replicated log to clients at one address."""
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        *,
+        host: str,
+        port: int,
+        insecure: bool,
+        random_bytes: Callable[[int], bytes],
+        now: Callable[[], float],
+        gate: Gate | None = None,
+        credentials: Callable[[], grpc.ServerCredentials] | None = None,
+        limits: ServerLimits | None = None,
+        itself: Callable[[], DiscoveredNode | None] = lambda: None,
+        view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN,
+        about: Callable[[], About] = lambda: NOTHING_KNOWN,
+        tracer: Tracer = NO_TRACER,
+        worker: Worker | None = None,
+    ) -> None:
+        """Prepare to listen.  Call this while the event loop runs.
+
+        insecure: the operator wants an address beyond loopback, although nothing is encrypted and anybody may call.
+        random_bytes: makes the ids of incidents.  now(): a clock in seconds that never goes back.
+        gate: checks permissions; None: everybody may do everything.
+        credentials(): new TLS credentials for each gRPC server; None: connections are not encrypted.
+        itself(): the description of this node; None: it has only begun to start.  view(): what it knows of all nodes.
+        about(): facts about its process.  tracer: records calls.
+        worker: unpacks large Kafka batches; None: the event loop does.
+        """
+        self._host = host
+        self._port = port
+        self._insecure = insecure
+        self._credentials = credentials
+        self._services = Services(
+            log,
+            random_bytes=random_bytes,
+            now=now,
+            gate=gate,
+            limits=limits,
+            itself=itself,
+            view=view,
+            about=about,
+            tracer=tracer,
+            worker=worker,
+        )
+        self.limits, self.room = self._services.limits, self._services.room
+        self.calls = self._services.calls
+        log_handlers, *others = self._services.handlers
+        with all_wake_ups_read():
+            # All have the same address.  In a busy process, one server accepts so few calls that new clients would wait for seconds.
+            self._servers = [
+                grpc.aio.server(
+                    handlers=(LargeRecordsWait(log_handlers, self.room, self.limits), *others),
+                    options=server_options(self.limits),
+                    maximum_concurrent_rpcs=self.limits.call_count_max // self.limits.server_count,
+                )
+                for _ in range(self.limits.server_count)
+            ]
+        self._connections = ConnectionWatch(
+            self.limits.connection_count_max, self.limits.server_count
+        )
+
+    async def start(self) -> int:
+        """Listen; return the port, which the system chooses if it was 0.
+
+        Raises ConfigurationInvalid beyond loopback unless `insecure`, AddressUnavailable when the address cannot be bound.
+        """
+        if self._credentials is None and not self._insecure and not is_loopback(self._host):
+            raise ConfigurationInvalid(
+                key="listen",
+                problem=f"{self._host} can be reached from other machines, and nothing is encrypted and anybody may "
+                "call: give it certificates, listen on 127.0.0.1, or say --insecure if that is what you want",
+            )
+        if not await self._listen():
+            # gRPC does not tell which of the two it is.
+            problem = "it is in use, or it is not an address of this machine"
+            address = socket_address(self._host, self._port)
+            raise AddressUnavailable(address=address, problem=problem, flag="--listen")
+        for server in self._servers:
+            await server.start()
+        self._connections.start()
+        return self._port
+
+    async def _listen(self) -> bool:
+        """Make all servers listen at one address that no other process has; return whether they can."""
+        try:
+            claim = await claim_address(self._host, self._port)
+        except OSError:
+            return False
+        with claim:
+            self._port = claim.getsockname()[1]
+            if all(map(self._bind, self._servers)):
+                return True
+        # Linux lets sockets share an address that the claim has bound.  Other systems need the claim to be closed first.
+        return all(map(self._bind, self._servers))
+
+    def _bind(self, server: grpc.aio.Server) -> bool:
+        """Make a server listen; return whether it can."""
+        address = socket_address(self._host, self._port)
+        try:
+            if self._credentials is None:
+                return bool(server.add_insecure_port(address))
+            return bool(server.add_secure_port(address, self._credentials()))
+        except RuntimeError:
+            return False
+
+    async def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
+        """Refuse new calls, end every stream, give other calls `timeout_s` to end, then cut the rest.
+
+        A client treats a write that was cut as one with an unknown outcome.
+        """
+        loop = asyncio.get_running_loop()
+        end = loop.time() + timeout_s
+        self._connections.stop()
+        await self._services.stop(timeout_s)
+        left_s = max(0.0, end - loop.time())
+        await asyncio.gather(*(server.stop(left_s) for server in self._servers))
+
+    @property
+    def tail_count(self) -> int:
+        """How many tails are open."""
+        return self._services.tail_count
+
+    @property
+    def unread_size(self) -> int:
+        """Bytes that were read for consumers that have not taken them."""
+        return self._services.unread_size
+
+    @property
+    def answered(self) -> Mapping[str, CallStats]:
+        """Answered requests of ProduceStream and ProduceBatch, by the method of the stream."""
+        return self._services.answered
+
+
+def server_options(limits: ServerLimits) -> list[tuple[str, int]]:
+    """Return the options of each gRPC server of a node with these limits."""
+    return [
+        # The servers of one node share the port.  `claim_address` keeps a second node away.
+        ("grpc.so_reuseport", 1),
+        ("grpc.max_receive_message_length", limits.message_size_max),
+        # Responses hold records that were accepted, so they need no limit.
+        ("grpc.max_send_message_length", -1),
+        # Bytes that gRPC receives of a stream before its handler reads.  With the probe they would be 4 MiB or more, whatever this says.
+        ("grpc.http2.bdp_probe", 0),
+        ("grpc.http2.lookahead_bytes", limits.read_ahead_size),
+        # The size of the first read from a connection; gRPC doubles it as long as there is more.
+        ("grpc.experimental.tcp_read_chunk_size", limits.read_ahead_size),
+        (
+            "grpc.max_allowed_incoming_connections",
+            limits.connection_count_max // limits.server_count,
+        ),
+        ("grpc.max_concurrent_streams", limits.connection_stream_count_max),
+        ("grpc.server_handshake_timeout_ms", round(1000 * limits.handshake_timeout_s)),
+        ("grpc.keepalive_time_ms", KEEPALIVE_INTERVAL_MS),
+        ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
+        # The option above is for the kernel.  Only this one limits a ping.
+        ("grpc.http2.ping_timeout_ms", KEEPALIVE_TIMEOUT_MS),
+        ("grpc.keepalive_permit_without_calls", 1),
+        ("grpc.http2.min_ping_interval_without_data_ms", CLIENT_PING_INTERVAL_MIN_MS),
+    ]
+
+
+def socket_address(host: str, port: int) -> str:
+    """Return host and port in the form that gRPC accepts."""
+    # localhost can be two addresses.  gRPC would accept that only one of them can be bound.
+    name = "127.0.0.1" if host == "localhost" else host
+    return address_text(name, port)

@@ -1,0 +1,113 @@
+"""The service `log.v1.Log`: produce and consume, and what clients ask before."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.runtime import Worker
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.records.block import ATTRIBUTE_KAFKA
+from distlog.server.common.deadlines import read_deadline, write_deadline
+from distlog.server.common.gate import DEFAULT_TOPIC, Access
+from distlog.server.common.limits import ServerLimits
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.grpc.calls import OpenStreams
+from distlog.server.grpc.consume import ConsumeCalls, consistency_of
+from distlog.server.grpc.produce import ProduceCalls
+from distlog.server.grpc.requests import log_of, several_partitions
+from distlog.state.commands import HIGHEST_LEVEL
+
+# Blocks may hold Kafka batches from this level of the cluster on.
+KAFKA_LEVEL = 2
+
+
+class LogService:
+    """One method for each rpc.  gRPC cancels it when the caller's deadline has passed, or the caller left."""
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        limits: ServerLimits,
+        streams: OpenStreams,
+        room: WriteRoom,
+        refused: Counter[str] | None = None,
+        tracer: Tracer = NO_TRACER,
+        worker: Worker | None = None,
+    ) -> None:
+        """room: for writes.  refused: counts errors that end no call, by their reason.
+
+        worker: unpacks large Kafka batches; None: the event loop does.
+        """
+        self._log = log
+        self._limits = limits
+        produce = ProduceCalls(log, limits, streams, room, refused, tracer, worker)
+        self.produce, self.produce_stream = produce.produce, produce.produce_stream
+        self.produce_batch = produce.produce_batch
+        self._consume = consume = ConsumeCalls(log, limits, streams, worker)
+        self.consume, self.consume_stream = consume.consume, consume.consume_stream
+        self.consume_batch = consume.consume_batch
+
+    @property
+    def unread_size(self) -> int:
+        """Bytes that were read for consumers that have not taken them."""
+        return self._consume.unread.size
+
+    async def get_servers(
+        self, request: log_pb2.GetServersRequest, context: Any
+    ) -> log_pb2.GetServersResponse:
+        """Return the nodes of the cluster, without asking them."""
+        status, standing = self._log.status(with_topics=False), self._log.standing()
+        return log_pb2.GetServersResponse(
+            cluster_id=status.cluster_id,
+            problem="" if standing.is_ready else standing.problem,
+            record_size_max=self._limits.record_size_max,
+            level_max=HIGHEST_LEVEL,
+            servers=[
+                log_pb2.Server(
+                    id=member.node_id,
+                    rpc_addr=member.client_address,
+                    is_leader=member.is_leader,
+                    connected=member.connected,
+                )
+                for member in status.members
+            ],
+        )
+
+    async def offset_for_time(
+        self, request: log_pb2.OffsetForTimeRequest, context: Any
+    ) -> log_pb2.OffsetForTimeResponse:
+        """Find the first record of a time or later."""
+        log = log_of(request)
+        consistency = consistency_of(request)
+        async with read_deadline(self._limits.read_timeout_s):
+            position = await self._log.offset_for_time(
+                log, request.timestamp_ms, consistency=consistency
+            )
+        return log_pb2.OffsetForTimeResponse(
+            offset=position.offset, found=position.found, partition=request.partition
+        )
+
+    async def open_producer(
+        self, request: log_pb2.OpenProducerRequest, access: Access | None
+    ) -> log_pb2.OpenProducerResponse:
+        """Open a producer.  A caller that does not know the outcome opens it again, which at worst skips an id or an epoch."""
+        is_visible = access is None or access.allows(request.topic or DEFAULT_TOPIC)
+        async with write_deadline(self._limits.write_timeout_s):
+            opened = await self._log.open_producer(request.producer_id)
+        return log_pb2.OpenProducerResponse(
+            producer_id=opened.producer_id,
+            epoch=opened.epoch,
+            partition_count=several_partitions(self._log, request.topic) if is_visible else 0,
+            attributes_known=self._attributes_taken(),
+        )
+
+    def _attributes_taken(self) -> int:
+        """Return the attributes that blocks of clients may have beside bit 0: the first release knows no Kafka batches."""
+        status = self._log.status(with_topics=False)
+        knows_kafka = status.level >= KAFKA_LEVEL or all(
+            each.level_max >= KAFKA_LEVEL for each in status.members
+        )
+        return ATTRIBUTE_KAFKA if knows_kafka else 0

@@ -1,0 +1,456 @@
+"""Writing by gRPC: the calls Produce, ProduceStream and ProduceBatch.
+
+    Produce         one record, one answer
+    ProduceStream   records in a pipeline; the first error ends the stream, and nothing behind it is written
+    ProduceBatch    blocks of records in a pipeline; an error is an answer, since several producers may share the stream
+
+A stream reads and answers at the same time (`RequestStream`):
+
+    reader   message -> room under the limits -> propose ->+
+                                                           |  queue, in order: proposed writes, then one end
+    writer   answer  <- wait for the oldest write <--------+
+
+A ProduceStream sends the answers of all earlier requests before it ends with the error of a refused one.  An append can also fail after it
+was proposed: if leadership was lost, everything behind it fails too.  If the state machine refused it, what follows has sequences of its
+own or does not depend on it.
+
+After an error, a ProduceBatch writes nothing more of the same producer: its later blocks are out of sequence until it repeats the missing
+one.  The stream ends with an error only when the node stops or has an internal error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Any, Generic, NamedTuple, TypeVar
+
+import grpc
+import grpc.aio
+from google.protobuf.message import DecodeError
+
+from distlog.api import large_field
+from distlog.api.log.v1 import log_pb2
+from distlog.api.record_size import SMALL, told_size
+from distlog.api.status import CODES, message_of
+from distlog.base.runtime import Worker
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import DistlogError, InvalidRequest
+from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTES_KNOWN, Block
+from distlog.server.common.deadlines import confirmed_refusal, not_confirmed
+from distlog.server.common.gate import Access
+from distlog.server.common.limits import MIB, ServerLimits
+from distlog.server.common.write_budget import SMALL_SIZE_MAX, StreamRoom, WriteRoom
+from distlog.server.grpc.blocks import (
+    LeaderTime,
+    block_of,
+    block_of_records,
+    check_block,
+    checked_kafka_block,
+)
+from distlog.server.grpc.calls import OpenStreams
+from distlog.server.grpc.requests import (
+    as_named,
+    check_partition_count,
+    log_of,
+    not_a_message,
+    parse,
+    several_partitions,
+)
+from distlog.server.grpc.traced import OK, PRODUCE_BATCH, PRODUCE_STREAM, RequestSpans, note_topic
+from distlog.state.commands import ProducerStamp
+from distlog.state.results import AppendResult
+
+NAMES = {code.value[0]: code.name for code in grpc.StatusCode}
+BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
+PRODUCE = f"/{log_pb2.DESCRIPTOR.services_by_name['Log'].full_name}/Produce"
+# If no record may be larger, a Produce call that does not tell its size is received before its handler runs.
+UNTOLD_SIZE_MAX = 4 * MIB
+# A slow client gives the room for its large record back after this time.
+READ_TIME_MAX_S = 5.0
+
+
+class ProduceCalls:
+    """The three calls, and what they share."""
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        limits: ServerLimits,
+        streams: OpenStreams,
+        room: WriteRoom,
+        refused: Counter[str] | None = None,
+        tracer: Tracer = NO_TRACER,
+        worker: Worker | None = None,
+    ) -> None:
+        """refused: counts errors that end no call, by their reason.  worker: unpacks compressed blocks; None: the event loop does."""
+        self.log = log
+        self.limits = limits
+        self.streams = streams
+        self.room = room
+        self.refused: Counter[str] = Counter() if refused is None else refused
+        self.tracer = tracer
+        self.worker = worker
+
+    async def produce(
+        self, request: log_pb2.ProduceRequest, context: Any
+    ) -> log_pb2.ProduceResponse:
+        """Append one record; answer when it is acknowledged."""
+        log = log_of(request)
+        block = block_of(request, self.record_size_max(log), self.time)
+        stamp = stamp_of(request)
+        if self.tracer.is_on:
+            note_topic(request.topic, 1)
+        result = await self.acknowledged(await self.propose(log, request, block, stamp))
+        return log_pb2.ProduceResponse(
+            offset=result.base_offset, duplicate=result.duplicate, partition=request.partition
+        )
+
+    async def produce_stream(self, access: Access, context: Any) -> None:
+        """Append records in order, many at a time."""
+        await ProduceStreamCall(self, access, context).run()
+
+    async def produce_batch(self, access: Access, context: Any) -> None:
+        """Append blocks in order, many at a time, each with its own answer."""
+        await ProduceBatchCall(self, access, context).run()
+
+    def record_size_max(self, log: str) -> int:
+        """Return how large a record of this log may be: its topic says so, or the node does."""
+        own, limits = self.log.record_size_max(log), self.limits
+        return min(own, limits.topic_record_size_max) if own else limits.record_size_max
+
+    def time(self) -> LeaderTime:
+        return LeaderTime(self.log.wall_ms(), self.log.latest_ms())
+
+    async def propose(
+        self, log: str, request: log_pb2.ProduceRequest, block: Block, stamp: ProducerStamp | None
+    ) -> asyncio.Future[AppendResult]:
+        """Propose a record, before anything else runs.  Raises DistlogError if it is refused at once."""
+        try:
+            if request.partition_count:
+                check_partition_count(self.log, request)
+            expected = request.expected_offset if request.HasField("expected_offset") else None
+            return self.log.propose_append(log, block, stamp, expected)
+        except DistlogError as error:
+            raise await confirmed_refusal(self.log, error, self.limits.read_timeout_s) from None
+
+    async def acknowledged(self, future: asyncio.Future[AppendResult]) -> AppendResult:
+        """Wait for one append, with a bare timer since every record passes here.
+
+        Raises OutcomeUnknown, and what the future raises.  If the caller gives up, the future is cancelled; nobody else waits for it.
+        """
+        timeout_s = self.limits.write_timeout_s
+        timer = future.get_loop().call_later(timeout_s, _give_up, future, timeout_s)
+        try:
+            return await future
+        finally:
+            timer.cancel()
+
+
+def _give_up(future: asyncio.Future[Any], timeout_s: float) -> None:
+    if not future.done():
+        future.set_exception(not_confirmed(timeout_s))
+
+
+# --- Streams -------------------------------------------------------------------------------------
+
+
+class ProposedWrite(NamedTuple):
+    """A write on its way to a majority."""
+
+    result: asyncio.Future[AppendResult]
+    topic: str
+    partition: int
+
+
+# What a request became: a proposed write, or for some streams also an error that is an answer.
+Outcome = TypeVar("Outcome", bound=ProposedWrite | DistlogError)
+
+
+class RequestStream(Generic[Outcome]):
+    """The two tasks of a stream: one reads and proposes, the other one answers in the same order."""
+
+    def __init__(self, calls: ProduceCalls, access: Access, context: Any, method: str) -> None:
+        """access: requests are read as long as it holds; requests that were read before are answered."""
+        self._calls = calls
+        self._access = access
+        self._context = context
+        self._stats = calls.streams.stats_of(access.method)
+        limits = calls.limits
+        self._room = StreamRoom(
+            calls.room,
+            unanswered_count_max=limits.stream_in_flight_count_max,
+            unanswered_size_max=limits.stream_in_flight_size_max,
+        )
+        self._now = asyncio.get_running_loop().time
+        # What a request became, and when it was read.  An error or None ends the stream.
+        self._queue: asyncio.Queue[tuple[Outcome, float] | Exception | None] = asyncio.Queue()
+        # None: nothing is traced.
+        tracer = calls.tracer
+        self.spans = RequestSpans(tracer, method, context) if tracer.is_on else None
+
+    async def run(
+        self,
+        take: Callable[[bytes], Awaitable[Outcome]],
+        answer: Callable[[Outcome], Awaitable[str]],
+    ) -> None:
+        """Serve the stream to its end.  Raises the error that it ends with.
+
+        take(data): returns what a request became.  An error ends the reading.
+        answer(outcome): writes the answer and returns its status code.  An error ends the stream at once.
+        """
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                reading = tasks.create_task(self._read(take))
+                end = await self._answer(answer)
+                reading.cancel()
+        finally:
+            self._abandon()
+            self._room.close()
+            if self.spans is not None:
+                self.spans.close()
+        if end is not None:
+            raise end
+
+    async def _read(self, take: Callable[[bytes], Awaitable[Outcome]]) -> None:
+        end: Exception | None = None
+        try:
+            async with self._access.watched(), self._calls.streams.open():
+                while (data := await self._room.read(self._context)) is not grpc.aio.EOF:
+                    read_at = self._now()
+                    if self.spans is not None:
+                        self.spans.taken()
+                    self._queue.put_nowait((await take(data), read_at))
+                    # Otherwise each stream keeps its last request until the next one comes.
+                    del data
+        except (DistlogError, grpc.aio.BaseError) as error:
+            end = error
+        self._queue.put_nowait(end)
+
+    async def _answer(self, answer: Callable[[Outcome], Awaitable[str]]) -> Exception | None:
+        """Answer all requests; return the error that the stream ends with.  Raises nothing: the task group would wrap it."""
+        try:
+            while isinstance(taken := await self._queue.get(), tuple):
+                outcome, read_at = taken
+                code = await answer(outcome)
+                self._room.answered()
+                self._stats.codes[code] += 1
+                self._stats.durations.add(self._now() - read_at)
+                if self.spans is not None:
+                    self.spans.answered(code)
+        except Exception as error:
+            return error
+        return taken
+
+    def _abandon(self) -> None:
+        """Drop the writes that nobody waits for any more, so that asyncio does not report their errors as lost."""
+        while not self._queue.empty():
+            taken = self._queue.get_nowait()
+            if not isinstance(taken, tuple):
+                continue
+            outcome: ProposedWrite | DistlogError = taken[0]
+            if isinstance(outcome, ProposedWrite) and not outcome.result.cancel():
+                outcome.result.exception()
+
+
+class ProduceStreamCall:
+    """One ProduceStream call."""
+
+    def __init__(self, calls: ProduceCalls, access: Access, context: Any) -> None:
+        self._calls = calls
+        self._access = access
+        self._context = context
+        self._stream: RequestStream[ProposedWrite] = RequestStream(
+            calls, access, context, PRODUCE_STREAM
+        )
+
+    async def run(self) -> None:
+        """Serve the stream to its end.  Raises the error that it ends with."""
+        await self._stream.run(self._propose, self._answer)
+
+    async def _propose(self, data: bytes) -> ProposedWrite:
+        request = parse(log_pb2.ProduceRequest, data)
+        log = log_of(request)
+        self._access.check(request.topic)
+        block = block_of(request, self._calls.record_size_max(log), self._calls.time)
+        stamp = stamp_of(request)
+        if self._stream.spans is not None:
+            self._stream.spans.begin(request.topic, 1)
+        result = await self._calls.propose(log, request, block, stamp)
+        return ProposedWrite(result, request.topic, request.partition)
+
+    async def _answer(self, write: ProposedWrite) -> str:
+        result = await self._calls.acknowledged(write.result)
+        await self._context.write(
+            log_pb2.ProduceResponse(
+                offset=result.base_offset, duplicate=result.duplicate, partition=write.partition
+            )
+        )
+        return OK
+
+
+class ProduceBatchCall:
+    """One ProduceBatch call."""
+
+    def __init__(self, calls: ProduceCalls, access: Access, context: Any) -> None:
+        self._calls = calls
+        self._access = access
+        self._context = context
+        self._stream: RequestStream[ProposedWrite | DistlogError] = RequestStream(
+            calls, access, context, PRODUCE_BATCH
+        )
+
+    async def run(self) -> None:
+        """Serve the stream to its end.  Raises the error that it ends with."""
+        await self._stream.run(self._take, self._answer)
+
+    async def _take(self, data: bytes) -> ProposedWrite | DistlogError:
+        try:
+            return await self._propose(data)
+        except DistlogError as error:
+            return await confirmed_refusal(
+                self._calls.log, error, self._calls.limits.read_timeout_s
+            )
+
+    async def _propose(self, data: bytes) -> ProposedWrite:
+        calls = self._calls
+        request, encoded = parse_request(data)
+        log = log_of(request)
+        self._access.check(request.topic)
+        block = await self._block(request, encoded, calls.record_size_max(log))
+        stamp = stamp_of(request)
+        if self._stream.spans is not None:
+            self._stream.spans.begin(request.topic, block.record_count, request.traceparent)
+        check_partition_count(calls.log, request)
+        expected = request.expected_offset if request.HasField("expected_offset") else None
+        result = calls.log.propose_append(log, block, stamp, expected)
+        return ProposedWrite(result, request.topic, request.partition)
+
+    async def _block(
+        self, request: log_pb2.ProduceBatchRequest, encoded: memoryview, record_size_max: int
+    ) -> Block:
+        """Return the checked block of a request.  Raises InvalidRequest and RecordTooLarge."""
+        calls = self._calls
+        limits = record_size_max, calls.limits.batch_size_max
+        if request.records:
+            if encoded:
+                raise InvalidRequest("records", "a request has records or a block, not both")
+            return block_of_records(request.records, *limits, calls.time())
+        if request.HasField("expected_offset"):
+            # An older node would write the block and ignore the condition.
+            raise InvalidRequest("expected_offset", "needs records instead of a block")
+        block = Block.decode(encoded, known=ATTRIBUTES_KNOWN)
+        if not block.attributes & ATTRIBUTE_KAFKA:
+            check_block(block, *limits)
+            return block
+        check = partial(checked_kafka_block, block, *limits, calls.time())
+        # Unpacking takes longer than an event loop should wait.
+        return check() if calls.worker is None else await calls.worker.submit(check)
+
+    async def _answer(self, outcome: ProposedWrite | DistlogError) -> str:
+        response = await self._response(outcome)
+        await self._context.write(response)
+        return NAMES[response.error.code] if response.HasField("error") else OK
+
+    async def _response(
+        self, outcome: ProposedWrite | DistlogError
+    ) -> log_pb2.ProduceBatchResponse:
+        if isinstance(outcome, DistlogError):
+            return self._refusal(outcome)
+        try:
+            result = await self._calls.acknowledged(outcome.result)
+        except DistlogError as error:
+            return self._refusal(error)
+        return log_pb2.ProduceBatchResponse(
+            base_offset=result.base_offset,
+            record_count=result.record_count,
+            duplicate=result.duplicate,
+            partition=outcome.partition,
+            partition_count=several_partitions(self._calls.log, outcome.topic),
+        )
+
+    def _refusal(self, error: DistlogError) -> log_pb2.ProduceBatchResponse:
+        error = as_named(error)
+        if type(error) not in CODES:
+            # No caller should see this class: the stream ends with an internal error.
+            raise error
+        self._calls.refused[error.reason] += 1
+        return log_pb2.ProduceBatchResponse(error=message_of(error))
+
+
+# --- Requests ------------------------------------------------------------------------------------
+
+
+def stamp_of(
+    request: log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest,
+) -> ProducerStamp | None:
+    """Return the producer and the sequence of a request; None: it has none.  Raises InvalidRequest for a sequence without a producer."""
+    if request.producer_id:
+        return ProducerStamp(request.producer_id, request.producer_epoch, request.sequence)
+    if request.sequence or request.producer_epoch:
+        raise InvalidRequest(
+            field="producer_id",
+            problem="is not given, but a sequence or an epoch is: call OpenProducer first",
+        )
+    return None
+
+
+def parse_request(data: bytes) -> tuple[log_pb2.ProduceBatchRequest, memoryview]:
+    """Return a request without its block, and the block as it came.  Raises InvalidRequest."""
+    try:
+        rest, encoded = large_field.split(data, BLOCK_FIELD)
+    except DecodeError:
+        raise not_a_message(log_pb2.ProduceBatchRequest) from None
+    return parse(log_pb2.ProduceBatchRequest, rest), encoded
+
+
+# --- Room for large records ----------------------------------------------------------------------
+
+
+class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
+    """The handlers of the service `Log`, where a Produce call with a large record waits for room before it is received.
+
+    gRPC receives the request of a unary call before its handler runs, so a hundred clients with records of 30 MiB would fill the memory of
+    a node.  On the wire, a stream with one request is the same call, and a stream is received only when its handler reads it.  That takes
+    longer, so small records go the usual way: clients tell the size in the metadata of the call.  A client that does not tell it may have
+    a large record only if the node takes large ones.
+    """
+
+    def __init__(
+        self, handlers: grpc.GenericRpcHandler, room: WriteRoom, limits: ServerLimits
+    ) -> None:
+        self._handlers = handlers
+        self._room = room
+        self._untold_size = (
+            limits.record_size_max if limits.record_size_max > UNTOLD_SIZE_MAX else 0
+        )
+
+    def service(self, handler_call_details: Any) -> grpc.RpcMethodHandler | None:
+        found = self._handlers.service(handler_call_details)
+        if handler_call_details.method != PRODUCE:
+            return found
+        metadata = handler_call_details.invocation_metadata
+        if SMALL[0] in metadata:
+            return found
+        size = told_size(metadata)
+        if size is None:
+            size = self._untold_size
+        if size <= SMALL_SIZE_MAX:
+            return found
+        return grpc.stream_stream_rpc_method_handler(
+            self._reading(found.unary_unary, size), None, found.response_serializer
+        )
+
+    def _reading(self, handler: Callable[[bytes, Any], Any], size: int) -> Callable[..., Any]:
+        async def read_and_handle(_requests: Iterable[bytes], context: Any) -> None:
+            room = StreamRoom(self._room, size, READ_TIME_MAX_S)
+            try:
+                data = await room.read(context)
+                if data is not grpc.aio.EOF:
+                    await context.write(await handler(data, context))
+            finally:
+                room.close()
+
+        return read_and_handle

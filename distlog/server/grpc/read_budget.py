@@ -1,0 +1,132 @@
+"""Limits the memory for consumers that read slowly: for each connection, and for all.
+
+gRPC keeps messages until the client reads them, and only the end of the connection frees them earlier.  So a tail waits for room before it
+reads records.  A connection that holds nothing always gets one read, so slow clients never delay the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from distlog.errors import Overloaded
+from distlog.server.common.limits import ServerLimits
+
+
+class Unread:
+    """The memory that all connections of a node hold."""
+
+    def __init__(self, limits: ServerLimits) -> None:
+        self._limits = limits
+        # Bytes that all tails have read or are about to read, and that no client has taken.
+        self.size = 0
+        # By the address of the client.  Connections without tails are left out.
+        self._connections: dict[str, _ConnectionMemory] = {}
+        # Connections with tails that wait for room.
+        self._waiting: dict[_ConnectionMemory, None] = {}
+
+    @contextmanager
+    def reader(self, connection: str) -> Iterator[Reader]:
+        """Yield the reader for one tail of a connection, and release its room at the end."""
+        found = self._connections.setdefault(connection, _ConnectionMemory())
+        found.reader_count += 1
+        reader = Reader(self, found)
+        try:
+            yield reader
+        finally:
+            reader.release()
+            found.reader_count -= 1
+            if not found.reader_count:
+                del self._connections[connection]
+
+    def fits(self, connection: _ConnectionMemory, size: int) -> bool:
+        """Tell whether a connection may hold `size` bytes more."""
+        if connection.size == 0:
+            return True
+        limits = self._limits
+        return (
+            connection.size + size <= limits.connection_unread_size_max
+            and self.size + size <= limits.unread_size_max
+        )
+
+    def change(self, connection: _ConnectionMemory, size: int) -> None:
+        """Count `size` bytes more, or fewer if it is negative, and wake the tails that may have room now."""
+        connection.size += size
+        self.size += size
+        if size < 0 and self._waiting:
+            for each in list(self._waiting):
+                each.has_changed.set()
+
+    async def room_for(self, connection: _ConnectionMemory, size: int) -> None:
+        """Return when `size` bytes fit.  Raises Overloaded if that takes too long, since the client does not read."""
+        limits = self._limits
+        ticket = object()
+        connection.waiting[ticket] = size
+        self._waiting[connection] = None
+        try:
+            async with asyncio.timeout(limits.unread_timeout_s):
+                while not self._is_turn_of(connection, ticket):
+                    connection.has_changed.clear()
+                    await connection.has_changed.wait()
+        except TimeoutError:
+            queue = "bytes that the consumers of this connection have not read"
+            raise Overloaded(queue=queue, limit=limits.connection_unread_size_max) from None
+        finally:
+            del connection.waiting[ticket]
+            if not connection.waiting:
+                del self._waiting[connection]
+            # The next ones may have room as well, once this one has taken its own.
+            connection.has_changed.set()
+
+    def _is_turn_of(self, connection: _ConnectionMemory, ticket: object) -> bool:
+        """Tell whether there is room for this ticket, and none for an earlier one."""
+        if not self.fits(connection, connection.waiting[ticket]):
+            return False
+        fitting = (each for each, size in connection.waiting.items() if self.fits(connection, size))
+        return next(fitting) is ticket
+
+
+class _ConnectionMemory:
+    """The memory that one connection holds."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self.reader_count = 0
+        # The bytes that each waiting tail needs, in the order in which they came.
+        self.waiting: dict[object, int] = {}
+        self.has_changed = asyncio.Event()
+
+
+class Reader:
+    """The memory that one tail holds."""
+
+    def __init__(self, unread: Unread, connection: _ConnectionMemory) -> None:
+        self._unread = unread
+        self._connection = connection
+        self._size = 0
+
+    async def room_for(self, size: int) -> None:
+        """Return when `size` bytes may be read, and hold them from then on.  Raises Overloaded."""
+        assert not self._size, "what was read before is taken"
+        # Waiting tails go first.  Otherwise a tail whose client reads would take its room again each time before they wake.
+        if self._connection.waiting or not self._unread.fits(self._connection, size):
+            await self._unread.room_for(self._connection, size)
+        self._hold(size)
+
+    def has_read(self, size: int) -> bool:
+        """Hold the real size of the read.  Return False and hold nothing if there is no room for it."""
+        self.release()
+        if not self._unread.fits(self._connection, size):
+            return False
+        self._hold(size)
+        return True
+
+    def release(self) -> None:
+        """Release everything: the client has taken it."""
+        if self._size:
+            self._hold(-self._size)
+
+    def _hold(self, size: int) -> None:
+        self._size += size
+        self._unread.change(self._connection, size)

@@ -1,0 +1,39 @@
+"""The service `grpc.reflection.v1alpha.ServerReflection`, which lists the services and messages for tools like grpcurl.
+
+gRPC's own servicer makes the answers.  This class runs it like any other call: it ends when the node stops, and a malformed request
+leaves no traceback in the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Any
+
+import grpc.aio
+from google.protobuf.descriptor import ServiceDescriptor
+from grpc_reflection.v1alpha import reflection, reflection_pb2
+
+from distlog.server.grpc.calls import OpenStreams
+from distlog.server.grpc.requests import parse
+
+
+class Reflection:
+    """One method for each rpc."""
+
+    def __init__(self, services: Sequence[ServiceDescriptor], streams: OpenStreams) -> None:
+        self._servicer: Any = reflection.aio.ReflectionServicer(
+            [service.full_name for service in services]
+        )
+        self._streams = streams
+
+    async def server_reflection_info(self, _access: None, context: Any) -> None:
+        """Answer each request, whoever calls."""
+        async with self._streams.open():
+            async for answer in self._servicer.ServerReflectionInfo(requests(context), context):
+                await context.write(answer)
+
+
+async def requests(context: Any) -> AsyncIterator[Any]:
+    """Yield the requests of the client.  Raises InvalidRequest for a malformed one."""
+    while (data := await context.read()) is not grpc.aio.EOF:
+        yield parse(reflection_pb2.ServerReflectionRequest, data)

@@ -1,0 +1,103 @@
+"""Reads a request: its message, its topic, and the log of the partition.
+
+A request names topic and partition separately.  Inside a node, one log name stands for both; clients never send or see it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from google.protobuf.message import DecodeError, Message
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    PartitionCountChanged,
+    PartitionNotFound,
+    TopicNotFound,
+)
+from distlog.records.partitions import SEPARATOR, log_name, split_log_name
+from distlog.server.common.gate import DEFAULT_TOPIC
+from distlog.state.groups.limits import SESSIONS
+
+TOPIC_NAME_LENGTH_MAX = 249
+
+
+class NamesPartition(Protocol):
+    """A request about one partition."""
+
+    @property
+    def topic(self) -> str: ...
+    @property
+    def partition(self) -> int: ...
+
+
+def parse(message_class: type[Message], data: bytes) -> Any:
+    """Return the message that `data` encodes.  Raises InvalidRequest if it encodes none."""
+    try:
+        return message_class.FromString(data)
+    except DecodeError:
+        raise not_a_message(message_class) from None
+
+
+def not_a_message(message_class: type[Message]) -> InvalidRequest:
+    """Return the error for bytes that encode no message of this class."""
+    name = message_class.DESCRIPTOR.full_name
+    problem = f"is not a {name}: generate the client from log.proto"
+    return InvalidRequest(field="request", problem=problem)
+
+
+def check_topic(name: str) -> None:
+    """Raise InvalidRequest for a name that is too long for an error message, or that would name the log of a partition."""
+    if len(name) > TOPIC_NAME_LENGTH_MAX:
+        problem = (
+            f"the name has {len(name)} characters, at most {TOPIC_NAME_LENGTH_MAX} are possible"
+        )
+        raise InvalidRequest(field="topic", problem=problem)
+    if SEPARATOR in name:
+        raise InvalidRequest(field="topic", problem=f"no name has a {SEPARATOR!r} in it: {name!r}")
+
+
+def check_count(field: str, named: Sequence[Any]) -> None:
+    """Raise InvalidRequest for more partitions than can exist: a request may repeat them, and each takes time."""
+    if len(named) > SESSIONS.named_count_max:
+        raise InvalidRequest(
+            field, f"has {len(named)} elements, and at most {SESSIONS.named_count_max} exist"
+        )
+
+
+def log_of(request: NamesPartition) -> str:
+    """Return the name of the log that a request is about.  Raises InvalidRequest."""
+    topic, partition = request.topic, request.partition
+    if topic:
+        check_topic(topic)
+    return log_name(topic, partition) if partition else topic or DEFAULT_TOPIC
+
+
+def check_partition_count(
+    log: ReplicatedLog, request: log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest
+) -> None:
+    """Raise PartitionCountChanged if the client chose the partition by another number of partitions; TopicNotFound."""
+    if request.partition_count:
+        partition_count = log.partition_count(request.topic)
+        if partition_count != request.partition_count:
+            raise PartitionCountChanged(request.topic or DEFAULT_TOPIC, partition_count)
+
+
+def several_partitions(log: ReplicatedLog, topic: str) -> int:
+    """Return the number of partitions as answers have it: 0 for one partition, and for a topic that does not exist."""
+    try:
+        partition_count = log.partition_count(topic)
+    except TopicNotFound:
+        return 0
+    return partition_count if partition_count > 1 else 0
+
+
+def as_named(error: DistlogError) -> DistlogError:
+    """Return an error with the topic and the partition that the client named."""
+    if type(error) is TopicNotFound and SEPARATOR in error.topic:
+        return PartitionNotFound(*split_log_name(error.topic))
+    return error

@@ -1,0 +1,103 @@
+"""All gRPC services of a node, without an address.
+
+A gRPC server passes calls to them, or the program that embeds the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+import grpc
+from grpc_health.v1 import health_pb2
+from grpc_reflection.v1alpha import reflection_pb2
+
+from distlog import __version__
+from distlog.api.log.v1 import log_pb2
+from distlog.base.runtime import Worker
+from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.discovery.view import NOTHING_SEEN, DiscoveredNode, DiscoverySnapshot
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.security.authorizer import Authorizer
+from distlog.server.common.access import PolicyCalls
+from distlog.server.common.deadlines import catch_up
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.common.limits import ServerLimits
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.grpc.about import NOTHING_KNOWN, About
+from distlog.server.grpc.calls import Calls, CallStats, OpenStreams
+from distlog.server.grpc.cluster_service import ClusterService
+from distlog.server.grpc.group_service import GroupService
+from distlog.server.grpc.health import Health
+from distlog.server.grpc.log_service import LogService
+from distlog.server.grpc.reflection import Reflection
+
+LOG = log_pb2.DESCRIPTOR.services_by_name["Log"]
+CLUSTER = log_pb2.DESCRIPTOR.services_by_name["Cluster"]
+GROUPS = log_pb2.DESCRIPTOR.services_by_name["Groups"]
+HEALTH = health_pb2.DESCRIPTOR.services_by_name["Health"]
+REFLECTION = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]
+
+
+class Services:
+    """The services of one node, and what they share."""
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        *,
+        random_bytes: Callable[[int], bytes],
+        now: Callable[[], float],
+        gate: Gate | None = None,
+        limits: ServerLimits | None = None,
+        itself: Callable[[], DiscoveredNode | None] = lambda: None,
+        view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN,
+        about: Callable[[], About] = lambda: NOTHING_KNOWN,
+        tracer: Tracer = NO_TRACER,
+        worker: Worker | None = None,
+    ) -> None:
+        """Call this while the event loop runs.  The parameters are those of `Listener`."""
+        self.limits = limits or ServerLimits()
+        # Also for the writes of Kafka clients.
+        self.room = WriteRoom(self.limits.small_writes_size_max, self.limits.large_writes_size_max)
+        self._streams = OpenStreams(self.limits.tail_count_max)
+        gate = gate or Gate(Authorizer.open_to_all(), NoAudit(), random_bytes)
+        self.calls = Calls(
+            random_bytes, now, gate, lambda: catch_up(log, self.limits.read_timeout_s), tracer
+        )
+        self._health = Health(log, self._streams)
+        self._log_service = LogService(
+            log, self.limits, self._streams, self.room, self.calls.refused, tracer, worker
+        )
+        policy = PolicyCalls(log, self.limits, gate.authorizer)
+        cluster = ClusterService(log, self.limits, __version__, policy, itself, view, about)
+        # gRPC looks for a handler in this order, so the most frequent calls come first.
+        self.handlers: Sequence[grpc.GenericRpcHandler] = (
+            self.calls.handlers(LOG, self._log_service),
+            self.calls.handlers(CLUSTER, cluster),
+            self.calls.handlers(GROUPS, GroupService(log, self.limits)),
+            self.calls.handlers(HEALTH, self._health, while_stopping=True),
+            self.calls.handlers(
+                REFLECTION, Reflection((LOG, CLUSTER, GROUPS, HEALTH, REFLECTION), self._streams)
+            ),
+        )
+
+    async def stop(self, timeout_s: float) -> None:
+        """Refuse new calls, end every stream, and return when the other calls have ended, or after `timeout_s`."""
+        self._health.stop()
+        self._streams.end_all()
+        await self.calls.drain(timeout_s)
+
+    @property
+    def tail_count(self) -> int:
+        """How many tails are open."""
+        return self._streams.tail_count
+
+    @property
+    def unread_size(self) -> int:
+        """Bytes that were read for consumers that have not taken them."""
+        return self._log_service.unread_size
+
+    @property
+    def answered(self) -> Mapping[str, CallStats]:
+        """Answered requests of ProduceStream and ProduceBatch, by the method of the stream."""
+        return self._streams.answered

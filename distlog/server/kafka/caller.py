@@ -1,0 +1,106 @@
+"""The client at the other end of a connection, and its permissions.
+
+The gate checks Kafka requests like gRPC calls, for the same subjects: the user who has logged in, or else the name in the client's
+certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from distlog.errors import DistlogError, NotAuthenticated
+from distlog.security.certificates import names_in
+from distlog.security.operations import Operation
+from distlog.security.subject import ADDRESSES, ALTERNATIVE_NAMES, COMMON_NAME, subject_of
+from distlog.security.users import StoredUser
+from distlog.server.common.gate import LOGGED_OUT, Access, Gate
+from distlog.server.kafka.apis import Api
+
+if TYPE_CHECKING:
+    from distlog.server.kafka.login import Login
+
+KINDS = {
+    "URI": (ALTERNATIVE_NAMES,),
+    "DNS": (ALTERNATIVE_NAMES,),
+    "EMAIL": (ALTERNATIVE_NAMES,),
+    "IP": (ALTERNATIVE_NAMES, ADDRESSES),
+    "CN": (COMMON_NAME,),
+}
+
+
+class Caller:
+    """The client of one connection."""
+
+    def __init__(self, gate: Gate, transport: asyncio.BaseTransport) -> None:
+        self._gate = gate
+        peer = transport.get_extra_info("peername")
+        self.address = f"{peer[0]}:{peer[1]}" if peer else "an unknown address"
+        encrypted = transport.get_extra_info("ssl_object")
+        self.is_encrypted = encrypted is not None
+        # The login that is under way, and the user after it.
+        self.login: Login | None = None
+        self.user: StoredUser | None = None
+        certificate = None if encrypted is None else encrypted.getpeercert(True)
+        self._names = names_as_grpc_has_them(names_in(certificate))
+        # Why the last `catch_up` failed; None: it succeeded.
+        self._unconfirmed: DistlogError | None = None
+
+    @property
+    def is_node_behind(self) -> bool:
+        """Tell whether the node cannot check permissions yet, because it has never caught up."""
+        return self._gate.authorizer.is_behind
+
+    async def catch_up(self, catching_up: Awaitable[None]) -> None:
+        """Wait until the node has the present rules and users.  Raises NoLeader, and NotAuthenticated if they end the client's login."""
+        await catching_up
+        if self.is_logged_out:
+            raise NotAuthenticated(LOGGED_OUT)
+
+    async def begin_administration(self, catching_up: Awaitable[None]) -> None:
+        """As `catch_up`, before an administrative request.  Its checks raise the error, so that the response has it for each element."""
+        self._unconfirmed = None
+        try:
+            await self.catch_up(catching_up)
+        except DistlogError as error:
+            self._unconfirmed = error
+
+    def enter(self, api: Api, operation: Operation | None = None) -> Access | None:
+        """Return what checks a request; None: it needs no check.  operation: None: that of the API."""
+        access = self._gate.enter(api.method, operation or api.operation, self, is_stream=False)
+        if access is not None and api.operation.is_administrative:
+            access.unconfirmed = self._unconfirmed
+        return access
+
+    def logged_in(self, user: StoredUser) -> None:
+        """Treat the client as `user` from now on, whatever its certificate says."""
+        self.login, self.user = None, user
+        self._names = {COMMON_NAME: [user.name.encode()]}
+
+    @property
+    def is_logged_out(self) -> bool:
+        """Tell whether its user was deleted or got another password since the login."""
+        logins = self._gate.logins
+        return self.user is not None and logins is not None and not logins.is_current(self.user)
+
+    @property
+    def subject(self) -> str:
+        """The name for the policy; "": the client is anonymous."""
+        return subject_of(self._names)
+
+    def auth_context(self) -> Mapping[str, Sequence[bytes]]:
+        return self._names
+
+    def peer(self) -> str:
+        return self.address
+
+
+def names_as_grpc_has_them(names: Sequence[str]) -> dict[str, list[bytes]]:
+    """Convert the names in a certificate, from `names_in`, to the form that gRPC has and `subject_of` expects."""
+    found: dict[str, list[bytes]] = {}
+    for name in names:
+        kind, _, value = name.partition(":")
+        for key in KINDS.get(kind, ()):
+            found.setdefault(key, []).append(value.encode())
+    return found

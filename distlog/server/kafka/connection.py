@@ -1,0 +1,649 @@
+"""The connection of one client: it reads requests, and answers them in the same order.
+
+    socket -> shared buffer, or an own one for a request that is not complete -> header -> service -> answers, in order -> socket
+
+Produce and OffsetCommit requests are pipelined: they begin as they arrive, and wait for the majority together.  Every other request begins
+after the answers of all earlier ones, and the next request begins after its answer.  So the result is the same as if the client had waited
+for each answer, and a long Fetch delays only the requests behind it.
+
+While a connection waits for anything, the node does not read it, and TCP makes the client wait.
+
+A producer with acks=0 closes its connection right behind its last request.  So the end of a connection ends only the reading: the complete
+requests that the node has received still run, in their order.  Only `abort` drops them, for a client that has broken the protocol or lost
+its login, and when a time limit has passed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+import numpy as np
+
+from distlog.base.histogram import DURATIONS_S, Histogram
+from distlog.base.tracing.spans import Span
+from distlog.security.network import take_received
+from distlog.server.common.write_budget import SMALL_SIZE_MAX
+from distlog.server.kafka import traced
+from distlog.server.kafka.apis import (
+    API_VERSIONS,
+    APIS,
+    FETCH,
+    JOIN_GROUP,
+    OF_LOGIN,
+    OFFSET_COMMIT,
+    PRODUCE,
+    SYNC_GROUP,
+)
+from distlog.server.kafka.caller import Caller
+from distlog.server.kafka.encoding import (
+    HEADER,
+    INT32,
+    Classic,
+    Encoding,
+    Flexible,
+    MalformedRequest,
+    skip_tagged_fields,
+)
+from distlog.server.kafka.pacing import READ_AT_ONCE_SIZE_MAX
+from distlog.server.kafka.reading import read_body
+
+if TYPE_CHECKING:
+    from distlog.server.kafka.listen import KafkaListener
+
+SIZE = INT32.size
+# Up to this size, one write of the joined parts is cheaper than a write for each.
+JOINED_SIZE_MAX = 1 << 16
+# The room that small requests wait for: the size of one read.
+TURN_SIZE = SMALL_SIZE_MAX
+# The buffer for the rest of a request has at least this size, so that one read gets more than the size field.
+REST_SIZE_MIN = 1 << 10
+# The first bytes of other protocols, and the errors for their clients.
+TLS, SPEAKS_TLS = (
+    b"\x16\x03",
+    (
+        "the client speaks TLS and this port does not: set security.protocol=PLAINTEXT there, or start the node with --tls-cert"
+    ),
+)
+HTTP = (b"GET ", b"POST", b"PUT ", b"HEAD", b"OPTI", b"PRI ")
+ENDS_EARLY = "a request ends within its header"
+SPEAKS_HTTP = "the client speaks HTTP, and this port is for Kafka clients"
+# Requests that begin before the earlier ones are answered.
+PIPELINED = (PRODUCE, OFFSET_COMMIT)
+# Requests that may wait for other clients for minutes.
+LONG = (JOIN_GROUP, SYNC_GROUP)
+# Requests that wait, and are useless without their answer.  They are dropped when their client has gone.
+WAITING = (FETCH, *LONG)
+
+
+class Request:
+    """A request, until its answer is sent."""
+
+    __slots__ = (
+        "_flush",
+        "api",
+        "began_at_s",
+        "body",
+        "body_position",
+        "caller",
+        "closes_connection",
+        "correlation_id",
+        "encoding",
+        "error",
+        "expire",
+        "expires_at_s",
+        "is_known",
+        "parts",
+        "size",
+        "span",
+        "version",
+    )
+
+    def __init__(
+        self, frame: memoryview, caller: Caller, began_at_s: float, flush: Callable[[], None]
+    ) -> None:
+        """Read the header.  Raises MalformedRequest.
+
+        flush(): sends all answers that are next in order.
+        """
+        try:
+            key, version, self.correlation_id, id_size = HEADER.unpack_from(frame)
+        except struct.error:
+            raise MalformedRequest(ENDS_EARLY) from None
+        position = HEADER.size + max(id_size, 0)
+        if position > len(frame) or id_size < -1:
+            raise MalformedRequest(ENDS_EARLY)
+        api = APIS.get(key)
+        if api is None:
+            raise MalformedRequest(f"API {key} is not supported, and was not announced")
+        is_flexible = version >= api.flexible_from
+        # This node supports the version.
+        self.is_known = api.first <= version <= api.last
+        if not self.is_known:
+            # A client may ask for the supported versions in any version.
+            if key != API_VERSIONS:
+                problem = f"version {version} of {api.name} is not supported, and was not announced"
+                raise MalformedRequest(problem)
+        elif is_flexible:
+            try:
+                # Usually there are no tagged fields.
+                has_none = not frame[position]
+                position = position + 1 if has_none else skip_tagged_fields(frame, position)
+            except IndexError:
+                raise MalformedRequest(ENDS_EARLY) from None
+        self.api, self.version = api, version
+        self.encoding: Encoding = Flexible if is_flexible else Classic
+        self.body_position = position
+        # From `reading.py`; its type depends on the API.
+        self.body: Any = None
+        self.caller = caller
+        self.size = len(frame)
+        self.began_at_s = began_at_s
+        self._flush = flush
+        # The answer, with its size in front; None: there is none yet; empty: the client wants none.
+        self.parts: Sequence[bytes | memoryview] | None = None
+        # The connection closes after the answer.
+        self.closes_connection = False
+        # None: the request is not traced.
+        self.span: Span | None = None
+        # The first error in the answer, for metrics.
+        self.error = 0
+        # If there is no answer at this time, `expire` is called.
+        self.expires_at_s = float("inf")
+        self.expire: Callable[[], None] = _never
+
+    def note(self, error: int) -> int:
+        """Remember the first error of the answer; return `error`."""
+        if error and not self.error:
+            self.error = error
+        return error
+
+    def answer(self, parts: Sequence[bytes | memoryview]) -> None:
+        """Send the answer after all earlier ones.  parts: without the size; empty: the client wants no answer."""
+        self.parts = (INT32.pack(sum(map(len, parts))), *parts) if parts else parts
+        # `expire` refers to the request: without this cycle, both are freed at once.
+        self.expires_at_s, self.expire = float("inf"), _never
+        self._flush()
+
+
+def _never() -> None:
+    raise AssertionError("a request without a deadline does not expire")
+
+
+class ApiStats:
+    """Answered requests of one API: how many by their first error, and how long they took."""
+
+    def __init__(self) -> None:
+        # By the number of the error; 0: there was none.
+        self.errors: Counter[int] = Counter()
+        self.durations = Histogram(DURATIONS_S)
+
+
+class KafkaConnection(asyncio.BufferedProtocol):
+    """The connection of one client."""
+
+    def __init__(self, listener: KafkaListener) -> None:
+        """listener: shared by all connections of a node."""
+        self._listener = listener
+        self._limits = listener.limits
+        self._room = listener.room
+        self._loop = asyncio.get_running_loop()
+        # None after the connection is lost: requests may still run, but nobody gets their answers.
+        self._transport: asyncio.Transport | None = None
+        # The `ssl_object` of the transport; None: there is no TLS.
+        self._tls: Any = None
+        self._caller: Caller | None = None
+        # Bytes that have arrived and wait: `_rest[:_filled]`; None: there are none.
+        self._rest: memoryview | None = None
+        self._filled = 0
+        # The room that `_rest` holds if it is large, and whether it still waits for that.
+        self._rest_room = 0
+        self._awaits_room = False
+        # This connection may begin small requests although others wait for room.
+        self._has_turn = False
+        # Unanswered requests in their order, and their size in bytes.
+        self._requests: deque[Request] = deque()
+        self._in_flight_size = 0
+        # The Produce requests among them.  While there are any, the connection counts as a holder of room.
+        self._produce_count = 0
+        # The next request begins after the answer to the last one.
+        self._awaits_answers = False
+        # The next request begins after its end.
+        self._task: asyncio.Task[None] | None = None
+        # The request ends if its client disconnects, so the node reads the connection until the next bytes come.
+        self._is_watched = False
+        # Guards `_take_all` against calls from within.
+        self._is_taking = False
+        self._is_reading = True
+        # Since when the client does not read its answers, and their size; None: it has read all of them.
+        self._unread_since_s: float | None = None
+        self._unread_size = 0
+        # The node reads no more, and closes the connection after it has answered the complete requests in `_rest`, or at this time.
+        self._is_ending = False
+        self._ends_at_s = float("inf")
+        # No more requests begin.
+        self._is_closed = False
+        # When the last request began, and since when the next one arrives.
+        self._active_at_s = self._loop.time()
+        self._arriving_since_s: float | None = self._active_at_s
+
+    # --- What the event loop calls ---------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        # With 0, `resume_writing` is called when everything is sent, and not as soon as there is room for more.
+        self._transport.set_write_buffer_limits(JOINED_SIZE_MAX, 0)
+        self._tls = transport.get_extra_info("ssl_object")
+        self._caller = self._listener.caller_of(transport)
+        if not self._listener.opened(self):
+            limit = self._limits.connection_count_max
+            self._refuse("too_many", f"{limit} connections are open, which is the limit")
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._transport = None
+        self._has_read()
+        if self._is_closed:
+            self._release()
+            return
+        if self._task is not None and self._requests and self._requests[0].api.key in WAITING:
+            self._task.cancel()
+            self._requests.clear()
+            self._in_flight_size, self._awaits_answers = 0, False
+        self.end()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        if self._rest is None or self._is_ending:
+            return self._listener.scratch
+        return self._rest[self._filled :]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._is_closed or self._is_ending:
+            return
+        if self._rest is None:
+            self._take_all(self._listener.scratch, nbytes)
+        else:
+            self._filled += nbytes
+            self._take_all(self._rest, self._filled)
+
+    def eof_received(self) -> bool:
+        # A client that closes its sending side may still wait for answers.  The TLS of the event loop does not support that.
+        self.end()
+        return self._tls is None and not self._is_watched
+
+    def pause_writing(self) -> None:
+        self._unread_since_s = self._loop.time()
+
+    def resume_writing(self) -> None:
+        self._has_read()
+        self._go_on()
+
+    # --- Requests --------------------------------------------------------------------------------
+
+    def _may_take(self) -> bool:
+        """Tell whether the next request may begin now."""
+        if (
+            self._awaits_answers
+            or self._task is not None
+            or self._unread_since_s is not None
+            or self._is_closed
+            or not self._has_room_for_small
+        ):
+            return False
+        size, limits = self._in_flight_size, self._limits
+        return not size or (
+            len(self._requests) < limits.in_flight_count_max
+            and size < limits.in_flight_size_max
+            and not self._room.is_beyond_share(size)
+        )
+
+    @property
+    def _has_room_for_small(self) -> bool:
+        # A large request that has its own room goes on.
+        return not self._room.small.is_full or self._has_turn or self._rest_room > 0
+
+    def _take_all(self, data: memoryview, end: int) -> None:
+        """Begin the complete requests in `data[:end]` that may begin now, and keep the rest."""
+        position, needed = 0, SIZE
+        is_kept = data is not self._listener.scratch
+        self._is_taking = True
+        try:
+            while end - position >= SIZE and self._may_take():
+                size = INT32.unpack_from(data, position)[0]
+                if not HEADER.size <= size <= self._limits.request_size_max:
+                    raise self._no_request(bytes(data[position : position + SIZE]), size)
+                needed = SIZE + size
+                if end - position < needed:
+                    break
+                if not self._take(data[position + SIZE : position + needed], is_kept=is_kept):
+                    break
+                position, needed = position + needed, SIZE
+        except MalformedRequest as error:
+            self._refuse("malformed", str(error))
+        except Exception as error:
+            self._listener.failed(error)
+            self.abort()
+        finally:
+            self._is_taking = False
+        if position == end and self._rest is None and self._is_reading and self._may_take():
+            # Nothing is left, and reading goes on.
+            return
+        if self._is_closed:
+            return
+        if self._is_ending:
+            self._keep_last(data[position:end])
+        else:
+            self._keep(data, position, end, needed)
+
+    def _no_request(self, beginning: bytes, size: int) -> MalformedRequest:
+        """Return the error for an impossible size of a request."""
+        if beginning.startswith(TLS):
+            return MalformedRequest(SPEAKS_TLS)
+        if beginning in HTTP:
+            return MalformedRequest(SPEAKS_HTTP)
+        limit = self._limits.request_size_max
+        return MalformedRequest(f"a request of {size} bytes, and {limit} is the limit")
+
+    def _take(self, frame: memoryview, *, is_kept: bool) -> bool:
+        """Begin one request; return False if it has to wait for earlier answers.
+
+        is_kept: nothing overwrites the frame later.
+        """
+        assert self._caller is not None, "a connection that is not made sends nothing"
+        request = Request(frame, self._caller, self._loop.time(), self.flush)
+        api, size, requests = request.api, request.size, self._requests
+        if requests and api.key not in PIPELINED:
+            self._awaits_answers = True
+            return False
+        if api.key != PRODUCE and size > self._limits.plain_request_size_max:
+            limit = self._limits.plain_request_size_max
+            raise MalformedRequest(f"a {api.name} of {size} bytes, and {limit} is the limit")
+        login = self._caller.login
+        if login is not None and (login.is_refused or api.key not in OF_LOGIN):
+            raise MalformedRequest(f"a {api.name} without the login that was begun")
+        self._active_at_s, self._arriving_since_s = request.began_at_s, None
+        if api.key == PRODUCE:
+            self._room.hold(size, is_first=not self._produce_count)
+            self._produce_count += 1
+        elif self._transport is None and api.key in WAITING:
+            return True
+        elif size <= READ_AT_ONCE_SIZE_MAX:
+            request.body = read_body(request, frame, self._limits.element_count_max)
+        requests.append(request)
+        self._in_flight_size += size
+        if api.key == PRODUCE:
+            rest = self._listener.produce(request, frame, is_kept)
+        else:
+            if api.key != OFFSET_COMMIT:
+                self._awaits_answers = True
+                self._is_watched = api.key in LONG
+            is_read = size <= READ_AT_ONCE_SIZE_MAX
+            rest = self._begin(request) if is_read else self._read_in_turn(request, bytes(frame))
+        if rest is not None:
+            self._begin_task(rest)
+        return True
+
+    async def _read_in_turn(self, request: Request, frame: bytes) -> None:
+        read = partial(read_body, request, memoryview(frame), self._limits.element_count_max)
+        request.body = await self._listener.turns.run(read)
+        # A JoinGroup may wait for minutes.
+        del frame, read
+        if (rest := self._begin(request)) is not None:
+            await rest
+
+    def _begin(self, request: Request) -> Coroutine[Any, Any, None] | None:
+        """Begin a request whose body is read.  The returned coroutine must end before the next request begins."""
+        is_commit = request.api.key == OFFSET_COMMIT
+        return self._listener.commit(request) if is_commit else self._reply(request)
+
+    async def _reply(self, request: Request) -> None:
+        request.answer(await self._listener.reply(request))
+
+    def _begin_task(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Run `coroutine`, and begin no other request until it has ended."""
+        self._task = self._loop.create_task(coroutine)
+        self._task.add_done_callback(self._task_ended)
+
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        self._task, self._is_watched = None, False
+        self._active_at_s = self._loop.time()
+        if self._is_closed:
+            return
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, MalformedRequest):
+            self._refuse("malformed", str(error))
+        elif error is not None:
+            self._listener.failed(error)
+            self.abort()
+        else:
+            self._go_on()
+
+    # --- Bytes that wait --------------------------------------------------------------------------
+
+    def _keep(self, data: memoryview, position: int, end: int, needed: int) -> None:
+        """Keep `data[position:end]`, in a buffer for `needed` bytes if reading goes on."""
+        left, may_take = end - position, self._may_take()
+        if not left:
+            self._replace_rest(None, 0)
+        elif data is not self._rest or position or needed > len(data):
+            size = max(left, needed, REST_SIZE_MIN) if may_take else left
+            # The system provides memory when it is written, so the announced size alone costs nothing.
+            rest = np.empty(size, np.uint8).data
+            rest[:left] = data[position:end]
+            self._replace_rest(rest, left)
+        if left and may_take and self._arriving_since_s is None:
+            self._arriving_since_s = self._loop.time()
+        self._read_if((may_take and not self._awaits_room) or (self._is_watched and not left))
+        self._ask_turn()
+
+    def _keep_last(self, left: memoryview) -> None:
+        """Keep the bytes that are left of a connection that ends, unless they are only a part of a request."""
+        if not left or self._may_take():
+            self._replace_rest(None, 0)
+            self._go_on()
+        else:
+            self._rest, self._filled = left, len(left)
+            self._ask_turn()
+
+    def _replace_rest(self, rest: memoryview | None, filled: int) -> None:
+        room = self._room.large
+        held, self._rest_room = self._rest_room, 0
+        self._rest, self._filled = rest, filled
+        room.release(held)
+        size = 0 if rest is None else len(rest)
+        if size <= SMALL_SIZE_MAX:
+            return
+        if room.ask(size, self._has_room):
+            self._rest_room = size
+        else:
+            self._awaits_room = True
+
+    def _has_room(self) -> None:
+        """The node has room for the large request that was announced."""
+        assert self._rest is not None, "the connection waits for the rest of a request"
+        self._rest_room = len(self._rest)
+        self._awaits_room = False
+        self._arriving_since_s = self._loop.time()
+        # It may be complete already, if the connection had too many unanswered requests to begin it.
+        self._loop.call_soon(self._go_on)
+
+    def _ask_turn(self) -> None:
+        """Wait for room for small requests, if there is none."""
+        if not self._has_room_for_small and self._room.small.ask(TURN_SIZE, self._take_turn):
+            self._take_turn()
+
+    def _take_turn(self) -> None:
+        """The node has room for the next small requests."""
+        # Later, since answers of this connection could give room to the next one, and so on.
+        self._loop.call_soon(self._use_turn)
+
+    def _use_turn(self) -> None:
+        self._has_turn = True
+        self._go_on()
+        self._has_turn = False
+        self._room.small.release(TURN_SIZE)
+
+    def _read_if(self, wanted: bool) -> None:
+        if wanted != self._is_reading and self._transport is not None:
+            self._is_reading = wanted
+            if wanted:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
+
+    def _go_on(self) -> None:
+        """Begin the requests that wait, if they may begin now."""
+        if self._is_taking or self._is_closed:
+            return
+        if self._is_ending and self._rest is None:
+            if self.is_idle:
+                self._close()
+        elif self._may_take() and not self._awaits_room:
+            if self._rest is None:
+                self._read_if(True)
+            else:
+                self._take_all(self._rest, self._filled)
+        else:
+            self._ask_turn()
+
+    # --- Answers ---------------------------------------------------------------------------------
+
+    def flush(self) -> None:
+        """Send the answers that are next in order."""
+        requests, transport = self._requests, self._transport
+        if self._is_closed:
+            return
+        ready: list[bytes | memoryview] = []
+        size = 0
+        while requests and (parts := requests[0].parts) is not None:
+            request = requests.popleft()
+            ready += parts
+            size += request.size
+            if request.api.key == PRODUCE:
+                self._release_produce(request)
+            stats = self._listener.answered_by_api[request.api.name]
+            stats.errors[request.error] += 1
+            stats.durations.add(self._loop.time() - request.began_at_s)
+            if request.span is not None:
+                traced.end(request.span, request)
+            if request.closes_connection:
+                # Later, because `_take_all` may be running.
+                self._loop.call_soon(self.end)
+        if not size:
+            return
+        self._in_flight_size -= size
+        self._listener.received_size += size
+        if ready and transport is not None and not transport.is_closing():
+            self._send(transport, ready)
+        if not requests:
+            self._awaits_answers = False
+        if self._rest is not None or self._is_ending or not self._is_reading:
+            self._go_on()
+
+    def _release_produce(self, request: Request) -> None:
+        self._produce_count -= 1
+        self._room.release(request.size, is_last=not self._produce_count)
+
+    def _send(self, transport: asyncio.Transport, parts: list[bytes | memoryview]) -> None:
+        size = sum(map(len, parts))
+        if size <= JOINED_SIZE_MAX:
+            transport.write(b"".join(parts))
+        else:
+            transport.writelines(parts)
+        self._listener.sent_size += size
+        if self._unread_since_s is not None:
+            self._unread_size += size
+            self._listener.unread_size += size
+
+    def _has_read(self) -> None:
+        """The client has read all answers."""
+        self._listener.unread_size -= self._unread_size
+        self._unread_since_s, self._unread_size = None, 0
+
+    # --- The end ---------------------------------------------------------------------------------
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._requests and self._task is None
+
+    def end(self) -> None:
+        """Read no more, answer the complete requests that have arrived, and close."""
+        if not self._is_ending and not self._is_closed:
+            self._is_ending = True
+            self._ends_at_s = self._loop.time() + self._limits.request_timeout_s
+            self._read_if(False)
+            # The bytes are in memory already, and no more come, so they need no room.
+            self._room.large.withdraw(self._has_room)
+            self._awaits_room = False
+            left = b"" if self._rest is None else bytes(self._rest[: self._filled])
+            left += b"" if self._tls is None else take_received(self._tls)
+            self._replace_rest(None, 0)
+            if left:
+                self._rest, self._filled = memoryview(left), len(left)
+        self._go_on()
+
+    def abort(self) -> None:
+        """Close at once, and drop the requests that have not begun."""
+        self._is_closed = True
+        if self._transport is None:
+            self._loop.call_soon(self._release)
+        else:
+            self._transport.abort()
+
+    def _close(self) -> None:
+        """Close after the last answer."""
+        self._is_closed = True
+        if self._transport is None:
+            self._loop.call_soon(self._release)
+        else:
+            self._transport.close()
+
+    def _release(self) -> None:
+        """Give back all that a closed connection holds."""
+        if self._task is not None:
+            self._task.cancel()
+        self._room.small.withdraw(self._take_turn)
+        self._room.large.withdraw(self._has_room)
+        self._replace_rest(None, 0)
+        while self._requests:
+            request = self._requests.popleft()
+            if request.api.key == PRODUCE:
+                self._release_produce(request)
+        self._listener.closed(self)
+
+    def _refuse(self, why: str, problem: str) -> None:
+        self._listener.refused(self._caller, why, problem)
+        self.abort()
+
+    def look(self, now_s: float) -> None:
+        """Close the connection if its client is too slow, and end requests that have waited too long for a majority."""
+        if self._is_closed:
+            return
+        limits, since_s, caller = self._limits, self._arriving_since_s, self._caller
+        is_full = self._room.large.is_full and self._rest_room > 0
+        timeout_s = limits.request_timeout_if_full_s if is_full else limits.request_timeout_s
+        for request in tuple(self._requests):
+            if request.expires_at_s <= now_s:
+                request.expire()
+        if caller is not None and caller.is_logged_out:
+            self._refuse("logged_out", "its user is gone, or has another password")
+        elif caller is not None and caller.login and caller.login.expires_at_s <= now_s:
+            if caller.login.is_refused:
+                self._close()
+            else:
+                self._refuse("late", f"its login took more than {limits.login_timeout_s:g} s")
+        elif self._ends_at_s <= now_s:
+            problem = f"its last requests took more than {limits.request_timeout_s:g} s"
+            self._refuse("late", problem)
+        elif self._unread_since_s is not None and self._transport is not None:
+            if now_s - self._unread_since_s >= limits.unread_timeout_s:
+                self._listener.refused(caller, "unread", "the client does not read its answers")
+                self._transport.abort()
+        elif since_s is not None and self._is_reading and now_s - since_s >= timeout_s:
+            self._refuse("late", f"no complete request came within {timeout_s:g} s")
+        elif self.is_idle and now_s - self._active_at_s >= limits.idle_timeout_s:
+            # Clients expect this, and connect again later.
+            self.end()

@@ -1,0 +1,67 @@
+"""Checks the names and the permissions in a request, before the node looks for the topics.
+
+Names of topics have no colon, since the log of a partition has a name with one, and no client may use that.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import NamedTuple
+
+from distlog.errors import DistlogError, NotAuthorized
+from distlog.server.common.gate import Access
+from distlog.server.kafka.connection import Request
+from distlog.server.kafka.error_codes import Code, code_of, controller_code_of
+
+TOPIC_NAME = re.compile(r"(?!\.{1,2}\Z)[A-Za-z0-9._-]{1,249}")
+RULE = "a name is 1 to 249 of the characters A-Z a-z 0-9 . _ - and neither '.' nor '..'"
+# Returns the error code of a topic for an error of distlog.
+CodeOf = Callable[[DistlogError], Code]
+
+
+def is_topic_name(name: str) -> bool:
+    """Tell whether a topic can have this name."""
+    return TOPIC_NAME.fullmatch(name) is not None
+
+
+class KafkaRefusal(NamedTuple):
+    """A Kafka error code and its text."""
+
+    code: int
+    problem: str
+
+
+def refusal_of(
+    topic: str, access: Access | None, code_of_error: CodeOf = code_of
+) -> KafkaRefusal | None:
+    """Return the refusal for a topic; None: its name is valid, and the policy allows the request."""
+    if not is_topic_name(topic):
+        return KafkaRefusal(Code.INVALID_TOPIC, RULE)
+    if access is not None:
+        try:
+            access.check(topic)
+        except DistlogError as error:
+            return KafkaRefusal(code_of_error(error), str(error))
+    return None
+
+
+def check_group(request: Request, group: str) -> Access | None:
+    """Check a request about a consumer group, and return its access.  Raises NotAuthorized, and NoLeader while the policy is unknown."""
+    access = request.caller.enter(request.api)
+    if access is not None:
+        access.check_group(group)
+    return access
+
+
+def cluster_refusal_of(access: Access | None) -> KafkaRefusal | None:
+    """Return the refusal of a request about the whole cluster; None: the policy allows it."""
+    if access is not None:
+        try:
+            access.check_cluster()
+        except NotAuthorized as error:
+            return KafkaRefusal(Code.CLUSTER_AUTHORIZATION_FAILED, str(error))
+        except DistlogError as error:
+            is_change = access.operation.is_administrative
+            return KafkaRefusal((controller_code_of if is_change else code_of)(error), str(error))
+    return None

@@ -1,0 +1,17 @@
+"""Consumer groups: which member reads which partitions of a topic, and up to which offset.
+
+    stored.py              replicated: the finished rebalances and the committed offsets of all groups
+    classic.py             a group whose members speak Kafka's protocol: one member assigns the partitions
+    cooperative.py         a group of distlog's own clients: the leader of the cluster assigns them
+    assignment.py          that assignment: balanced, and it moves as little as possible
+    consumer_protocol.py   the bytes in which both kinds of members say what they subscribe to and what they are assigned
+
+There is no clock, socket, disk or event loop here.  Each method is told the time, and answers through a callback that came with the
+request.  `cluster/replica/group_coordinator.py` runs the groups on the leader, and `cluster/replica/group_lifetime.py` expires them.
+
+Invariants:
+
+- A member gets an assignment only after a majority has stored it.  So within one generation each partition has one owner, and a new leader
+  continues where the old one stopped: it only starts the session timers again.
+- Applying a commit checks its generation again.  A member that was replaced cannot overwrite the offsets of its successor.
+"""

@@ -1,0 +1,558 @@
+"""A group of distlog clients.  The leader of the cluster assigns the partitions, and members continue to read while some of them move.
+
+A member sends *attend* requests with its partitions, and gets an answer when it should change them.  A partition moves in three steps, and
+a
+majority stores each step before the next one begins:
+
+    the owner is told to release it  ->  the owner finishes its record, commits, and attends without the partition
+                                     ->  the next generation assigns it to the other member, which is told
+
+So a partition never has two owners, and a slow member delays only the partitions that it should release.  If it does not release them in
+time, or does not attend within its session, the partitions move anyway, and their new owner reads the unfinished record again.
+
+A member that has read its partitions to their ends asks whether it may end.  The group answers the waiting requests of the others, so the
+living attend again at once.  The member is *finished* when all other owners have done so, or have lost their sessions and partitions.
+
+Every answer goes through the callback that came with its request.  After each call, the caller reads `deadline_s`, and calls `tick` then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from distlog.errors import (
+    DistlogError,
+    GroupGenerationOld,
+    GroupMemberUnknown,
+    InvalidRequest,
+    PartitionNotAssigned,
+    TopicNotFound,
+)
+from distlog.state.groups.assignment import assign
+from distlog.state.groups.consumer_protocol import (
+    PROTOCOL_TYPE,
+    Partition,
+    decode_assignment,
+    decode_subscription,
+    encode_assignment,
+    encode_subscription,
+)
+from distlog.state.groups.limits import SESSIONS, STORED, SessionLimits, StoredLimits
+from distlog.state.groups.stored import StoredGroup, StoredMember
+
+# The answer to a request that was overtaken by a later one.
+OUTDATED = InvalidRequest("number", "this member has sent a later request")
+# The protocol name of such a group, where Kafka clients name their way to assign partitions.
+PROTOCOL = "distlog"
+# How long a member at its end waits for a partition that a living owner has yet to release.  After that the owner keeps it.
+END_WAIT_S = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class AttendRequest:
+    """A member reports its partitions, and waits for changes."""
+
+    # A random id that the member has chosen.
+    member_id: str
+    # The number of this request.  Later requests of the member have greater ones.
+    number: int
+    # The last generation that the member knows; 0 for a new member.
+    generation: int
+    client_id: str
+    client_host: str
+    session_s: float
+    # How long the member may take to release a partition.
+    release_s: float
+    topics: tuple[str, ...]
+    # The partitions that it reads, or has an unfinished record of.
+    held: frozenset[Partition]
+    # Whether it has read its partitions as far as it wants, and asks whether it may end.
+    is_at_end: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class AttendAnswer:
+    """The answer: all partitions that the member should read from now on."""
+
+    # 0 if the cluster has not stored the member yet; then it must ask again.
+    generation: int
+    partitions: frozenset[Partition]
+    # Whether the member may end.
+    is_finished: bool = False
+
+
+Reply = Callable[[AttendAnswer | DistlogError], None]
+# The topics and the owned partitions, by member id.
+Members = dict[str, tuple[tuple[str, ...], frozenset[Partition]]]
+
+
+@dataclass(slots=True, eq=False)
+class CooperativeMember:
+    """The state of a member on the leader of the cluster."""
+
+    member_id: str
+    client_id: str
+    client_host: str
+    session_s: float
+    release_s: float
+    topics: tuple[str, ...]
+    # The partitions that are stored as its own, and those that it may be reading.
+    owned: frozenset[Partition] = frozenset()
+    held: frozenset[Partition] = frozenset()
+    # The last answer, and the number of the last request.
+    told: AttendAnswer | None = None
+    number: int = 0
+    # The callback of a waiting request, and the time of the latest answer.
+    reply: Reply | None = None
+    parked_until_s: float = float("inf")
+    # When the session ends.
+    expires_s: float = 0.0
+    # Whether it may end.  It then gets no further partitions.
+    is_finished: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class EndRequest:
+    """The open question of a member whether it may end."""
+
+    # The members that have not attended since.
+    silent: set[str]
+    # Until then, the member also waits for partitions that move to it.
+    waits_until_s: float
+
+
+@dataclass(slots=True, eq=False)
+class CooperativeGroup:
+    """A cooperative consumer group, on the leader of the cluster."""
+
+    name: str
+    # Returns the number of partitions of a topic; 0 if it does not exist.
+    partition_count: Callable[[str], int]
+    # Returns the id of a topic.  A topic that was deleted and created again has a new id.
+    topic_id: Callable[[str], int] = lambda _topic: 0
+    limits: StoredLimits = STORED
+    sessions: SessionLimits = SESSIONS
+    generation: int = 0
+    members: dict[str, CooperativeMember] = field(default_factory=dict)
+    to_store: StoredGroup | None = None
+    # When to call `tick`, or a little earlier, because checking all members in each call would take long.
+    deadline_s: float = float("inf")
+    # The new owner of each partition, and the time limit for its present owner to release it.
+    _wanted: dict[Partition, str] = field(default_factory=dict)
+    _release_ends_s: dict[Partition, float] = field(default_factory=dict)
+    # The id and the number of partitions of each subscribed topic, as last seen.
+    _topics: dict[str, tuple[int, int]] = field(default_factory=dict)
+    # Whether members or topics have changed since the last computation of `_wanted`.
+    _is_changed: bool = False
+    # By member id.
+    _ending: dict[str, EndRequest] = field(default_factory=dict)
+    # The stored members, and those that are being stored, with their topics and partitions.
+    _last: Members = field(default_factory=dict)
+    _storing: Members | None = None
+
+    def restore(self, stored: StoredGroup, now_s: float) -> None:
+        """Continue after a change of the cluster's leader, with new sessions."""
+        self.generation = stored.generation
+        for each in stored.members:
+            owned = frozenset(decode_assignment(each.assignment))
+            self.members[each.member_id] = CooperativeMember(
+                each.member_id,
+                each.client_id,
+                each.client_host,
+                each.session_ms / 1000,
+                each.rebalance_ms / 1000,
+                decode_subscription(each.subscription),
+                owned,
+                owned,
+                expires_s=now_s + each.session_ms / 1000,
+            )
+        self._last = {
+            member.member_id: (member.topics, member.owned) for member in self.members.values()
+        }
+        self._is_changed = bool(self.members)
+        self._find_deadline()
+
+    # --- Requests ---
+
+    def attend(self, request: AttendRequest, now_s: float, reply: Reply) -> None:
+        """Take part in the group.  The answer comes when the member should change its partitions, or after a part of its session."""
+        member = self.members.get(request.member_id)
+        refused = self._refusal_of(request, member)
+        if refused is not None:
+            reply(refused)
+            return
+        topics = tuple(sorted(set(request.topics)))
+        if member is None:
+            member = self.members[request.member_id] = CooperativeMember(
+                request.member_id,
+                request.client_id,
+                request.client_host,
+                request.session_s,
+                request.release_s,
+                topics,
+            )
+            self._is_changed = True
+        elif member.topics != topics:
+            member.topics = topics
+            self._is_changed = True
+        member.number = request.number
+        if member.reply is not None:
+            # The client has given up that request.
+            member.reply(OUTDATED)
+        member.held = request.held & member.owned
+        if member.told is not None and request.generation != member.told.generation:
+            # The client has not received the last answer.
+            member.told = None
+        member.session_s, member.release_s = request.session_s, request.release_s
+        member.expires_s = now_s + member.session_s
+        member.reply = reply
+        member.parked_until_s = now_s + member.session_s * self.sessions.parked_part
+        is_awaited = self._note_end(member, request.is_at_end, now_s)
+        self.deadline_s = min(self.deadline_s, member.parked_until_s)
+        has_let_go = not self._release_ends_s.keys().isdisjoint(member.owned - member.held)
+        if self._is_changed or has_let_go or is_awaited:
+            self._review(now_s)
+        elif self._storing is None and member.told != self._news_of(member):
+            self._answer(member)
+
+    def _note_end(self, member: CooperativeMember, is_at_end: bool, now_s: float) -> bool:
+        """Note that a member is alive, and whether it is at its end.  Return whether any member may be finished now."""
+        member_id = member.member_id
+        is_awaited = any(member_id in each.silent for each in self._ending.values())
+        for each in self._ending.values():
+            each.silent.discard(member_id)
+        if not is_at_end:
+            self._is_changed |= member.is_finished
+            member.is_finished = False
+            self._ending.pop(member_id, None)
+        if not is_at_end or member.is_finished:
+            return is_awaited
+        if member_id not in self._ending:
+            topics = set(member.topics)
+            others = [
+                each
+                for each in self.members.values()
+                if each is not member and not topics.isdisjoint(each.topics)
+            ]
+            self._ending[member_id] = EndRequest(
+                {each.member_id for each in others}, now_s + END_WAIT_S
+            )
+            for other in others:
+                if other.reply is not None and other.member_id in self._last:
+                    self._answer(other)
+        if now_s < (until_s := self._ending[member_id].waits_until_s):
+            member.parked_until_s = min(member.parked_until_s, until_s)
+        return True
+
+    def leave(self, member_id: str, now_s: float) -> DistlogError | None:
+        """Remove a member, which no longer reads."""
+        member = self.members.get(member_id)
+        if member is None:
+            return GroupMemberUnknown(self.name, member_id)
+        self._remove(member)
+        self._is_changed = True
+        self._review(now_s)
+        return None
+
+    def gone(self, member_id: str, reply: Reply) -> None:
+        """Handle a caller that has stopped waiting for its answer."""
+        member = self.members.get(member_id)
+        if member is not None and member.reply is reply:
+            member.reply, member.parked_until_s = None, float("inf")
+
+    def check_commit(
+        self, member_id: str, generation: int, partition: Partition, now_s: float
+    ) -> DistlogError | None:
+        """Return why a member may not commit for a partition now, or None.  Renew its session.
+
+        A partition that was taken from a slow member has a new owner, which may have committed already.
+        """
+        refused = self.check(member_id, generation, now_s)
+        if refused is not None:
+            return refused
+        topic_id, _ = self._topics.get(partition.topic, (0, 0))
+        is_other = topic_id not in (0, self.topic_id(partition.topic))
+        if is_other or partition not in self.members[member_id].owned:
+            # The topic was created again, and the offset of the old one would skip records.
+            return PartitionNotAssigned(self.name, *partition)
+        return None
+
+    def check(self, member_id: str, generation: int, now_s: float) -> DistlogError | None:
+        """Return why the caller is not a member of this generation, or None.  Renew its session."""
+        member = self.members.get(member_id)
+        if member is None:
+            return GroupMemberUnknown(self.name, member_id)
+        member.expires_s = now_s + member.session_s
+        if generation != self.generation:
+            return GroupGenerationOld(self.name, generation, self.generation)
+        return None
+
+    # --- Time, topics and storage ---
+
+    def _find_deadline(self) -> None:
+        ends = [min(each.expires_s, each.parked_until_s) for each in self.members.values()]
+        if self._storing is None:
+            # While the group is being stored, `stored` checks this.
+            ends += self._release_ends_s.values()
+        self.deadline_s = min(ends, default=float("inf"))
+
+    def restart_sessions(self, now_s: float) -> None:
+        """Restart the sessions of all members, because this node could not receive anything for a while."""
+        for member in self.members.values():
+            member.expires_s = now_s + member.session_s
+
+    def tick(self, now_s: float) -> None:
+        """Remove members whose session has ended, and take partitions that were not released in time."""
+        for member in tuple(self.members.values()):
+            if member.expires_s <= now_s:
+                self._remove(member)
+                self._is_changed = True
+            elif member.parked_until_s <= now_s:
+                self._answer(member)
+        if self._is_changed or any(end_s <= now_s for end_s in self._release_ends_s.values()):
+            self._review(now_s)
+        self._find_deadline()
+
+    def topics_changed(self, now_s: float) -> None:
+        """Handle new and deleted topics, and new partitions."""
+        changed = {
+            topic: self.topic_id(topic)
+            for topic, seen in self._topics.items()
+            if seen != (self.topic_id(topic), self.partition_count(topic))
+        }
+        if not changed:
+            return
+        for topic, topic_id in changed.items():
+            if topic_id not in (0, self._topics[topic][0]):
+                self._begin_anew(topic)
+        for member in self.members.values():
+            missing = next((name for name in member.topics if not self.partition_count(name)), None)
+            if missing is not None and member.reply is not None:
+                reply, member.reply = member.reply, None
+                member.parked_until_s = float("inf")
+                reply(TopicNotFound(missing))
+        self._is_changed = True
+        self._review(now_s)
+
+    def _begin_anew(self, topic: str) -> None:
+        """Make the members of a topic that was created again join again, because their offsets belong to the old topic."""
+        del self._topics[topic]
+        for member in tuple(self.members.values()):
+            if topic in member.topics:
+                self._remove(member)
+
+    def _remove(self, member: CooperativeMember) -> None:
+        del self.members[member.member_id]
+        self._ending.pop(member.member_id, None)
+        if member.reply is not None:
+            member.reply(GroupMemberUnknown(self.name, member.member_id))
+
+    def take_to_store(self) -> StoredGroup | None:
+        """Return the group to store, once.  Store one group at a time, and report the result."""
+        found, self.to_store = self.to_store, None
+        return found
+
+    def stored(self, group: StoredGroup, now_s: float) -> None:
+        """Continue after a majority has stored the result of `take_to_store`."""
+        assert self._storing is not None, "something was to be stored"
+        self._last, self._storing = self._storing, None
+        self.generation = group.generation
+        for member in self.members.values():
+            _, member.owned = self._last.get(member.member_id, ((), frozenset()))
+            member.held &= member.owned
+        self._review(now_s)
+
+    def not_stored(self, error: DistlogError, now_s: float) -> None:
+        """Report the error to the waiting members.  `take_to_store` returns the next attempt."""
+        self._storing = None
+        self._refuse_all(error)
+        self._review(now_s)
+
+    def abandon(self, refusal: DistlogError) -> None:
+        """Refuse all waiting requests after another node has become the leader of the cluster.  The members will find it."""
+        self._refuse_all(refusal)
+
+    def _refuse_all(self, error: DistlogError) -> None:
+        for member in self.members.values():
+            reply, member.reply = member.reply, None
+            member.parked_until_s = float("inf")
+            if reply is not None:
+                reply(error)
+
+    @property
+    def is_idle(self) -> bool:
+        """Tell whether the complete state of the group is stored."""
+        return not self.members and not self._last and self._storing is None
+
+    @property
+    def is_moving(self) -> bool:
+        """Tell whether any partition is moving to another member."""
+        return self._storing is not None or bool(self._release_ends_s)
+
+    # --- The next generation ---
+
+    def _refusal_of(
+        self, request: AttendRequest, member: CooperativeMember | None
+    ) -> DistlogError | None:
+        sessions = self.sessions
+        if not sessions.session_s_min <= request.session_s <= sessions.session_s_max:
+            problem = f"must be {sessions.session_s_min:g} to {sessions.session_s_max:g} seconds"
+            return InvalidRequest("session_timeout", problem)
+        if not 0 <= request.release_s <= sessions.rebalance_s_max:
+            problem = f"must be 0 to {sessions.rebalance_s_max:g} seconds"
+            return InvalidRequest("release_timeout", problem)
+        if not request.topics:
+            return InvalidRequest("topics", "name at least one")
+        for topic in request.topics:
+            if not self.partition_count(topic):
+                return TopicNotFound(topic)
+        before = () if member is None else member.topics
+        growth = sum(map(len, request.topics)) - sum(map(len, before))
+        if growth > 0 and self._names_size + growth > self.limits.group_size_max:
+            return InvalidRequest("topics", "the members of the group subscribe to too many topics")
+        if member is not None:
+            return OUTDATED if request.number <= member.number else None
+        if request.generation:
+            # The member has lost its partitions, and must learn this before it continues.
+            return GroupMemberUnknown(self.name, request.member_id)
+        if len(self.members) >= self.limits.member_count_max:
+            problem = f"has {len(self.members)} members, which is the limit"
+            return InvalidRequest("group", problem)
+        return None
+
+    @property
+    def _names_size(self) -> int:
+        return sum(len(topic) for member in self.members.values() for topic in member.topics)
+
+    def _review(self, now_s: float) -> None:
+        """Store the next generation if anything has changed, and tell the members about their changes."""
+        if self._storing is not None:
+            return
+        owners = {
+            partition: member.member_id
+            for member in self.members.values()
+            for partition in member.owned
+        }
+        if self._is_changed:
+            self._is_changed = False
+            # Partitions that are already moving continue.
+            moving = {
+                partition: self._wanted[partition]
+                for partition in self._release_ends_s
+                if self._wanted.get(partition) in self.members
+            }
+            topics = {topic for member in self.members.values() for topic in member.topics}
+            self._topics = {
+                topic: (
+                    self._topics[topic][0] if topic in self._topics else self.topic_id(topic),
+                    self.partition_count(topic),
+                )
+                for topic in topics
+            }
+            self._wanted = assign(
+                {topic: partition_count for topic, (_, partition_count) in self._topics.items()},
+                {member.member_id: member.topics for member in self.members.values()},
+                {**owners, **moving},
+            )
+            self._pass_over_finished(owners)
+        owned = self._next_owned(owners, now_s)
+        following = {
+            member.member_id: (member.topics, frozenset(owned[member.member_id]))
+            for member in self.members.values()
+        }
+        if following != self._last:
+            self._store(following)
+            return
+        if self._finish(now_s):
+            self._is_changed = True
+            self._review(now_s)
+            return
+        for member in self.members.values():
+            if member.reply is not None and member.told != self._news_of(member):
+                self._answer(member)
+
+    def _finish(self, now_s: float) -> bool:
+        """Finish the members that may end now.  Return whether partitions were moving to any of them."""
+        receivers = {self._wanted[partition] for partition in self._release_ends_s}
+        was_receiver = False
+        for member_id, request in tuple(self._ending.items()):
+            if member_id in receivers and now_s < request.waits_until_s:
+                continue
+            if not any(
+                each in self.members and self.members[each].owned for each in request.silent
+            ):
+                del self._ending[member_id]
+                self.members[member_id].is_finished = True
+                was_receiver |= member_id in receivers
+        return was_receiver
+
+    def _pass_over_finished(self, owners: Mapping[Partition, str]) -> None:
+        """Give no further partitions to finished members: nobody would read them, and the others would end too."""
+        for partition, wanted in tuple(self._wanted.items()):
+            if self.members[wanted].is_finished:
+                readers = (
+                    each.member_id
+                    for each in self.members.values()
+                    if not each.is_finished and partition.topic in each.topics
+                )
+                if reader := owners.get(partition) or next(readers, None):
+                    self._wanted[partition] = reader
+                else:
+                    del self._wanted[partition]
+
+    def _next_owned(
+        self, owners: Mapping[Partition, str], now_s: float
+    ) -> dict[str, set[Partition]]:
+        """Return the next owner of each partition.  A partition keeps its owner until that has released it."""
+        owned: dict[str, set[Partition]] = {member_id: set() for member_id in self.members}
+        ends_s, self._release_ends_s = self._release_ends_s, {}
+        for partition, wanted in self._wanted.items():
+            owner = owners.get(partition, wanted)
+            if owner != wanted:
+                holder = self.members[owner]
+                end_s = ends_s.get(partition, now_s + holder.release_s)
+                if partition in holder.held and now_s < end_s:
+                    self._release_ends_s[partition] = end_s
+                    self.deadline_s = min(self.deadline_s, end_s)
+                else:
+                    owner = wanted
+            owned[owner].add(partition)
+        return owned
+
+    def _store(self, following: Members) -> None:
+        self._storing = following
+        self.to_store = StoredGroup(
+            self.name,
+            self.generation + 1,
+            PROTOCOL_TYPE,
+            PROTOCOL if following else "",
+            members=tuple(
+                StoredMember(
+                    member.member_id,
+                    "",
+                    member.client_id,
+                    member.client_host,
+                    round(member.session_s * 1000),
+                    round(member.release_s * 1000),
+                    encode_subscription(member.topics),
+                    encode_assignment(following[member.member_id][1]),
+                )
+                for member in self.members.values()
+            ),
+        )
+
+    def _news_of(self, member: CooperativeMember) -> AttendAnswer:
+        if member.member_id not in self._last:
+            return AttendAnswer(0, frozenset())
+        partitions = (each for each in member.owned if self._wanted.get(each) == member.member_id)
+        return AttendAnswer(self.generation, frozenset(partitions), member.is_finished)
+
+    def _answer(self, member: CooperativeMember) -> None:
+        """Send the present assignment to a waiting member."""
+        reply, member.reply = member.reply, None
+        member.parked_until_s = float("inf")
+        member.told = self._news_of(member)
+        member.held |= member.told.partitions
+        if reply is not None:
+            reply(member.told)

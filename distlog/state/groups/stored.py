@@ -1,0 +1,572 @@
+"""The replicated state of consumer groups: the last complete rebalance of each group, and its committed offsets.
+
+This state depends only on the entries, which include the time.  Rows never change, so a checkpoint stores them as they are;
+docs/change/formats.md describes their bytes.  An offset refers to its topic by id.  So it is deleted with the topic, and a new topic
+with the same name starts without offsets.
+
+A group without members is *idle*, and one that has no offsets either is *unused*.  Idle groups expire.  They also make room when the table
+is full: first the unused ones, then the one that has been idle longest.
+"""
+
+from __future__ import annotations
+
+import heapq
+import re
+import struct
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from itertools import chain, islice
+from typing import NamedTuple
+
+from distlog.errors import (
+    DistlogError,
+    GroupGenerationOld,
+    GroupMemberUnknown,
+    GroupNotEmpty,
+    GroupNotFound,
+    InvalidRequest,
+    Overloaded,
+)
+from distlog.state.groups.limits import STORED, StoredLimits
+
+# Control characters, which names of groups must not contain.  The list is fixed, because the Python versions of the nodes may have
+# different Unicode tables.
+NAME = re.compile(r"[^\x00-\x1f\x7f-\x9f]+")
+NAME_SIZE_MAX = 255
+# The generation of commits from outside of the group: from a tool, or from a consumer that chooses its partitions itself.
+OUTSIDE = -1
+# How many groups each command checks for their age, below cluster level 4.
+EXPIRED_AT_ONCE_COUNT = 16
+
+TEXT_SIZE, BYTES_SIZE = struct.Struct("<H"), struct.Struct("<I")
+# generation, member_count; then name, protocol type, protocol, leader
+GROUP_HEAD = struct.Struct("<II")
+# session timeout, rebalance timeout; then id, instance id, client id, host as texts, subscription and assignment as bytes
+MEMBER_HEAD = struct.Struct("<II")
+# topic id, offset, partition, leader epoch; then the metadata as text
+OFFSET_HEAD = struct.Struct("<QQIi")
+# The prefix of a row in the checkpoint: the time when it was stored.
+TIME = struct.Struct("<q")
+# The lifetime of offsets in milliseconds, in a command and in the checkpoint.
+LIFETIME = struct.Struct("<Q")
+
+
+@dataclass(frozen=True, slots=True)
+class StoredMember:
+    """A member in a complete rebalance."""
+
+    member_id: str
+    # "" if the member is not static.
+    instance_id: str
+    client_id: str
+    client_host: str
+    session_ms: int
+    rebalance_ms: int
+    subscription: bytes
+    assignment: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class StoredGroup:
+    """The result of a rebalance.  A group without members is empty."""
+
+    name: str
+    generation: int = 0
+    protocol_type: str = ""
+    protocol: str = ""
+    leader_id: str = ""
+    members: tuple[StoredMember, ...] = ()
+
+    @property
+    def member_ids(self) -> frozenset[str]:
+        return frozenset(member.member_id for member in self.members)
+
+
+class CommittedOffset(NamedTuple):
+    """The committed position of a group in one partition: `offset` is the next one to read."""
+
+    topic_id: int
+    partition: int
+    offset: int
+    # The leader epoch of the last record; -1 if unknown.
+    leader_epoch: int = -1
+    metadata: str = ""
+
+
+class DeletionCause(StrEnum):
+    """Why the cluster deleted a group by itself."""
+
+    # The group had no offsets, so nothing is lost.
+    UNUSED = "unused"
+    EXPIRED = "expired"
+    EVICTED = "evicted"
+
+
+class DeletedGroup(NamedTuple):
+    """A group that the cluster has deleted by itself."""
+
+    name: str
+    cause: DeletionCause
+    offset_count: int
+    idle_ms: int
+
+
+# --- Bytes ---------------------------------------------------------------------------------------
+
+
+def encode_group(group: StoredGroup) -> bytes:
+    parts = [GROUP_HEAD.pack(group.generation, len(group.members))]
+    parts += map(encode_text, (group.name, group.protocol_type, group.protocol, group.leader_id))
+    for member in group.members:
+        parts.append(MEMBER_HEAD.pack(member.session_ms, member.rebalance_ms))
+        texts = (member.member_id, member.instance_id, member.client_id, member.client_host)
+        parts += map(encode_text, texts)
+        for data in (member.subscription, member.assignment):
+            parts += (BYTES_SIZE.pack(len(data)), data)
+    return b"".join(parts)
+
+
+def encode_offset(offset: CommittedOffset) -> bytes:
+    head = OFFSET_HEAD.pack(offset.topic_id, offset.offset, offset.partition, offset.leader_epoch)
+    return head + encode_text(offset.metadata)
+
+
+def encode_text(text: str) -> bytes:
+    data = text.encode()
+    return TEXT_SIZE.pack(len(data)) + data
+
+
+class FieldReader:
+    """Reads one field after the other.  Raises struct.error or ValueError for invalid data."""
+
+    def __init__(self, data: bytes, position: int = 0) -> None:
+        self._data = data
+        self._position = position
+
+    def unpack(self, layout: struct.Struct) -> tuple[int, ...]:
+        found = layout.unpack_from(self._data, self._position)
+        self._position += layout.size
+        return found
+
+    def text(self) -> str:
+        return self._take(self.unpack(TEXT_SIZE)[0]).decode()
+
+    def data(self) -> bytes:
+        return self._take(self.unpack(BYTES_SIZE)[0])
+
+    def group(self) -> StoredGroup:
+        generation, member_count = self.unpack(GROUP_HEAD)
+        texts = self.text(), self.text(), self.text(), self.text()
+        members = tuple([self._member() for _ in range(member_count)])
+        name, protocol_type, protocol, leader_id = texts
+        return StoredGroup(name, generation, protocol_type, protocol, leader_id, members)
+
+    def _member(self) -> StoredMember:
+        session_ms, rebalance_ms = self.unpack(MEMBER_HEAD)
+        texts = self.text(), self.text(), self.text(), self.text()
+        return StoredMember(*texts, session_ms, rebalance_ms, self.data(), self.data())
+
+    def offset(self) -> CommittedOffset:
+        topic_id, offset, partition, leader_epoch = self.unpack(OFFSET_HEAD)
+        return CommittedOffset(topic_id, partition, offset, leader_epoch, self.text())
+
+    @property
+    def is_at_end(self) -> bool:
+        return self._position == len(self._data)
+
+    def finish(self) -> None:
+        if not self.is_at_end:
+            raise ValueError("bytes after its end")
+
+    def _take(self, size: int) -> bytes:
+        end = self._position + size
+        if end > len(self._data):
+            raise ValueError("it ends too early")
+        taken = self._data[self._position : end]
+        self._position = end
+        return taken
+
+
+# --- The table -----------------------------------------------------------------------------------
+
+
+@dataclass(slots=True, eq=False)
+class _AppliedGroup:
+    """The applied state of one group."""
+
+    stored: StoredGroup
+    member_ids: frozenset[str]
+    # The row for the checkpoint.
+    row: bytes
+    # The replicated time of the last change.
+    used_ms: int
+    # The rows for the checkpoint, by topic id and partition.
+    offsets: dict[int, dict[int, bytes]] = field(default_factory=dict)
+    offset_count: int = 0
+
+    @property
+    def rank(self) -> tuple[bool, int, str]:
+        """The idle group with the lowest rank is evicted first.  A checkpoint has all that the rank depends on."""
+        return self.offset_count > 0, self.used_ms, self.stored.name
+
+    def keep_time(self) -> None:
+        """Copy the time of the last change into the group's own row, before the row of the offset that has it is removed."""
+        self.row = TIME.pack(self.used_ms) + self.row[TIME.size :]
+
+
+class GroupTable:
+    """All groups in the order of their last use, the oldest first."""
+
+    def __init__(self, limits: StoredLimits = STORED) -> None:
+        self._limits = limits
+        # Invariant: a group without members is not older than the one before it.
+        self._groups: dict[str, _AppliedGroup] = {}
+        # Number of committed offsets, and size of all rows.
+        self.offset_count = 0
+        self.rows_size = 0
+        # How long an idle group keeps its offsets; 0: for ever.
+        self.lifetime_ms = limits.lifetime_ms
+        # True below cluster level 4.  The rules of 0.2.0 then apply: a full table refuses, and each command expires some groups.
+        self.is_legacy = True
+        # Called for each group that expires or is evicted.
+        self.deleted: Callable[[DeletedGroup], None] = lambda _group: None
+        # The room that eviction can make: the number of idle groups and of their offsets, and the size of the unused groups.
+        self._idle_count = self._idle_offset_count = self._unused_size = 0
+        # A heap with the rank of every idle group.  It also keeps outdated ranks, until it is rebuilt.
+        self._ranks: list[tuple[bool, int, str]] = []
+
+    @classmethod
+    def restore(
+        cls,
+        group_rows: Iterable[bytes],
+        offset_rows: Iterable[bytes],
+        setting_rows: Iterable[bytes],
+        *,
+        limits: StoredLimits = STORED,
+    ) -> GroupTable:
+        """Return the table from rows of `capture` and `setting_rows`.  Raises struct.error or ValueError for invalid rows."""
+        table = cls(limits)
+        for row in group_rows:
+            fields = FieldReader(row)
+            (changed_ms,) = fields.unpack(TIME)
+            stored = fields.group()
+            fields.finish()
+            table._groups[stored.name] = _AppliedGroup(stored, stored.member_ids, row, changed_ms)
+            table.rows_size += len(row)
+        for row in offset_rows:
+            fields = FieldReader(row)
+            (committed_ms,) = fields.unpack(TIME)
+            group = table._groups.get(fields.text())
+            if group is None:
+                raise ValueError("an offset without a group")
+            offset = fields.offset()
+            fields.finish()
+            group.offsets.setdefault(offset.topic_id, {})[offset.partition] = row
+            group.used_ms = max(group.used_ms, committed_ms)
+            group.offset_count += 1
+            table.offset_count += 1
+            table.rows_size += len(row)
+        for row in setting_rows:
+            (table.lifetime_ms,) = LIFETIME.unpack(row)
+        for group in table._groups.values():
+            table._count_idle(group, 1)
+        return table
+
+    def capture(self) -> tuple[list[bytes], list[bytes]]:
+        """Return the present rows of the groups and of their offsets."""
+        groups = self._groups.values()
+        partitions = chain.from_iterable(group.offsets.values() for group in groups)
+        rows = chain.from_iterable(found.values() for found in partitions)
+        return [group.row for group in groups], list(rows)
+
+    def setting_rows(self) -> list[bytes]:
+        """Return the row of the lifetime, unless it is the default."""
+        is_default = self.lifetime_ms == self._limits.lifetime_ms
+        return [] if is_default else [LIFETIME.pack(self.lifetime_ms)]
+
+    def __len__(self) -> int:
+        return len(self._groups)
+
+    def names(self) -> list[str]:
+        """Return the names of all groups in the order of their last use, the oldest first."""
+        return list(self._groups)
+
+    def find(self, name: str) -> StoredGroup | None:
+        """Return the last complete rebalance of a group; None if there is no such group."""
+        found = self._groups.get(name)
+        return None if found is None else found.stored
+
+    def offsets_of(self, name: str) -> Iterator[CommittedOffset]:
+        """Yield the committed offsets of a group; none if there is no such group."""
+        found = self._groups.get(name)
+        if found is not None:
+            for partitions in found.offsets.values():
+                yield from map(_offset_in, partitions.values())
+
+    def offset_of(self, name: str, topic_id: int, partition: int) -> CommittedOffset | None:
+        """Return the committed offset of a group for one partition."""
+        found = self._groups.get(name)
+        row = None if found is None else found.offsets.get(topic_id, {}).get(partition)
+        return None if row is None else _offset_in(row)
+
+    def expired(self, now_ms: int) -> Iterator[str]:
+        """Yield the names of the groups that `expire` would delete at this time."""
+        return (name for name, group in self._groups.items() if self._is_expired(group, now_ms))
+
+    def _is_expired(self, group: _AppliedGroup, now_ms: int) -> bool:
+        lifetime_ms = self.lifetime_ms if group.offset_count else self._limits.unused_lifetime_ms
+        return not group.member_ids and 0 < lifetime_ms < now_ms - group.used_ms
+
+    # --- Check -----------------------------------------------------------------------------------
+
+    def check_store(self, group: StoredGroup) -> DistlogError | None:
+        """Return why a rebalance cannot be stored, or None."""
+        found = self._groups.get(group.name)
+        if found is None:
+            refused = self._check_new(group.name)
+            if refused is not None:
+                return refused
+        elif group.generation < found.stored.generation:
+            return GroupGenerationOld(group.name, group.generation, found.stored.generation)
+        size_max = self._limits.rows_size_max
+        if self._is_too_large and group.members:
+            old_size = 0 if found is None else len(found.row)
+            if TIME.size + len(encode_group(group)) > old_size:
+                what = "the state of consumer groups in bytes (delete unused groups)"
+                return Overloaded(what, size_max)
+        return None
+
+    def check_commit(
+        self, name: str, member_id: str, generation: int, offsets: Sequence[CommittedOffset]
+    ) -> DistlogError | None:
+        """Return why a commit is refused, or None."""
+        limits, found = self._limits, self._groups.get(name)
+        if generation == OUTSIDE:
+            if found is not None and found.member_ids:
+                return GroupNotEmpty(name, len(found.member_ids))
+        elif found is None or member_id not in found.member_ids:
+            return GroupMemberUnknown(name, member_id)
+        elif generation != found.stored.generation:
+            return GroupGenerationOld(name, generation, found.stored.generation)
+        if found is None and (refused := self._check_new(name)):
+            return refused
+        if any(len(offset.metadata.encode()) > limits.metadata_size_max for offset in offsets):
+            problem = f"must have at most {limits.metadata_size_max} bytes per partition"
+            return InvalidRequest("metadata", problem)
+        if self._has_room(found, offsets):
+            return None
+        problem = (
+            f"the groups have committed {self.offset_count} offsets, but the limit is {limits.offset_count_max} offsets and "
+            f"{limits.rows_size_max >> 20} MiB: delete unused groups"
+        )
+        return InvalidRequest("group", problem)
+
+    def _has_room(self, group: _AppliedGroup | None, offsets: Sequence[CommittedOffset]) -> bool:
+        """Tell whether a group can store these offsets, after other groups were evicted if necessary."""
+        known = {} if group is None else group.offsets
+        room = self._limits.offset_count_max - self.offset_count
+        if (self._is_too_large or (self.is_legacy and len(offsets) > room)) and any(
+            _grows(known.get(each.topic_id, {}).get(each.partition), each) for each in offsets
+        ):
+            return False
+        if self.is_legacy or len(offsets) <= room:
+            return True
+        room += self._idle_offset_count
+        if group is not None and not group.member_ids:
+            room -= group.offset_count
+        new = {each[:2] for each in offsets if each.partition not in known.get(each.topic_id, ())}
+        return len(new) <= room
+
+    @property
+    def _is_too_large(self) -> bool:
+        """Tell whether the rows exceed their size limit, even after eviction."""
+        evictable = 0 if self.is_legacy else self._unused_size
+        return self.rows_size - evictable > self._limits.rows_size_max
+
+    def check_lifetime(self, lifetime_ms: int) -> DistlogError | None:
+        """Return why this cannot be the lifetime of offsets, or None."""
+        if lifetime_ms <= self._limits.lifetime_ms_max:
+            return None
+        return InvalidRequest("lifetime_ms", f"must be at most {self._limits.lifetime_ms_max}")
+
+    def check_forget(self, name: str, partitions: Sequence[tuple[int, int]]) -> DistlogError | None:
+        """Return why offsets cannot be deleted, or None.  Without partitions: the whole group."""
+        found = self._groups.get(name)
+        if found is None:
+            return GroupNotFound(name)
+        if found.member_ids and not partitions:
+            return GroupNotEmpty(name, len(found.member_ids))
+        return None
+
+    def _check_new(self, name: str) -> DistlogError | None:
+        if not is_group_name(name):
+            return InvalidRequest(
+                "group",
+                f"the name must be 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters",
+            )
+        evictable = 0 if self.is_legacy else self._idle_count
+        if len(self._groups) - evictable < self._limits.group_count_max:
+            return None
+        problem = f"a cluster can have at most {self._limits.group_count_max} consumer groups: delete some with `distlog group delete`"
+        return InvalidRequest("group", problem)
+
+    # --- Changes, after `check_...` has returned None --------------------------------------------
+
+    def store(self, group: StoredGroup, now_ms: int) -> None:
+        """Store a complete rebalance at the replicated time `now_ms`."""
+        if self.is_legacy:
+            self._expire_some(now_ms)
+        row = TIME.pack(now_ms) + encode_group(group)
+        found = self._groups.pop(group.name, None)
+        self.rows_size += len(row)
+        if found is None:
+            found = _AppliedGroup(group, group.member_ids, row, now_ms)
+        else:
+            self._count_idle(found, -1)
+            self.rows_size -= len(found.row)
+            found.stored, found.member_ids, found.row = group, group.member_ids, row
+        self._put_last(found, now_ms)
+
+    def commit(self, name: str, offsets: Sequence[CommittedOffset], now_ms: int) -> None:
+        """Store offsets of a group, and create the group if necessary."""
+        if name not in self._groups:
+            self.store(StoredGroup(name), now_ms)
+        elif self.is_legacy:
+            self._expire_some(now_ms, but=name)
+        found = self._groups.pop(name)
+        self._count_idle(found, -1)
+        prefix = TIME.pack(now_ms) + encode_text(name)
+        for offset in offsets:
+            row = prefix + encode_offset(offset)
+            partitions = found.offsets.setdefault(offset.topic_id, {})
+            old = partitions.get(offset.partition)
+            partitions[offset.partition] = row
+            self.rows_size += len(row) - (0 if old is None else len(old))
+            if old is None:
+                self.offset_count += 1
+                found.offset_count += 1
+        self._put_last(found, now_ms)
+        if not offsets:
+            # The topics were deleted in the meantime, so no row of an offset has this time.
+            found.keep_time()
+
+    def forget(self, name: str, partitions: Sequence[tuple[int, int]]) -> None:
+        """Delete the offsets of some partitions, each given by topic id and number; without partitions, the whole group."""
+        found = self._groups[name]
+        if not partitions:
+            self._drop(found)
+            return
+        removed = []
+        for topic_id, partition in partitions:
+            rows = found.offsets.get(topic_id, {})
+            row = rows.pop(partition, None)
+            if row is not None:
+                removed.append(row)
+                if not rows:
+                    del found.offsets[topic_id]
+        self._offsets_removed(found, removed)
+
+    def topic_deleted(self, topic_id: int) -> None:
+        """Delete all committed offsets for a topic."""
+        for group in self._groups.values():
+            rows = group.offsets.pop(topic_id, None)
+            if rows is not None:
+                self._offsets_removed(group, list(rows.values()))
+
+    def expire(self, names: Iterable[str], now_ms: int) -> None:
+        """Delete those of the named groups that have been idle for longer than their lifetime."""
+        for name in names:
+            group = self._groups.get(name)
+            if group is not None and self._is_expired(group, now_ms):
+                self._delete(group, DeletionCause.EXPIRED, now_ms)
+
+    def _expire_some(self, now_ms: int, but: str = "") -> None:
+        """Delete some of the groups that have been idle for too long, exactly as 0.2.0 does."""
+        for name in list(islice(self._groups, EXPIRED_AT_ONCE_COUNT)):
+            group = self._groups[name]
+            if now_ms - group.used_ms <= self._limits.legacy_lifetime_ms:
+                return
+            if group.member_ids or name == but:
+                # The group has members, although it commits nothing.  Move it behind the others.
+                self._groups[name] = self._groups.pop(name)
+            else:
+                self._delete(group, DeletionCause.EXPIRED, now_ms)
+
+    def _put_last(self, group: _AppliedGroup, now_ms: int) -> None:
+        """Put a changed group at the end of the table, and evict others while the table exceeds a limit."""
+        limits, own_name = self._limits, group.stored.name
+        group.used_ms = now_ms
+        self._groups[own_name] = group
+        while self._ranks and not self.is_legacy:
+            has_offsets, _, name = rank = self._ranks[0]
+            is_full = (
+                len(self._groups) > limits.group_count_max
+                or self.offset_count > limits.offset_count_max
+            )
+            # The size limit evicts no offsets: a few clients with large metadata could otherwise delete those of all idle groups.
+            if not is_full and (has_offsets or self.rows_size <= limits.rows_size_max):
+                break
+            heapq.heappop(self._ranks)
+            idle = self._groups.get(name)
+            if idle is not None and idle is not group and not idle.member_ids and idle.rank == rank:
+                self._delete(idle, DeletionCause.EVICTED, now_ms)
+        self._count_idle(group, 1)
+
+    def _count_idle(self, group: _AppliedGroup, sign: int) -> None:
+        """Take a group out of the totals of idle groups before it changes (-1), and put it back afterwards (1)."""
+        if group.member_ids:
+            return
+        self._idle_count += sign
+        self._idle_offset_count += sign * group.offset_count
+        if not group.offset_count:
+            self._unused_size += sign * len(group.row)
+        if sign < 0:
+            return
+        heapq.heappush(self._ranks, group.rank)
+        if len(self._ranks) > 2 * len(self._groups):
+            self._ranks = [each.rank for each in self._groups.values() if not each.member_ids]
+            heapq.heapify(self._ranks)
+
+    def _offsets_removed(self, group: _AppliedGroup, rows: Sequence[bytes]) -> None:
+        self._count_idle(group, -1)
+        group.keep_time()
+        group.offset_count -= len(rows)
+        self.offset_count -= len(rows)
+        self.rows_size -= sum(map(len, rows))
+        self._count_idle(group, 1)
+
+    def _delete(self, group: _AppliedGroup, cause: DeletionCause, now_ms: int) -> None:
+        """Delete a group that nobody has asked to delete, and report it."""
+        self._drop(group)
+        cause = cause if group.offset_count else DeletionCause.UNUSED
+        idle_ms = now_ms - group.used_ms
+        self.deleted(DeletedGroup(group.stored.name, cause, group.offset_count, idle_ms))
+
+    def _drop(self, group: _AppliedGroup) -> None:
+        del self._groups[group.stored.name]
+        self._count_idle(group, -1)
+        self.offset_count -= group.offset_count
+        rows = chain.from_iterable(each.values() for each in group.offsets.values())
+        self.rows_size -= len(group.row) + sum(map(len, rows))
+
+
+def is_group_name(name: str) -> bool:
+    return bool(NAME.fullmatch(name)) and len(name.encode()) <= NAME_SIZE_MAX
+
+
+def check_group_name(name: str) -> None:
+    """Raise InvalidRequest unless this is a valid name for a group."""
+    if not is_group_name(name):
+        problem = f"the name must be 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters"
+        raise InvalidRequest("group", problem)
+
+
+def _grows(row: bytes | None, offset: CommittedOffset) -> bool:
+    """Tell whether an offset needs more space than the one that it replaces."""
+    return row is None or len(offset.metadata.encode()) > len(_offset_in(row).metadata.encode())
+
+
+def _offset_in(row: bytes) -> CommittedOffset:
+    (name_size,) = TEXT_SIZE.unpack_from(row, TIME.size)
+    return FieldReader(row, TIME.size + TEXT_SIZE.size + name_size).offset()

@@ -1,0 +1,193 @@
+"""The process that runs the nodes of a test process.  It forks them, and removes them and their files when the test process has gone.
+
+A node spends most of its start on imports.  This process imports the modules of a node once, starts no thread, and forks.  The test process
+sends one request at a time as a line of JSON, and gets such a line back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import gc
+import json
+import os
+import signal
+import socket
+import sys
+import tempfile
+import threading
+import time
+import traceback
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
+from typing import Any
+
+from distlog.client import Client
+from distlog.errors import DistlogError
+from distlog.node.config import load
+from distlog.node.serve import run_node
+
+# How often a process checks that its parent still runs.
+PARENT_INTERVAL_S = 0.1
+# A node writes this to its own descriptor when it is ready for clients.
+READY = b"ready"
+# For prctl(2): the signal that a process gets when its parent ends.
+PR_SET_PDEATHSIG = 1
+
+
+async def create_topic(addresses: str, name: str) -> int:
+    async with Client(addresses) as client:
+        return await client.create_topic(name)
+
+
+async def leader(addresses: str) -> str:
+    """Return the id of the leader.  Wait if there is none."""
+    async with Client(addresses) as client:
+        return next(each.node_id for each in await client.members() if each.is_leader)
+
+
+# Questions to the nodes.  A fork asks them, because gRPC starts threads.
+QUESTIONS: dict[str, Callable[..., Coroutine[Any, Any, str | int]]] = {
+    "create_topic": create_topic,
+    "leader": leader,
+}
+
+
+class ForkedNodes:
+    """Starts, signals and ends the nodes."""
+
+    def __init__(self, connection: socket.socket, directory: str) -> None:
+        self._connection = connection
+        self._directory = directory
+        self._pids: dict[str, int] = {}
+
+    def answer(self, request: dict[str, Any], descriptors: list[int]) -> Any:
+        """Handle a request.  descriptors: for `start`, the one on which the node reports that it is ready."""
+        match request:
+            case {"start": name, "settings": settings}:
+                self._pids[name] = self._fork(lambda: self._run(name, settings, *descriptors))
+                os.close(*descriptors)
+            case {"kill": name}:
+                pid = self._pids.pop(name)
+                # The process id stays reserved until it is waited for, even if the node has ended.
+                os.kill(pid, signal.SIGKILL)
+                os.waitpid(pid, 0)
+            case {"signal": number, "node": name}:
+                os.kill(self._pids[name], number)
+            case {"ask": question, "arguments": arguments}:
+                pid = self._fork(lambda: self._ask(question, arguments))
+                os.waitpid(pid, 0)
+                # The fork sends the answer.
+                return None
+        return {}
+
+    def end(self) -> None:
+        """Kill every node."""
+        for name in list(self._pids):
+            self.answer({"kill": name}, [])
+
+    def _fork(self, child: Callable[[], object]) -> int:
+        """Return the id of a process that runs `child`, and that ends with this one at the latest."""
+        keeper_pid = os.getpid()
+        pid = os.fork()
+        if pid:
+            return pid
+        try:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            _end_with_parent(keeper_pid)
+            # The parent may have ended before the line above.
+            if os.getppid() == keeper_pid:
+                child()
+        except BaseException:
+            traceback.print_exc()
+        finally:
+            sys.stdout.flush()
+            sys.stderr.flush()
+            # Only the keeper itself may run its exit handlers.
+            os._exit(0)
+
+    def _run(self, name: str, settings: dict[str, str], ready: int) -> None:
+        """Run a node until it ends."""
+        self._connection.close()
+        path = f"{self._directory}/{name}"
+        output = os.open(f"{path}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        os.dup2(output, 1)
+        os.dup2(output, 2)
+        os.close(output)
+
+        def announce(_line: str) -> None:
+            os.write(ready, READY)
+
+        try:
+            run_node(load({"data_dir": path, **settings}, {}), announce)
+        except DistlogError as error:
+            sys.stderr.write(f"{error}\n")
+
+    def _ask(self, question: str, arguments: list[Any]) -> None:
+        answer: dict[str, str | int]
+        try:
+            answer = {"answer": asyncio.run(QUESTIONS[question](*arguments))}
+        except Exception as error:
+            # The test waits for an answer, whatever the error is.
+            answer = {"error": str(error) or repr(error)}
+        _send(self._connection, answer)
+
+
+def _end_with_parent(parent_pid: int) -> None:
+    """Arrange that this process is killed when its parent ends: by the kernel on Linux, and elsewhere by a thread."""
+
+    def watch() -> None:
+        while os.getppid() == parent_pid:
+            time.sleep(PARENT_INTERVAL_S)
+        os._exit(1)
+
+    library = ctypes.CDLL(None)
+    if hasattr(library, "prctl"):
+        library.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    else:
+        threading.Thread(target=watch, name="parent", daemon=True).start()
+
+
+def _send(connection: socket.socket, answer: object) -> None:
+    connection.sendall(json.dumps(answer).encode() + b"\n")
+
+
+def _requests(connection: socket.socket, parent_pid: int) -> Iterator[tuple[Any, list[int]]]:
+    """Yield each request with its descriptors, until the test process closes the connection or ends."""
+    line, descriptors = b"", []
+    # The connection does not show the end of the test process, because a fork of that process may hold it open.
+    while os.getppid() == parent_pid:
+        with suppress(TimeoutError):
+            part, received, *_ = socket.recv_fds(connection, 4096, 1)
+            if not part:
+                return
+            line += part
+            descriptors += received
+        if line.endswith(b"\n"):
+            yield json.loads(line), descriptors
+            line, descriptors = b"", []
+
+
+def serve(connection: socket.socket, parent_pid: int) -> None:
+    """Handle requests until the test process has ended."""
+    connection.settimeout(PARENT_INTERVAL_S)
+    with tempfile.TemporaryDirectory(prefix="distlog-", ignore_cleanup_errors=True) as directory:
+        nodes = ForkedNodes(connection, directory)
+        try:
+            _send(connection, directory)
+            for request, descriptors in _requests(connection, parent_pid):
+                answer = nodes.answer(request, descriptors)
+                if answer is not None:
+                    _send(connection, answer)
+        finally:
+            nodes.end()
+
+
+def main() -> None:
+    """Run the keeper.  The arguments are the descriptor of the connection, and the id of the test process."""
+    # SIGTERM raises SystemExit, so that the files are removed then, too.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    # Exclude the imported objects from garbage collection in the forks.
+    gc.freeze()
+    gc.enable()
+    serve(socket.socket(fileno=int(sys.argv[1])), int(sys.argv[2]))
