@@ -65,7 +65,7 @@ n1 n2 n3: $(VENV)/installed ## start one node of the Procfile again
 n1-tls n2-tls n3-tls: $(VENV)/installed data/pki/ca.pem
 	@exec honcho start -f deploy/Procfile.tls $(@:-tls=)
 
-test: $(VENV)/installed-dev ## run all tests, in a process for each core; some in one process: TESTS=tests/storage
+test: $(VENV)/installed-dev ## run all tests, in a process for each core; some in one process: TESTS=tests/unit/storage
 	@exec python -m pytest $(or $(TESTS),$(IN_WORKERS))
 
 test-newest: $(UV) ## the same with the newest versions that pyproject.toml allows, in an environment of its own
@@ -91,16 +91,16 @@ upgrade: $(UV) ## lock the newest versions that pyproject.toml allows; `make tes
 	@$(RESOLVE) $(LOCK) --upgrade
 
 metrics: $(VENV)/installed-dev ## write docs/operate/metrics.md from the table of metrics
-	@exec python -m tests.monitoring.document
+	@exec python -m tests.repo.metrics_page
 
 reference: $(VENV)/installed-dev ## write docs/operate/settings.md and docs/use/errors.md from the code
-	@exec python -m tests.packaging.reference
+	@exec python -m tests.repo.reference
 
 proto: $(VENV)/installed-dev ## generate the code of distlog/api from proto/
 	python proto/generate.py
 
 kafka-tools: $(BIN)/python ## fetch Kafka's own command line tools for the tests; needs Java and Maven
-	mvn --quiet --batch-mode --file tests/kafka/java/pom.xml dependency:copy-dependencies \
+	mvn --quiet --batch-mode --file tests/system/java/pom.xml dependency:copy-dependencies \
 	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-tools
 
 kafka-broker: $(BIN)/python ## fetch the Kafka broker that `make bench` compares distlog with; needs Java and Maven
@@ -108,7 +108,7 @@ kafka-broker: $(BIN)/python ## fetch the Kafka broker that `make bench` compares
 	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker
 
 chart: $(VENV)/installed-dev ## render the Helm chart for its tests; needs Helm 3
-	@exec python -m tests.deploy.charts
+	@exec python -m tests.system.deploy.charts
 
 release: $(VENV)/installed-dev ## build wheel, source archive and image context in dist/, and try the wheel in an empty environment
 	@exec python deploy/release.py
@@ -123,13 +123,13 @@ fuzz: $(VENV)/installed-dev ## INPUTS=100000 at each parser, mutated frames at r
 	python -m pytest tests/fuzz/flood --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 
 torture: $(VENV)/installed-dev ## kill -9 real processes for many rounds, and fall far behind: ROUNDS=60 MISSED_MIB=1536
-	python -m pytest tests/processes --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
+	python -m pytest tests/system --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
 
 small-disk: $(VENV)/installed-dev ## a node with a small disk falls MISSED_MIB=1536 behind; needs root, and as much memory twice
-	python -m pytest tests/processes/test_catch_up.py -k no_space --missed-mib $(MISSED_MIB) --timeout 0
+	python -m pytest tests/system/test_catch_up.py -k no_space --missed-mib $(MISSED_MIB) --timeout 0
 
 crash-matrix: $(VENV)/installed-dev ## the crash matrix in full: every damage at every byte and every disk operation
-	python -m pytest tests/storage/crash tests/storage/test_log_model.py tests/consensus/crash tests/consensus/test_journal_crash.py \
+	python -m pytest tests/crash tests/unit/storage/test_log_model.py \
 	    --full-matrix --timeout 0
 
 bench: $(VENV)/installed-dev ## measure distlog, and write the tables of docs/operate/performance.md; BENCH=--full for 10 GiB

@@ -26,8 +26,8 @@ from tests.fuzz.flood.cluster import Client, ServedCluster
 from tests.fuzz.flood.draw import Draw, Names
 from tests.fuzz.flood.grpc_requests import GRPC
 from tests.fuzz.flood.kafka_requests import KAFKA, versions_of
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.virtual_loop import VirtualLoop
 
 FACTOR, GROWTH_MAX = 10, 20
 # Shorter times are mostly noise, so growth is measured from here.

@@ -15,11 +15,11 @@ from collections.abc import Generator
 import hypothesis
 import pytest
 
-from tests import counted, overdue
-from tests.crash_tally import CrashTally
+from tests.support import counted, overdue
+from tests.support.crash_tally import CrashTally
 
 # Clusters, of processes and simulated: most of the time of a run.
-LONG = ("tests/processes/", "tests/benchmarks/", "tests/simulation/")
+LONG = ("tests/system/", "tests/simulation/")
 
 # No deadline: a test machine may stall.  A failing example prints the line that repeats it.
 hypothesis.settings.register_profile("distlog", deadline=None, print_blob=True)

@@ -34,9 +34,9 @@ from distlog.cluster.transport.limits import CONTROL, Channel, PeerLimits
 from distlog.errors import DistlogError
 from distlog.state.configuration import Configuration, encode_configuration_entry
 from distlog.storage.segment_files import SegmentLimits
-from tests.consensus.nodes import NodeCluster, on_virtual_time
-from tests.simulation.simulated_network import SimulatedHost
-from tests.storage.simulated_disk import SimulatedDisk
+from tests.support.replica_nodes import NodeCluster, on_virtual_time
+from tests.support.simulated_disk import SimulatedDisk
+from tests.support.simulated_network import SimulatedHost
 
 KEPT_PER_KIND = 12
 # What a copy consists of; of n1's own topic, and of one that there is not.

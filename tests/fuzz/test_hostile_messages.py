@@ -37,7 +37,7 @@ from distlog.cluster.transport.limits import CONTROL, Channel, PeerLimits
 from tests.fuzz.mutations import encoded
 from tests.fuzz.recording import newer_greeting, recorded
 from tests.fuzz.victim import HOSTILE, State, Victim, Wire
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.virtual_loop import VirtualLoop
 
 LARGEST = (1 << 63) - 1
 

@@ -52,7 +52,7 @@ from tests.fuzz.line_coverage import LineCoverage
 from tests.fuzz.mutations import encoded, hostile, raw, reframed
 from tests.fuzz.recording import Recording, recorded
 from tests.fuzz.victim import HOSTILE, VICTIM, State, Victim, Wire
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.virtual_loop import VirtualLoop
 
 FRAMES_PER_SEED = 500
 # A victim is used for so many, and no more once it is in a term that few recorded frames are of.

@@ -31,11 +31,11 @@ from distlog.cluster.transport.handshake import Accepted, Greeting, Hello
 from distlog.cluster.transport.limits import Channel, PeerLimits
 from distlog.node.node import Node
 from distlog.node.settings import DiscoverySettings, NodePorts, NodeSettings
-from tests.consensus.nodes import NAMES, PEER_PORT
 from tests.fuzz.recording import Recording
-from tests.simulation.virtual_loop import VirtualClock, VirtualLoop
-from tests.storage.simulated_disk import SimulatedDisk
-from tests.tracing.fake_spans import FakeTracer
+from tests.support.fake_spans import FakeTracer
+from tests.support.replica_nodes import NAMES, PEER_PORT
+from tests.support.simulated_disk import SimulatedDisk
+from tests.support.virtual_loop import VirtualClock, VirtualLoop
 
 VICTIM, HOSTILE, HONEST = NAMES
 RESERVE_SIZE = 256 << 10

@@ -18,7 +18,7 @@ from concurrent.futures import Future, ProcessPoolExecutor
 from threading import Thread
 
 from tests.simulation.schedule import Run, simulate
-from tests.simulation.summary import FLOORS, Summary
+from tests.support.summary import FLOORS, Summary
 
 
 def start_pool(count: int | None = None) -> ProcessPoolExecutor:

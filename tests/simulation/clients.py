@@ -15,10 +15,10 @@ from distlog.client.transport.attempts import Deadline
 from distlog.client.values import NewRecord
 from distlog.errors import DistlogError, OffsetOutOfRange, OutcomeUnknown
 from distlog.records.block import Block
-from tests.simulation.history import History
-from tests.simulation.simulated_calls import SimulatedRouting
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.simulated_machine import PowerCut
+from tests.support.history import History
+from tests.support.simulated_calls import SimulatedRouting
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.simulated_machine import PowerCut
 
 ATTEMPT_S = 2.0
 PATIENCE_S = 100.0

@@ -8,10 +8,10 @@ from concurrent.futures import Future, ProcessPoolExecutor
 
 import pytest
 
-from tests import counted
 from tests.simulation.campaign import start_pool, submit
 from tests.simulation.schedule import Run
-from tests.simulation.summary import Summary
+from tests.support import counted
+from tests.support.summary import Summary
 
 SEED_COUNT = 200
 

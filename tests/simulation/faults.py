@@ -9,8 +9,8 @@ from distlog.errors import DistlogError
 from distlog.node.node import Node
 from tests.simulation.clients import ATTEMPT_S
 from tests.simulation.member_faults import MemberFaults
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.simulated_machine import PowerCut
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_machine import PowerCut
 
 # Faults begin at random moments, this many in a second of virtual time.
 FAULTS_PER_SECOND = 2.5

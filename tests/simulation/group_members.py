@@ -25,8 +25,8 @@ from distlog.errors import (
 from distlog.records.partitions import log_name
 from distlog.state.groups.consumer_protocol import Partition
 from distlog.state.groups.cooperative import AttendAnswer, AttendRequest
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.simulated_machine import PowerCut
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.simulated_machine import PowerCut
 
 GROUP, TOPIC = "workers", "jobs"
 SESSION_S, RELEASE_S = 2.0, 2.0

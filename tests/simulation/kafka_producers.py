@@ -24,10 +24,10 @@ from distlog.state.commands import ProducerStamp
 from distlog.state.kafka_producers import BATCH_COUNT
 from distlog.state.results import AppendResult
 from distlog.storage.log import StoredBatch
-from tests.kafka_batches import kafka_batch
-from tests.simulation.history import History
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.simulated_machine import PowerCut
+from tests.support.history import History
+from tests.support.kafka_batches import kafka_batch
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_machine import PowerCut
 
 ANSWER_TIMEOUT_S = 1.0
 LATENCY_S = 0.002

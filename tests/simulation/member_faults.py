@@ -13,8 +13,8 @@ import asyncio
 
 from distlog.errors import DistlogError
 from tests.simulation.clients import ATTEMPT_S
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.simulated_machine import PowerCut
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_machine import PowerCut
 
 PAUSE_S = 0.2
 GIVE_UP_S = 60.0

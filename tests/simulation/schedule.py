@@ -23,11 +23,11 @@ from distlog.storage.log import StoredBatch
 from distlog.storage.survey import survey_log
 from tests.simulation.clients import Clients
 from tests.simulation.faults import Faults
-from tests.simulation.history import History
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
 from tests.simulation.topic_clients import TopicClient
-from tests.simulation.virtual_loop import VirtualLoop
-from tests.storage.simulated_disk import SimulatedDisk
+from tests.support.history import History
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_disk import SimulatedDisk
+from tests.support.virtual_loop import VirtualLoop
 
 FAULTS_S = 3.5
 LONG_FAULTS_S = 15.0

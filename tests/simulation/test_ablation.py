@@ -7,9 +7,9 @@ import dataclasses
 import pytest
 
 from distlog.cluster.raft.rules import Rules, complete_rules
-from tests.consensus.missing_rules import MISSING, without
 from tests.simulation.ablation import DIRECTED, directed
 from tests.simulation.schedule import simulate
+from tests.support.missing_rules import MISSING, without
 
 # What random schedules find without a rule: a seed, and how the sentence begins.
 QUICKEST = {

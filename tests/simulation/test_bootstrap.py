@@ -13,11 +13,11 @@ from distlog.cluster.discovery.backend import Backend
 from distlog.errors import ConfigurationInvalid
 from distlog.node.settings import DiscoverySettings
 from distlog.storage.data_directory import DataDirectory
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.simulated_machine import CLIENT_PORT
-from tests.simulation.stories import block, led, records_of, simulated
 from tests.simulation.test_membership import voters
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_machine import CLIENT_PORT
+from tests.support.stories import block, led, records_of, simulated
+from tests.support.virtual_loop import VirtualLoop
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 SIX = (*FIVE, "n6")

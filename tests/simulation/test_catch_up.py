@@ -14,10 +14,10 @@ from distlog.errors import DiskFailed, NoLeader, Overloaded
 from distlog.state.checkpoint import read_checkpoint
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.schedule import file_differences, settled, whole_log
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import block, followers, led
 from tests.simulation.test_membership import join
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import block, followers, led
+from tests.support.virtual_loop import VirtualLoop
 
 SETTINGS = ReplicatedLogSettings(journal_size_max=256 << 10, retention_interval_s=0.5)
 LIMITS = SegmentLimits(store_size_max=16 << 10, row_count_max=64)

@@ -13,11 +13,11 @@ from distlog.state.configuration import Configuration
 from distlog.storage.journal.journal import Journal
 from distlog.storage.log import Log, StoredBatch
 from distlog.storage.segment_files import SegmentLimits
-from tests.simulation.history import History
 from tests.simulation.schedule import TOPICS_PATH, Run, file_differences
-from tests.simulation.summary import FLOORS, FLOORS_FROM, Summary
-from tests.simulation.watch import Watch
-from tests.storage.simulated_disk import SimulatedDisk
+from tests.support.history import History
+from tests.support.simulated_disk import SimulatedDisk
+from tests.support.summary import FLOORS, FLOORS_FROM, Summary
+from tests.support.watch import Watch
 
 
 class Named:

@@ -16,10 +16,11 @@ from distlog.state.checkpoint import read_checkpoint
 from distlog.state.commands import Append, Command, RaiseLevel, decode_entry
 from distlog.state.configuration import Addresses
 from distlog.storage.segment_files import SegmentLimits
-from tests.kafka_batches import kafka_batch
-from tests.releases.released import RELEASES
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import (
+from tests.simulation.test_leadership import Load
+from tests.support.kafka_batches import kafka_batch
+from tests.support.released import RELEASES
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import (
     THREE,
     block,
     followers,
@@ -29,7 +30,6 @@ from tests.simulation.stories import (
     settled,
     simulated,
 )
-from tests.simulation.test_leadership import Load
 
 CHECKPOINT = "data/groups/0/checkpoint"
 

@@ -12,11 +12,11 @@ from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import Liveness
 from distlog.cluster.transport.limits import Channel
 from distlog.node.settings import DiscoverySettings
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.simulated_machine import CLIENT_PORT
-from tests.simulation.stories import block, led, log_of, simulated
 from tests.simulation.test_leadership import Load
 from tests.simulation.test_membership import GROWING, SPARES, join, remove, voters
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_machine import CLIENT_PORT
+from tests.support.stories import block, led, log_of, simulated
 
 ALIVE, FAILED, LEFT = Liveness.ALIVE, Liveness.FAILED, Liveness.LEFT
 BY_NAME = DiscoverySettings(Backend.DNS, "distlog.example", CLIENT_PORT)

@@ -16,8 +16,8 @@ from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.sync import FLUSH_INTERVAL_S
 from tests.simulation.campaign import describe
 from tests.simulation.schedule import Run, simulate
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import (
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import (
     THREE,
     block,
     followers,
@@ -27,7 +27,7 @@ from tests.simulation.stories import (
     settled,
     simulated,
 )
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.virtual_loop import VirtualLoop
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 OS, FSYNC = Durability.OS, Durability.FSYNC

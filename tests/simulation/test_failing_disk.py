@@ -8,16 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from distlog.errors import DescriptorsExhausted, DiskFailed, DistlogError
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import (
-    block,
-    followers,
-    led,
-    log_of,
-    records_of,
-    settled,
-    simulated,
-)
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import block, followers, led, log_of, records_of, settled, simulated
 
 # What needs a descriptor, and what a read-only file system refuses.
 OPENING = ("open", "map", "sync directory", "make directory")

@@ -6,21 +6,13 @@ import asyncio
 
 import pytest
 
-import tests.simulation.simulated_machine
+import tests.support.simulated_machine
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import NoLeader, NotLeader, StorageFull
 from distlog.storage.segment_files import SegmentLimits
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import (
-    block,
-    followers,
-    led,
-    log_of,
-    records_of,
-    settled,
-    simulated,
-)
-from tests.storage.sparse_disk import SparseDisk
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.sparse_disk import SparseDisk
+from tests.support.stories import block, followers, led, log_of, records_of, settled, simulated
 
 RECORD = b"x" * 20_000
 # What says for certain that nothing was written.
@@ -115,7 +107,7 @@ def test_no_outcome_is_unknown_where_the_file_system_reserves_nothing(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """As on ZFS, where the reserve cannot pay for what was accepted."""
-    monkeypatch.setattr(tests.simulation.simulated_machine, "SimulatedDisk", SparseDisk)
+    monkeypatch.setattr(tests.support.simulated_machine, "SimulatedDisk", SparseDisk)
 
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)

@@ -16,8 +16,8 @@ from distlog.state.groups.classic import GroupProblem, JoinRequest
 from distlog.state.groups.consumer_protocol import Partition
 from distlog.state.topics import Topic
 from distlog.storage.segment_files import SegmentLimits
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.stories import block, led, simulated
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import block, led, simulated
 
 JOINING = JoinRequest("", "", "test", "/::1", 5.0, 5.0, "consumer", (("range", b"jobs"),))
 LONG = "x" * 70_000

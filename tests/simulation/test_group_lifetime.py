@@ -18,9 +18,9 @@ from distlog.state.groups.limits import DAY_MS, STORED
 from distlog.state.groups.stored import DeletionCause
 from tests.simulation.faults import Faults
 from tests.simulation.group_members import LOST
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.stories import led, simulated
 from tests.simulation.test_cluster_level import upgrade
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import led, simulated
 
 JOINING = JoinRequest("", "", "test", "/::1", 5.0, 5.0, "consumer", (("range", b"jobs"),))
 OFFSETS = [NewOffset("default", 0, 0)]

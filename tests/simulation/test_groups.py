@@ -20,9 +20,9 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation import group_members
 from tests.simulation.faults import Faults
 from tests.simulation.group_members import GROUP, TOPIC, Member, Progress
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.stories import block, led, simulated
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import block, led, simulated
+from tests.support.virtual_loop import VirtualLoop
 
 
 def attendance(generation: int, number: int, held: frozenset[Partition]) -> AttendRequest:

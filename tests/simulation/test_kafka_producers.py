@@ -14,12 +14,12 @@ from distlog.state.commands import Append, Command
 from distlog.state.kafka_producers import KafkaProducerTable
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
-from tests.simulation.history import History
 from tests.simulation.kafka_producers import KafkaProducer, values_of
 from tests.simulation.schedule import HEAL_S, THREE, file_differences, settled, whole_log
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.stories import led
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.history import History
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import led
+from tests.support.virtual_loop import VirtualLoop
 
 LOGS = ("red", "red:1")
 FAULTS_S = 3.0

@@ -17,9 +17,9 @@ from distlog.errors import (
     OutcomeUnknown,
     ShuttingDown,
 )
-from tests.consensus.missing_rules import without
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import THREE, block, followers, led, log_of, records_of, simulated
+from tests.support.missing_rules import without
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import THREE, block, followers, led, log_of, records_of, simulated
 
 # What RaftSettings has, and tests/simulation does not change.
 ELECTION_MAX_S = 1.2

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from distlog.errors import MemberNotFound, MembershipChangeRefused, NotLeader
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import block, led, log_of, records_of, simulated
 from tests.simulation.test_leadership import Load
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import block, led, log_of, records_of, simulated
 
 SPARES = ("n4", "n5", "n6")
 GROWING: dict[str, Any] = {"names": ("n1",), "spares": ("n2", "n3", "n4", "n5"), "is_fixed": False}

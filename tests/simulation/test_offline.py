@@ -18,13 +18,13 @@ from distlog.errors import (
 )
 from distlog.state.checkpoint import read_checkpoint
 from distlog.storage.data_directory import DataDirectory
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import followers, led, log_of, records_of
-from tests.simulation.stories import simulated as told
 from tests.simulation.test_catch_up import LIMITS, SETTINGS, append_many, copies_of, simulated
 from tests.simulation.test_membership import join, remove
-from tests.storage.crash.damage import READING, files_of
-from tests.storage.simulated_disk import SimulatedDisk
+from tests.support.damage import READING, files_of
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_disk import SimulatedDisk
+from tests.support.stories import followers, led, log_of, records_of
+from tests.support.stories import simulated as told
 
 NOW = "20260131T120000Z"
 PATH = "data"

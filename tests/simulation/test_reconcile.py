@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from distlog.errors import DistlogError, MembershipChangeRefused, NoLeader, OutcomeUnknown
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import block, followers, led, records_of, simulated
 from tests.simulation.test_leadership import Load
 from tests.simulation.test_membership import voters
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import block, followers, led, records_of, simulated
 
 ALIKE: dict[str, Any] = {"expect": 3, "spares": ("n4",), "dead_after_s": 10.0}
 GROWN: dict[str, Any] = {

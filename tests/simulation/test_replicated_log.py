@@ -26,8 +26,8 @@ from distlog.state.commands import ProducerStamp
 from distlog.state.machine import StateMachine
 from distlog.state.topics import Topic
 from distlog.storage.segment_files import SegmentLimits
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.stories import (
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import (
     THREE,
     block,
     followers,
@@ -37,7 +37,7 @@ from tests.simulation.stories import (
     settled,
     simulated,
 )
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.virtual_loop import VirtualLoop
 
 LIMITS = SegmentLimits(store_size_max=4096, row_count_max=64)
 

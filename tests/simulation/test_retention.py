@@ -25,8 +25,8 @@ from distlog.storage.segment_files import SUFFIXES, SegmentLimits
 from tests.simulation.clients import UNANSWERED
 from tests.simulation.faults import Faults
 from tests.simulation.schedule import settled
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.virtual_loop import VirtualLoop
 
 LIMITS = SegmentLimits(store_size_max=4096, row_count_max=64)
 KEPT_SIZE = 10_000

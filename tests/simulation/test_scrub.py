@@ -12,9 +12,9 @@ from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.errors import CorruptBatch
 from distlog.storage.segment_files import SUFFIXES
 from tests.simulation import test_catch_up
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import followers, led, log_of, records_of
 from tests.simulation.test_catch_up import LIMITS, append_many
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import followers, led, log_of, records_of
 
 OFTEN = ScrubSettings(interval_s=5.0, rate_max=64 << 20)
 NEVER = ScrubSettings(interval_s=0)

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import pytest
 
-from tests.simulation.simulated_network import SimulatedNetwork
-from tests.simulation.virtual_loop import VirtualLoop
+from tests.support.simulated_network import SimulatedNetwork
+from tests.support.virtual_loop import VirtualLoop
 
 PORT = 7000
 

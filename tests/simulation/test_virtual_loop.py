@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.virtual_loop import (
+from tests.support.virtual_loop import (
     SimulationStalled,
     TimeLimitExceeded,
     VirtualClock,

@@ -12,8 +12,8 @@ from distlog.state.commands import CommitOffsets, ProducerStamp
 from distlog.state.groups.stored import CommittedOffset
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
-from tests.simulation.stories import THREE, block, followers, led, log_of, simulated
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import THREE, block, followers, led, log_of, simulated
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS

@@ -11,7 +11,7 @@ from distlog.records.block import Block
 from distlog.records.partitions import log_name
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.clients import ATTEMPT_S, UNANSWERED
-from tests.simulation.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_cluster import Machine, SimulatedCluster
 
 # A few records fill a segment.
 LIMITS = SegmentLimits(store_size_max=4096, row_count_max=16)

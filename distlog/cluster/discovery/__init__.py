@@ -6,6 +6,6 @@ Callers read the whole view; `changed` only tells them that it may be different.
 cluster says which nodes are members, and only the leader changes it (`distlog/cluster/replica/members.py`).  A node that seems dead here
 may be a voter that still answers.
 
-`view.py` has the values and the protocol of all backends.  Each backend is a module, and `tests/discovery` runs one test suite on all of
-them.  This package knows nothing about Raft, files or gRPC.
+`view.py` has the values and the protocol of all backends.  Each backend is a module, and `tests/unit/cluster/discovery` runs one test suite
+on all of them.  This package knows nothing about Raft, files or gRPC.
 """

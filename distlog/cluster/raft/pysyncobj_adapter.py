@@ -60,7 +60,7 @@ from distlog.storage.journal.journal import Journal, JournalEntry
 # The rules were tested with exactly this source of pysyncobj.
 #
 # They correct the defects of one version, through its private names.  Another version or a patched copy may have different defects.
-# Run tests/consensus/contract with a new version to see what changed.
+# Run tests/unit/cluster/raft/contract with a new version to see what changed.
 
 
 VERSION = "0.3.17"

@@ -32,9 +32,9 @@ from distlog.server.kafka.listen import KafkaListener
 from tests.fuzz.flood.draw import IDLE_GROUP, WIDE_TOPIC, Draw, Member
 from tests.fuzz.flood.grpc_requests import METHODS, grpc_messages
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, kafka_frame, versions_of
-from tests.kafka.protocol import SIZE, read_answer, request
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.simulated_machine import Machine, SimulatedWorker
+from tests.support.kafka_protocol import SIZE, read_answer, request
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.simulated_machine import Machine, SimulatedWorker
 
 KAFKA_PORT = 9092
 # The first may do everything, and the second nothing.  The third is there to be removed, like the topic of that name.

@@ -13,8 +13,8 @@ from typing import Any
 from distlog.server.kafka.apis import APIS, PRODUCE
 from distlog.server.kafka.limits import KafkaLimits
 from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, WIDE_TOPIC, Draw, Names
-from tests.kafka.protocol import request
-from tests.kafka_batches import GZIP, LZ4, NONE, SNAPPY, ZSTD, kafka_batch
+from tests.support.kafka_batches import GZIP, LZ4, NONE, SNAPPY, ZSTD, kafka_batch
+from tests.support.kafka_protocol import request
 
 Fields = dict[str, Any]
 KEYS = {api.name: api.key for api in APIS.values()}

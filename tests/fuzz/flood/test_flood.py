@@ -25,9 +25,9 @@ from tests.fuzz.flood.cluster import ADMIN, GUEST, Client, ServedCluster
 from tests.fuzz.flood.draw import PADDING, TEXT_SIZE_MAX, Draw, Names
 from tests.fuzz.flood.grpc_requests import GRPC, METHODS
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, LIMITS, versions_of
-from tests.kafka.protocol import read_answer
-from tests.simulation.simulated_cluster import SimulatedCluster
-from tests.simulation.stories import THREE, records_of, simulated
+from tests.support.kafka_protocol import read_answer
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import THREE, records_of, simulated
 
 NAMES = [*KAFKA, *GRPC]
 PARTITION_COUNT = 20

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from pathlib import Path
 from random import Random
 
 import google_crc32c
@@ -39,10 +38,11 @@ from distlog.storage.seed import open_seed
 from distlog.storage.segment_files import SegmentLimits
 from distlog.storage.survey import survey_log
 from tests.fuzz.parsers.parser import Parser, changed_bytes, json_field, sealed
-from tests.storage.simulated_disk import SimulatedDisk
+from tests.support.paths import DATA
+from tests.support.simulated_disk import SimulatedDisk
 
-GOLDEN = Path(__file__).parents[2] / "data" / "golden"
-SEED = Path(__file__).parents[2] / "data" / "seed"
+GOLDEN = DATA / "golden"
+SEED = DATA / "seed"
 LIMITS = SegmentLimits(store_size_max=64 << 10, row_count_max=16)
 LOG_FILES = (*(f"{0:020d}{suffix}" for suffix in (".log", ".idx", ".batch")), "synced")
 JOURNAL_FILE = f"{1:020d}.journal"

@@ -13,8 +13,8 @@ from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.produce import Produce
 from distlog.server.kafka.reading import read_body
 from tests.fuzz.parsers.parser import NUMBERS, Parser
-from tests.kafka.protocol import fetch_values, produce_values, request
-from tests.kafka_batches import kafka_batch
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import fetch_values, produce_values, request
 
 SECOND = timedelta(seconds=1)
 PARTITION = {

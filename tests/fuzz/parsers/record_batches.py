@@ -8,8 +8,8 @@ from random import Random
 from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, check_batch, records_of
 from tests.fuzz.parsers.parser import Parser, changed_bytes
-from tests.kafka_codec.batches import ENCODERS, Given, encoded, sealed
-from tests.kafka_codec.readers import READERS, seen, stored
+from tests.support.batch_readers import READERS, seen, stored
+from tests.support.record_batches import ENCODERS, Given, encoded, sealed
 
 FEW = [
     Given(2_000, b"", b"", [("\u00e9", b"x"), ("\u00e9", b"")]),

@@ -14,7 +14,6 @@ from typing import Any
 
 import pytest
 
-from tests.bounded_memory import bounded_memory
 from tests.fuzz.mutations import mutated
 from tests.fuzz.parsers.files import file_parsers
 from tests.fuzz.parsers.kafka import kafka_parsers
@@ -23,6 +22,7 @@ from tests.fuzz.parsers.parser import Parser, mutated_text
 from tests.fuzz.parsers.record_batches import record_batch_parsers
 from tests.fuzz.parsers.security import security_parsers
 from tests.fuzz.parsers.texts import argument_parsers, setting_parsers
+from tests.support.bounded_memory import bounded_memory
 
 # Inputs of a short run, for a parser of cost 1.
 SHORT_COUNT = 1500

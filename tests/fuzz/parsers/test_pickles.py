@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.fuzz.parsers.test_parsers import parsers
-from tests.fuzz.pickles import pickles
+from tests.support.pickles import pickles
 
 
 def test_the_pickles_do_harm_to_who_loads_them(tmp_path: Path) -> None:

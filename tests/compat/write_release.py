@@ -1,0 +1,297 @@
+"""Write a data directory for the tests of releases, and a description of its contents.
+
+    python -m tests.compat.write_release NAME
+
+NAME is a key of `LEVELS`.  NAME.json describes what was put in, not what can be read.  Random bytes and times are fixed, so the same code
+writes the same bytes.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.disk import RealDisk
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
+from distlog.records.partitions import log_name
+from distlog.security.passwords import Mechanism, credential_of, salted
+from distlog.security.policy import Permission
+from distlog.security.users import StoredUser
+from distlog.state.commands import (
+    AddPartitions,
+    Append,
+    ChangePolicy,
+    Command,
+    CommitOffsets,
+    ConfigureTopic,
+    CreateTopic,
+    DeleteTopic,
+    ExpireGroups,
+    ForgetOffsets,
+    OpenProducer,
+    ProducerStamp,
+    RaiseLevel,
+    RemoveUser,
+    SetOffsetLifetime,
+    SetTopicSettings,
+    SetUser,
+    StoreGroup,
+    TrimTopic,
+)
+from distlog.state.groups.stored import OUTSIDE, CommittedOffset, StoredGroup, StoredMember
+from distlog.state.kafka_producers import new_producer_id
+from distlog.state.machine import FIRST_INDEX, TOPIC_ID_SHIFT
+from distlog.state.results import ProducerOpened, TopicCreated
+from distlog.state.settings import SettingsChange
+from distlog.storage.retention import Retention
+from distlog.storage.segment_files import SegmentLimits
+from tests.support.kafka_batches import kafka_batch
+from tests.support.node_files import NodeFiles
+from tests.support.paths import DATA
+
+# The cluster level of each directory.  Its name begins with the version that first wrote it.
+LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.2.0-level-3": 3, "0.3.0": 4}
+RELEASES = DATA / "releases"
+BEGIN_MS = 1_700_000_000_000
+SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
+RETENTION = Retention(size=1 << 20, age_ms=3_600_000)
+
+
+class Writer:
+    """Puts things in, and notes what."""
+
+    def __init__(self, path: Path, version: str) -> None:
+        # Small files, so that the journal has several.
+        self.node = NodeFiles(RealDisk(), str(path), random=Random(version), file_size_max=4096)
+        self.topics: dict[str, Any] = {
+            "default": {"topic_id": FIRST_INDEX, "start_offset": 0, "records": []}
+        }
+        self.producers: dict[int, Any] = {}
+        self.level_3: dict[str, Any] = {}
+        self.now_ms = BEGIN_MS
+
+    def commit(self, *commands: Command) -> list[Any]:
+        self.now_ms += 250
+        return list(self.node.commit(*commands, timestamp_ms=self.now_ms))
+
+    def create(
+        self, name: str, limits: SegmentLimits = SMALL, retention: Retention = RETENTION
+    ) -> int:
+        (created,) = self.commit(CreateTopic(name, limits, retention))
+        assert isinstance(created, TopicCreated)
+        self.topics[name] = {"topic_id": created.topic_id, "start_offset": 0, "records": []}
+        return created.topic_id
+
+    def open_producer(self, producer_id: int = 0) -> ProducerStamp:
+        (opened,) = self.commit(OpenProducer(producer_id))
+        assert isinstance(opened, ProducerOpened)
+        self.producers[opened.producer_id] = {"epoch": opened.epoch, "next_sequence": {}}
+        return ProducerStamp(opened.producer_id, opened.epoch, 0)
+
+    def append(
+        self,
+        name: str,
+        values: list[bytes],
+        stamp: ProducerStamp | None = None,
+        expected_offset: int | None = None,
+    ) -> None:
+        block = Block.from_records(values)
+        self.commit(Append(self.topics[name]["topic_id"], block, stamp, expected_offset))
+        self._note(name, [{"value": value.hex()} for value in values], stamp)
+
+    def append_structured(
+        self, name: str, key: bytes | None, headers: dict[str, bytes], value: bytes
+    ) -> None:
+        record = log_pb2.Record(value=value, key=key)
+        record.headers.extend(log_pb2.Header(name=each, value=headers[each]) for each in headers)
+        block = Block.from_records(
+            [record.SerializeToString(deterministic=True)], ATTRIBUTE_STRUCTURED
+        )
+        self.commit(Append(self.topics[name]["topic_id"], block))
+        shown: dict[str, Any] = {"value": value.hex()}
+        if key is not None:
+            shown["key"] = key.hex()
+        shown["headers"] = {each: content.hex() for each, content in headers.items()}
+        self._note(name, [shown], None)
+
+    def create_partitions(self, name: str, count: int) -> None:
+        """Create a topic of two partitions, and add others; none has files before it has records."""
+        (created,) = self.commit(CreateTopic(name, SMALL, RETENTION, 2))
+        self.commit(AddPartitions(created.topic_id, count))
+        added_at = self.node.journal.last_index
+        ids = [created.topic_id, created.topic_id + (1 << TOPIC_ID_SHIFT)]
+        ids += [added_at + (number << TOPIC_ID_SHIFT) for number in range(count - 2)]
+        for partition, topic_id in enumerate(ids):
+            self.topics[log_name(name, partition)] = {
+                "topic_id": topic_id,
+                "start_offset": 0,
+                "records": [],
+            }
+
+    def append_kafka(self, name: str, values: list[bytes], stamp: ProducerStamp) -> None:
+        header = (stamp.producer_id, stamp.epoch, stamp.sequence)
+        # Clients have clocks of their own.
+        timestamp_ms = self.now_ms - 5
+        batch = kafka_batch(values, timestamp_ms, producer=header)
+        self.commit(Append(self.topics[name]["topic_id"], Block.from_kafka(batch), stamp))
+        shown = [{"value": value.hex(), "headers": {}} for value in values]
+        self._note(name, shown, stamp, timestamp_ms)
+
+    def trim(self, name: str, start_offset: int) -> None:
+        self.commit(TrimTopic(self.topics[name]["topic_id"], start_offset))
+        self.topics[name]["start_offset"] = start_offset
+
+    def _note(
+        self,
+        name: str,
+        records: list[Any],
+        stamp: ProducerStamp | None,
+        timestamp_ms: int | None = None,
+    ) -> None:
+        timestamp_ms = self.now_ms if timestamp_ms is None else timestamp_ms
+        first = len(self.topics[name]["records"])
+        for place, record in enumerate(records):
+            offset = first + place
+            self.topics[name]["records"].append(
+                {"offset": offset, "timestamp_ms": timestamp_ms, **record}
+            )
+        if stamp is not None:
+            self.producers[stamp.producer_id]["next_sequence"][name] = stamp.next_sequence(
+                len(records)
+            )
+
+
+def write_level_2(writer: Writer) -> None:
+    """Write what a cluster has above the first level: partitions, Kafka batches, and windows of Kafka producers."""
+    writer.commit(RaiseLevel(2))
+    writer.create_partitions("shipments", 4)
+    producer_id = new_producer_id(Random(2))
+    writer.commit(OpenProducer(producer_id, is_kafka=True))
+    writer.producers[producer_id] = {"epoch": 0, "next_sequence": {}, "is_kafka": True}
+    # Partition 2 stays empty.
+    for name in ("shipments", "shipments:1", "shipments:3"):
+        sequence = 0
+        for count in (1, 3, 9, 7, 2, 1):
+            values = [b"%s %d" % (name.encode(), sequence + each) for each in range(count)]
+            stamp = ProducerStamp(producer_id, 0, sequence, is_kafka=True)
+            writer.append_kafka(name, values, stamp)
+            sequence += count
+    writer.append("shipments:1", [b"no Kafka batch"])
+    writer.trim("shipments:3", 14)
+
+
+def write_level_3(writer: Writer, group: str, user: str) -> None:
+    """Write a consumer group with a member and offsets, a user, a rule, a topic's settings, and a conditional append."""
+    shipments, events = (writer.topics[name]["topic_id"] for name in ("shipments", "events"))
+    member = StoredMember("worker-1", "", "client", "10.0.0.7", 45_000, 300_000, b"asks", b"gets")
+    writer.commit(StoreGroup(StoredGroup(group, 3, "consumer", "range", "worker-1", (member,))))
+    offsets = CommittedOffset(shipments, 0, 7, 1, "note"), CommittedOffset(shipments, 3, 20)
+    writer.commit(CommitOffsets(group, "worker-1", 3, offsets))
+    writer.commit(CommitOffsets("forgotten", "", OUTSIDE, offsets), ForgetOffsets("forgotten"))
+
+    mechanism, salt = next(iter(Mechanism)), user.encode().ljust(16, b"-")
+    credential = credential_of(mechanism, 4096, salt, salted(f"{user}'s", mechanism, salt, 4096))
+    writer.commit(*(SetUser(StoredUser(name, (credential,))) for name in (user, "removed")))
+    writer.commit(RemoveUser("removed"))
+    rules = Permission("*", "*", "*"), Permission(user, f"group:{group}", "consume")
+    writer.commit(ChangePolicy(rules, ()))
+
+    record_size_max = 100_000 + len(user)
+    writer.commit(SetTopicSettings(events, SettingsChange(record_size_max=record_size_max)))
+    writer.append(
+        "events", [b"conditional"], expected_offset=len(writer.topics["events"]["records"])
+    )
+
+    noted = writer.level_3
+    noted.setdefault("groups", {})[group] = [list(each) for each in offsets]
+    noted.setdefault("passwords", {})[user] = f"{user}'s"
+    noted["rules"] = sorted({*noted.get("rules", ()), *(" ".join(each.row) for each in rules)})
+    noted["record_size_max"] = record_size_max
+
+
+def write_level_4(writer: Writer, lifetime_ms: int) -> None:
+    """Set a short lifetime of offsets, and let a group expire."""
+    offsets = (CommittedOffset(FIRST_INDEX, 0, 5),)
+    writer.commit(SetOffsetLifetime(lifetime_ms), CommitOffsets("expired", "", OUTSIDE, offsets))
+    writer.commit(ExpireGroups(("expired", "billing")))
+    writer.level_3["offset_lifetime_ms"] = lifetime_ms
+
+
+def write(path: Path, name: str) -> dict[str, Any]:
+    """Write the directory with this name; return what it holds."""
+    version, level = name.partition("-")[0], LEVELS[name]
+    writer = Writer(path, version)
+    node = writer.node
+    node.elect(1)
+    orders, events = writer.create("orders"), writer.create("events")
+    gone = writer.create("gone")
+    stamp = writer.open_producer()
+    for number in range(40):
+        values = [b"order %d.%d" % (number, each) for each in range(number % 3 + 1)]
+        own = ProducerStamp(stamp.producer_id, stamp.epoch, number)
+        writer.append("orders", values, own)
+    writer.append("gone", [b"nobody reads this"])
+    for number in range(30):
+        writer.append("default", [b"x" * number, b""])
+    writer.append_structured(
+        "events", b"key \xff", {"trace": b"\x00\x01", "kind": b"test"}, b"with a key"
+    )
+    writer.append_structured("events", None, {}, b"")
+    writer.append("events", [bytes(range(256)) * 8])
+    writer.trim("orders", 35)
+    writer.commit(DeleteTopic(gone))
+    del writer.topics["gone"]
+    writer.commit(ConfigureTopic(orders, retention_size=123_456, retention_age_ms=None))
+    if level >= 2:
+        write_level_2(writer)
+    if level >= 3:
+        writer.commit(RaiseLevel(3))
+        write_level_3(writer, "billing", "alice")
+    if level >= 4:
+        writer.commit(RaiseLevel(4))
+        write_level_4(writer, 100)
+    # Another leader wins, and two entries that nobody committed are taken back.
+    block = Block.from_records([b"never committed"])
+    for _ in range(2):
+        node.propose(Append(events, block), timestamp_ms=writer.now_ms)
+    node.sync()
+    node.take_back()
+    node.elect(4)
+    node.checkpoint()
+    # What follows is in the journal and in the logs, and in no checkpoint yet.
+    again = writer.open_producer(stamp.producer_id)
+    writer.append("orders", [b"by the next epoch"], again)
+    writer.append("default", [b"after the checkpoint"])
+    writer.trim("default", 3)
+    if level >= 3:
+        write_level_3(writer, "audit", "bob")
+    if level >= 4:
+        write_level_4(writer, 200)
+    node.close()
+    for topic in writer.topics.values():
+        topic["records"] = topic["records"][topic["start_offset"] :]
+    return {
+        "version": version,
+        "node_id": "n1",
+        "term": node.term,
+        "last_index": node.journal.last_index,
+        "topics": writer.topics,
+        "producers": {str(each): writer.producers[each] for each in writer.producers},
+        **writer.level_3,
+    }
+
+
+def main(name: str) -> None:
+    path = RELEASES / name
+    if path.exists():
+        shutil.rmtree(path)
+    (RELEASES / f"{name}.json").write_text(json.dumps(write(path, name), indent=1) + "\n")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,17 @@
+"""Write docs/operate/metrics.md: `make metrics`."""
+
+from __future__ import annotations
+
+from distlog.node.monitoring.metrics import document
+from tests.support.paths import ROOT
+
+PAGE = ROOT / "docs" / "operate" / "metrics.md"
+
+
+def written() -> str:
+    """Return what the page should say."""
+    return "\n".join(document()) + "\n"
+
+
+if __name__ == "__main__":
+    PAGE.write_text(written(), "utf-8")

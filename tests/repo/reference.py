@@ -1,0 +1,139 @@
+"""Write the tables of all settings and all errors, docs/operate/settings.md and docs/use/errors.md: `make reference`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import grpc
+
+from distlog.api import status
+from distlog.client.transport.attempts import READ_ELSEWHERE, RETRIED
+from distlog.errors import (
+    DistlogError,
+    GroupRebalancing,
+    LeadershipNotTransferred,
+    all_errors,
+)
+from distlog.node.config import SETTINGS, Setting
+from distlog.server.kafka import error_codes
+from tests.support.paths import ROOT
+
+DOCS = ROOT / "docs"
+# Each chapter of the settings begins with this one, in the order of distlog/node/config/table.py.
+CHAPTERS = {
+    "node_id": "The node and its addresses",
+    "peers": "The members of the cluster",
+    "discovery": "Discovery",
+    "insecure": "Certificates and passwords",
+    "record_size_max": "Replication and disks",
+    "acl_policy": "Authorization and the audit log",
+    "log_level": "The log of the process",
+}
+# The client does not repeat these by itself, and a later attempt can succeed without any change.
+SUCCEED_LATER = (GroupRebalancing, LeadershipNotTransferred)
+NONE = "none"
+SETTINGS_HEAD = """\
+# Settings of a node
+
+Each setting of `distlog serve` is a flag, an environment variable and a key of the TOML file that `--config` (or `DISTLOG_CONFIG`) names.
+A flag overrides a variable, and a variable overrides the file. `make reference` writes this page from `distlog/node/config/table.py`.
+
+Sizes are bytes, or a number with `KiB`, `MiB` or `GiB`. Names that end with `_s` are seconds."""
+ANSWERS_HEAD = """\
+# Errors
+
+Python programs get these errors as classes of `distlog.errors`, with the details as fields. Other gRPC clients find the reason and the
+fields in a `google.rpc.ErrorInfo` of the domain `distlog`. `make reference` writes this page from `distlog/errors/__init__.py` and
+`distlog/server/kafka/error_codes.py`.
+
+## Answers of a node
+
+*Repeat* says whether the same request can succeed later without a change. distlog's own client repeats most of these requests until its
+timeout. Where the table has several Kafka errors, the kind of request decides which one the client gets.
+
+| reason | gRPC status | Kafka error | repeat | meaning, and what to do |
+|---|---|---|---|---|"""
+OTHERS_HEAD = """
+## Errors of clients, commands and starting nodes
+
+No node answers with these. The client raises them, a command prints them, or a node logs them and stops.
+
+| reason | meaning, and what to do |
+|---|---|"""
+
+
+def settings_page() -> Iterator[str]:
+    """Yield the lines of docs/operate/settings.md."""
+    yield SETTINGS_HEAD
+    for setting in SETTINGS:
+        if setting.name in CHAPTERS:
+            yield from (
+                "",
+                f"## {CHAPTERS[setting.name]}",
+                "",
+                "| flag | variable | key | default | meaning |",
+                "|---|---|---|---|---|",
+            )
+        yield setting_row(setting)
+
+
+def setting_row(setting: Setting) -> str:
+    limits = setting.limits_text().replace("from", "From", 1)
+    default = setting.default_text
+    # A default that depends on other settings is a text, any other one a value.
+    shown = cell(default) if setting.derived else f"`{default}`" if default else "none"
+    meaning = f"{setting.help[0].upper()}{setting.help[1:]}." + (f" {limits}." if limits else "")
+    return f"| `{setting.flag}` | `{setting.variable}` | `{setting.name}` | {shown} | {cell(meaning)} |"
+
+
+def errors_page() -> Iterator[str]:
+    """Yield the lines of docs/use/errors.md."""
+    answered = [each for each in all_errors() if each in status.CODES or kafka_names(each) != NONE]
+    yield ANSWERS_HEAD
+    for error in answered:
+        code = status.CODES.get(error, grpc.StatusCode.INTERNAL).name
+        yield f"| `{error.reason}` | `{code}` | {kafka_names(error)} | {repeats(error)} | {meaning_of(error)} |"
+    yield OTHERS_HEAD
+    for error in all_errors():
+        if error not in answered:
+            yield f"| `{error.reason}` | {meaning_of(error)} |"
+
+
+def kafka_names(error: type[DistlogError]) -> str:
+    """Return the errors that Kafka clients get for this one, the one for a topic first."""
+    example = error.from_metadata({})
+    codes = (
+        error_codes.code_of(example),
+        error_codes.controller_code_of(example),
+        error_codes.coordinator_code_of(example),
+        error_codes.group_code_of(example),
+    )
+    names = dict.fromkeys(code.name for code in codes if code.name != "UNKNOWN_SERVER_ERROR")
+    return ", ".join(f"`{name}`" for name in names) or NONE
+
+
+def repeats(error: type[DistlogError]) -> str:
+    if error in RETRIED or error in SUCCEED_LATER:
+        return "yes"
+    return "at another node" if error in READ_ELSEWHERE else "no"
+
+
+def meaning_of(error: type[DistlogError]) -> str:
+    return cell(" ".join((inspect.getdoc(error) or "").split()))
+
+
+def cell(text: str) -> str:
+    return text.replace("|", "\\|")
+
+
+PAGES: dict[Path, Callable[[], Iterator[str]]] = {
+    DOCS / "operate" / "settings.md": settings_page,
+    DOCS / "use" / "errors.md": errors_page,
+}
+
+
+if __name__ == "__main__":
+    for path, lines in PAGES.items():
+        path.write_text("\n".join(lines()) + "\n", "utf-8")

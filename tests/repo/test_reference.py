@@ -1,0 +1,29 @@
+"""The tables of settings and errors in the docs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from distlog.errors import DistlogError, all_errors
+from distlog.node.config import SETTINGS
+from tests.repo.reference import CHAPTERS, PAGES
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_the_page_is_written_from_the_code(page: Path) -> None:
+    written = "\n".join(PAGES[page]()) + "\n"
+    assert page.read_text("utf-8") == written, "if the change is meant: make reference"
+
+
+def test_every_chapter_begins_with_a_setting() -> None:
+    names = [setting.name for setting in SETTINGS]
+    assert [name for name in names if name in CHAPTERS] == list(CHAPTERS)
+    assert names[0] in CHAPTERS
+
+
+@pytest.mark.parametrize("error", all_errors(), ids=lambda error: error.reason)
+def test_every_error_says_what_it_means(error: type[DistlogError]) -> None:
+    # A dataclass without a docstring has its signature in place of one.
+    assert not (error.__doc__ or "").startswith(f"{error.__name__}(")

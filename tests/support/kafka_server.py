@@ -1,0 +1,152 @@
+"""A Kafka listener on a free port over a fake log, and a client that sends whatever a test wants."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker
+from distlog.errors import DistlogError
+from distlog.security.authorizer import Authorizer
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.kafka.apis import PRODUCE
+from distlog.server.kafka.limits import KafkaLimits
+from distlog.server.kafka.listen import KafkaListener
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.kafka_protocol import SIZE, produce_values, read_answer, request
+
+INCIDENT_BYTES = bytes.fromhex("00112233445566778899")
+TIMEOUT_S = 20
+TICK_INTERVAL_S = 0.005
+
+
+class Client:
+    """A connection that a test speaks on byte by byte."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader = reader
+        self.writer = writer
+        self._correlation_id = 0
+
+    def send(self, key: int, version: int, values: dict[str, Any]) -> int:
+        """Send a request; return its correlation id."""
+        self._correlation_id += 1
+        self.writer.write(request(key, version, values, self._correlation_id))
+        return self._correlation_id
+
+    async def receive(self, key: int, version: int, correlation_id: int | None = None) -> Any:
+        """Return the next answer, which must be the one to `correlation_id`."""
+        async with asyncio.timeout(TIMEOUT_S):
+            (size,) = SIZE.unpack(await self.reader.readexactly(4))
+            frame = await self.reader.readexactly(size)
+        assert correlation_id in (None, SIZE.unpack_from(frame)[0])
+        return read_answer(key, version, frame)
+
+    async def call(self, key: int, version: int, values: dict[str, Any]) -> Any:
+        """Send a request and return its answer."""
+        return await self.receive(key, version, self.send(key, version, values))
+
+    async def is_closed(self) -> bool:
+        """Tell whether the node closes the connection, before it says another word."""
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                return await self.reader.read(1) == b""
+        except ConnectionError:
+            return True
+
+    # --- What most tests send ---
+
+    async def produce(self, topic: str, batch: bytes | None, **values: Any) -> Any:
+        """Produce one batch to partition 0; return what became of it."""
+        answer = await self.call(PRODUCE, 9, produce_values({topic: {0: batch}}, **values))
+        return answer.responses[0].partition_responses[0]
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Return when `condition` holds, which nobody is told of."""
+    async with asyncio.timeout(TIMEOUT_S):
+        while not condition():  # noqa: ASYNC110 (the listener only counts)
+            await asyncio.sleep(0)
+
+
+@dataclass
+class Serving:
+    fake: FakeReplicatedLog
+    listener: KafkaListener
+    port: int
+    clients: list[Client] = field(default_factory=list)
+
+    @property
+    def address(self) -> str:
+        return f"127.0.0.1:{self.port}"
+
+    async def connect(self) -> Client:
+        self.clients.append(Client(*await asyncio.open_connection("127.0.0.1", self.port)))
+        return self.clients[-1]
+
+
+@asynccontextmanager
+async def serving(
+    fake: FakeReplicatedLog | None = None,
+    limits: KafkaLimits | None = None,
+    gate: Gate | None = None,
+    network: Network | None = None,
+    room: WriteRoom | None = None,
+    **settings: Any,
+) -> AsyncIterator[Serving]:
+    """Serve `fake`; all connections are closed at the end."""
+    fake = fake or FakeReplicatedLog()
+    worker = ThreadWorker("kafka")
+    listener = KafkaListener(
+        fake,
+        node_id="n1",
+        gate=gate or Gate(Authorizer.open_to_all(), NoAudit(), lambda size: INCIDENT_BYTES[:size]),
+        room=room or WriteRoom(16 << 20, 32 << 20),
+        clock=SystemClock(),
+        worker=worker,
+        random_bytes=lambda size: INCIDENT_BYTES[:size],
+        limits=limits,
+        **settings,
+    )
+    ticking = _Ticking(fake)
+    port = await listener.start(network or TcpNetwork(), "127.0.0.1", 0)
+    fake.kafka_addresses = {"n1": f"127.0.0.1:{port}"}
+    served = Serving(fake, listener, port)
+    try:
+        yield served
+    finally:
+        ticking.stop()
+        await listener.stop(0)
+        for client in served.clients:
+            client.writer.close()
+        worker.close()
+
+
+class _Ticking:
+    """Lets time pass for consumer groups, whose members wait for each other, faster than it does."""
+
+    def __init__(self, fake: FakeReplicatedLog) -> None:
+        self._fake = fake
+        self._tick()
+
+    def _tick(self) -> None:
+        with suppress(DistlogError):
+            self._fake.stored_groups.pass_time(20 * TICK_INTERVAL_S)
+        self._timer = asyncio.get_running_loop().call_later(TICK_INTERVAL_S, self._tick)
+
+    def stop(self) -> None:
+        self._timer.cancel()
+
+
+def serve(body: Callable[[Serving], Awaitable[None]], **settings: Any) -> None:
+    """Run `body` with a listener of its own."""
+
+    async def run() -> None:
+        async with asyncio.timeout(60), serving(**settings) as served:
+            await body(served)
+
+    asyncio.run(run())

@@ -1,0 +1,172 @@
+"""The released versions, which run beside this one: as processes, or in a simulated cluster.
+
+    RELEASES["0.2.0"].unpack(directory)       its source; processes started with `variables(directory)` run it
+    RELEASES["0.2.0"].find("Node")            its class or function of that name, in this process
+
+The sources are in tests/compat/data/releases, so no test needs the history of the repository.  A release shares the errors and the API's
+messages with this version, because nodes and clients of different versions exchange them in one process.
+"""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import importlib
+import importlib.abc
+import importlib.machinery
+import re
+import sys
+import tarfile
+from collections.abc import Sequence
+from enum import Enum
+from functools import cached_property
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+from tests.support.paths import DATA
+
+PACKAGE = "distlog"
+SHARED = ("distlog.errors", "distlog.api")
+# Shared modules that have moved since.
+MOVED = {
+    "distlog.error_class": "distlog.errors.base",
+    "tests.simulation.simulated_network": "tests.support.simulated_network",
+}
+
+
+def variables(source: Path) -> dict[str, str]:
+    """Return the environment in which `python -m distlog` runs that source, from any directory."""
+    return {"PYTHONPATH": str(source), "PYTHONSAFEPATH": "1"}
+
+
+class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
+    """One release.  It imports its modules from its archive, under a package name of its own."""
+
+    def __init__(self, version: str, level: int, former_names: dict[str, str]) -> None:
+        """level: the highest cluster level that it knows.  former_names: its names of classes and fields that have been renamed since."""
+        self.version, self.level = version, level
+        self._former_names = former_names
+        self._archive = DATA / "releases" / f"{version}-source.tar.xz"
+        # Its test support is below this package, as `tests`.
+        self._package = f"released_{version.replace('.', '_')}"
+        self._found: dict[str, Any] = {}
+
+    def unpack(self, directory: Path) -> Path:
+        """Write the release's source below a directory, and return that directory."""
+        with tarfile.open(self._archive) as archive:
+            # Python has extraction filters since 3.11.4.
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(directory)
+        return directory
+
+    def find(self, name: str) -> Any:
+        """Return the release's class or function that has this name today, wherever it was defined."""
+        name = self._former_names.get(name, name)
+        if name not in self._found:
+            if self not in sys.meta_path:
+                sys.meta_path.append(self)
+            definition = re.compile(rf"^(class|def) {name}\b", re.MULTILINE)
+            paths = [path for path, source in self.sources.items() if definition.search(source)]
+            # The client has a `Node` of its own.
+            (path,) = [path for path in paths if "/client/" not in path]
+            module = path.removeprefix(f"{PACKAGE}/").removesuffix(".py").replace("/", ".")
+            self._found[name] = getattr(importlib.import_module(f"{self._package}.{module}"), name)
+        return self._found[name]
+
+    def translated(self, value: Any) -> Any:
+        """Convert a value to the release's dataclasses and enumerations, without the fields that it lacks."""
+        home = type(value).__module__
+        if type(value) is tuple:
+            return tuple(self.translated(each) for each in value)
+        if home.partition(".")[0] != PACKAGE or home.startswith(SHARED):
+            return value
+        known = self.find(type(value).__name__)
+        if isinstance(value, Enum):
+            return known[value.name]
+        if not dataclasses.is_dataclass(value):
+            return value
+        names = {field.name for field in dataclasses.fields(known) if field.init}
+        former = {
+            each.name: self._former_names.get(each.name, each.name)
+            for each in dataclasses.fields(value)
+        }
+        return known(
+            **{
+                old: self.translated(getattr(value, new))
+                for new, old in former.items()
+                if old in names
+            }
+        )
+
+    # --- Importing --------------------------------------------------------------------------------
+
+    @cached_property
+    def sources(self) -> dict[str, str]:
+        with tarfile.open(self._archive) as archive:
+            files = {
+                each.name: archive.extractfile(each)
+                for each in archive
+                if each.name.endswith(".py")
+            }
+            return {name: file.read().decode() for name, file in files.items() if file}
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> importlib.machinery.ModuleSpec | None:
+        if fullname.partition(".")[0] != self._package:
+            return None
+        is_package = self.is_package(fullname)
+        if not is_package and self._path(fullname) not in self.sources:
+            return None
+        spec = importlib.machinery.ModuleSpec(fullname, self, is_package=is_package)
+        spec.origin = f"{self._archive}/{self._path(fullname)}"
+        return spec
+
+    def _path(self, fullname: str) -> str:
+        path = fullname.replace(".", "/") + ("/__init__.py" if self.is_package(fullname) else ".py")
+        if path.startswith(f"{self._package}/tests/"):
+            return path.removeprefix(f"{self._package}/")
+        return PACKAGE + path.removeprefix(self._package)
+
+    def is_package(self, fullname: str) -> bool:
+        folder = fullname.replace(".", "/").replace(self._package, PACKAGE, 1)
+        tests = folder.removeprefix(f"{PACKAGE}/")
+        return any(name.startswith((f"{folder}/", f"{tests}/")) for name in self.sources)
+
+    def get_source(self, fullname: str) -> str:
+        return self.sources.get(self._path(fullname), "")
+
+    def get_code(self, fullname: str) -> Any:
+        path = self._path(fullname)
+        tree = _Renamed(self._package).visit(ast.parse(self.get_source(fullname), path))
+        return compile(ast.fix_missing_locations(tree), path, "exec", dont_inherit=True)
+
+
+class _Renamed(ast.NodeTransformer):
+    """Imports of the release's own modules, under the name that they have here."""
+
+    def __init__(self, package: str) -> None:
+        self._package = package
+
+    def visit_Import(self, node: ast.Import) -> ast.Import:
+        assert not any(each.name.startswith(PACKAGE) for each in node.names), ast.unparse(node)
+        return node
+
+    def visit_ImportFrom(self, node: ast.ImportFrom) -> ast.ImportFrom:
+        home = node.module or ""
+        if home in MOVED:
+            node.module = MOVED[home]
+        elif home == PACKAGE:
+            shared = {f"{PACKAGE}.{each.name}" in SHARED for each in node.names}
+            assert len(shared) == 1, ast.unparse(node)
+            node.module = PACKAGE if shared.pop() else self._package
+        elif home.startswith(f"{PACKAGE}.") and not home.startswith(SHARED):
+            node.module = self._package + home.removeprefix(PACKAGE)
+        return node
+
+
+RELEASES = {
+    "0.1.0": Release("0.1.0", 1, {"RaftGroupSettings": "GroupSettings"}),
+    "0.2.0": Release("0.2.0", 3, {}),
+}

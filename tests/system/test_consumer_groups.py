@@ -1,0 +1,138 @@
+"""The program of docs/use/groups.md, started twice: it dies, the leader dies, all nodes restart, and no record is skipped."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import subprocess
+import sys
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+
+from distlog import Client
+from distlog.errors import GroupNotFound
+from tests.support.paths import ROOT
+from tests.support.process_cluster import environment, until
+from tests.system.conftest import MakeCluster
+
+PAGE = ROOT / "docs" / "use" / "groups.md"
+PARTITION_COUNT = 8
+
+
+class Worker:
+    """One instance of the program."""
+
+    def __init__(self, output: Path, addresses: str) -> None:
+        (program,) = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text("utf-8"), re.M | re.S)
+        self._output = output
+        with output.open("wb") as stdout:
+            self.process = subprocess.Popen(
+                [sys.executable, "-c", program],
+                stdout=stdout,
+                env={**environment(), "DISTLOG_SERVER": addresses},
+            )
+
+    def records(self) -> dict[int, list[tuple[int, int]]]:
+        """Return what it has processed, by partition: offsets and values."""
+        found: dict[int, list[tuple[int, int]]] = defaultdict(list)
+        # The last line may not be complete.
+        for line in self._output.read_text("utf-8").split("\n")[:-1]:
+            partition, offset, value = map(int, line.split())
+            found[partition].append((offset, value))
+        return found
+
+
+@contextmanager
+def working(directory: Path, addresses: str) -> Iterator[tuple[Worker, Worker]]:
+    workers = Worker(directory / "one", addresses), Worker(directory / "two", addresses)
+    try:
+        yield workers
+    finally:
+        for worker in workers:
+            worker.process.kill()
+            worker.process.wait()
+
+
+def test_workers_share_and_replace_each_other_whatever_dies(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    async def scenario() -> None:
+        cluster = make_cluster()
+        cluster.start()
+        await cluster.leader()
+        async with Client(cluster.addresses, timeout_s=60) as client:
+            await client.create_topic("jobs", partition_count=PARTITION_COUNT)
+            written: list[int] = []
+
+            async def write() -> None:
+                for number in count():
+                    await client.produce("jobs", b"%d" % number, partition=number % PARTITION_COUNT)
+                    written.append(number)
+
+            async def have(*shares: int) -> None:
+                """Return when the members have so many partitions each, and have gone on."""
+
+                async def found() -> bool:
+                    try:
+                        members = (await client.describe_group("workers")).members
+                    except GroupNotFound:
+                        return False
+                    return sorted(len(member.partitions) for member in members) == sorted(shares)
+
+                await until(found, f"members with {shares} partitions")
+                await go_on()
+
+            async def go_on() -> None:
+                wanted = len(written) + PARTITION_COUNT
+
+                async def processed() -> bool:
+                    return wanted <= len(values(*workers))
+
+                await until(processed, "records are written and processed")
+
+            with working(tmp_path, cluster.addresses) as workers:
+                writing = asyncio.create_task(write())
+                await have(4, 4)
+                workers[0].process.kill()
+                await have(8)
+                leader = await cluster.leader()
+                cluster.kill(leader)
+                await go_on()
+                cluster.start(leader)
+                await cluster.all_answer()
+                cluster.kill()
+                cluster.start()
+                await go_on()
+                writing.cancel()
+                await asyncio.wait([writing])
+                await until(
+                    lambda: done(values(*workers) >= set(written)), "everything is processed"
+                )
+                check(*workers)
+
+    asyncio.run(scenario())
+
+
+async def done(condition: bool) -> bool:
+    return condition
+
+
+def values(*workers: Worker) -> set[int]:
+    return {value for worker in workers for each in worker.records().values() for _, value in each}
+
+
+def check(dead: Worker, alive: Worker) -> None:
+    """Only what the dead worker had not committed is repeated: the end of what it did in a partition."""
+    before, after = dead.records(), alive.records()
+    assert len(before) >= PARTITION_COUNT // 2
+    for partition, records in after.items():
+        offsets = [offset for offset, _ in records]
+        # It may have had the partition before the other one came, and again after it.
+        earlier = [offset for offset, _ in before[partition]]
+        assert len(offsets) == len(set(offsets)), "a worker repeats what it has done"
+        repeated = sorted(set(earlier) & set(offsets))
+        assert repeated == earlier[len(earlier) - len(repeated) :]
+        assert sorted({*earlier, *offsets}) == list(range(max(offsets) + 1))

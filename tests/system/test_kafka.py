@@ -1,0 +1,286 @@
+"""Unmodified Kafka clients at three real nodes, one of which is killed or stopped while they write."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
+
+from distlog.cli.main import main
+from distlog.client import Client
+from distlog.server.kafka.apis import FETCH
+from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_clients import (
+    CLIENTS,
+    KCAT,
+    NO_KCAT,
+    TIMEOUT_S,
+    KafkaClient,
+    confluent_read,
+    confluent_write,
+)
+from tests.support.kafka_protocol import fetch_values
+from tests.support.kafka_server import Client as RawClient
+from tests.support.paths import ROOT
+from tests.support.process_cluster import ProcessCluster, until
+from tests.system.conftest import MakeCluster
+
+VALUES = [b"record %d" % number for number in range(500)]
+# Records that are acknowledged between two changes of the leader.
+RECORDS_BETWEEN = 300
+GIVEN_UP_S = 3.0
+# Made by `make kafka-tools`.
+JARS = ROOT / ".venv" / "kafka-tools"
+READERS = (*CLIENTS[1:], CLIENTS[0])
+
+
+class Writer:
+    """An idempotent librdkafka producer in a thread, which writes 0, 1, 2, ... until it is told to stop."""
+
+    def __init__(self, address: str, topic: str) -> None:
+        self._topic = topic
+        self._is_stopping = threading.Event()
+        self.problems: list[KafkaError] = []
+        self.acknowledged_count = 0
+        self.count = 0
+        self._producer = Producer(
+            {
+                "bootstrap.servers": address,
+                "enable.idempotence": True,
+                "linger.ms": 1,
+                "batch.num.messages": 10,
+                "log_level": 0,
+                "message.timeout.ms": int(TIMEOUT_S * 1000),
+            }
+        )
+        self._thread = threading.Thread(target=self._write, daemon=True)
+
+    def __enter__(self) -> Writer:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._is_stopping.set()
+        self._thread.join(TIMEOUT_S)
+
+    def _write(self) -> None:
+        while not self._is_stopping.is_set():
+            if self.count - self.acknowledged_count < 100:
+                self._producer.produce(self._topic, b"%d" % self.count, on_delivery=self._delivered)
+                self.count += 1
+            self._producer.poll(0.001)
+        assert self._producer.flush(TIMEOUT_S) == 0
+
+    def _delivered(self, problem: KafkaError | None, _: object) -> None:
+        if problem is None:
+            self.acknowledged_count += 1
+        else:
+            self.problems.append(problem)
+
+    async def more(self) -> None:
+        """Return when further records are acknowledged."""
+        wanted = self.acknowledged_count + RECORDS_BETWEEN
+
+        async def reached() -> bool:
+            assert self.problems == []
+            return self.acknowledged_count >= wanted
+
+        await until(reached, f"{wanted} records are acknowledged")
+
+
+def in_cluster(make_cluster: MakeCluster, story: Callable[[ProcessCluster, str], object]) -> None:
+    async def body() -> None:
+        cluster = make_cluster()
+        address = cluster.serve_kafka()
+        cluster.start()
+        await cluster.leader()
+        await story(cluster, address)  # type: ignore[misc]
+
+    asyncio.run(body())
+
+
+def test_what_one_client_writes_another_one_reads_from_any_node(make_cluster: MakeCluster) -> None:
+    async def story(cluster: ProcessCluster, address: str) -> None:
+        if KCAT is None:
+            pytest.skip(NO_KCAT)
+
+        async def pass_on(writer: KafkaClient, reader: KafkaClient, first: str) -> None:
+            topic = f"by-{writer.name}"
+            written = await asyncio.to_thread(writer.write, first, topic, VALUES, "gzip")
+            assert list(written) == list(range(len(VALUES)))
+            assert list(await asyncio.to_thread(reader.read, first, topic, len(VALUES))) == VALUES
+
+        nodes = [node.kafka_address for node in cluster]
+        # One after the other: a follower is the first that some of them ask for a topic, and for the id of a producer.
+        for place, (writer, reader) in enumerate(zip(CLIENTS, READERS, strict=True)):
+            await pass_on(writer, reader, nodes[place % len(nodes)])
+        assert "WARNING distlog.kafka" not in "".join(node.says() for node in cluster)
+
+    in_cluster(make_cluster, story)
+
+
+def test_an_idempotent_producer_outlives_leaders(make_cluster: MakeCluster) -> None:
+    async def story(cluster: ProcessCluster, address: str) -> None:
+        with Writer(address, "numbers") as writer:
+            await writer.more()
+            for _ in range(2):
+                leader = await cluster.leader()
+                cluster.kill(leader)
+                await writer.more()
+                cluster.start(leader)
+                await cluster.leader()
+            # This one hands over before it stops.
+            leader = await cluster.leader()
+            await cluster.terminate(leader)
+            await writer.more()
+            cluster.start(leader)
+            await cluster.leader()
+        assert writer.problems == []
+        read = await asyncio.to_thread(confluent_read, address, "numbers", writer.count)
+        assert list(read) == [b"%d" % number for number in range(writer.count)]
+        assert end_of(address, "numbers") == writer.count
+
+    in_cluster(make_cluster, story)
+
+
+def test_leadership_moves_while_the_waits_of_many_consumers_end(make_cluster: MakeCluster) -> None:
+    values = fetch_values({"default": {0: 0}}, max_wait_s=0.005)
+
+    async def fetch_until_sent_away(consumer: RawClient) -> int:
+        while True:
+            answer = await consumer.call(FETCH, 12, values)
+            if code := answer.responses[0].partitions[0].error_code:
+                return code
+
+    async def story(cluster: ProcessCluster, address: str) -> None:
+        async with Client(cluster.addresses) as client:
+            for _ in range(10):
+                leader = cluster[await cluster.leader()]
+                consumers = [
+                    RawClient(*await asyncio.open_connection(leader.host, leader.kafka_port))
+                    for _ in range(50)
+                ]
+                await asyncio.gather(*(each.call(FETCH, 12, values) for each in consumers))
+                _, *codes = await asyncio.gather(
+                    client.transfer_leadership(), *map(fetch_until_sent_away, consumers)
+                )
+                assert set(codes) == {Code.NOT_LEADER_OR_FOLLOWER}
+                for each in consumers:
+                    each.writer.close()
+        await cluster.terminate()
+
+    in_cluster(make_cluster, story)
+
+
+def test_a_topic_that_is_deleted_under_a_producer_gets_nothing_twice_or_in_another_order(
+    make_cluster: MakeCluster,
+) -> None:
+    """librdkafka may give up then; a new producer goes on."""
+
+    async def story(cluster: ProcessCluster, address: str) -> None:
+        def write_on() -> None:
+            settings = {"enable.idempotence": True, "linger.ms": 1, "batch.num.messages": 10}
+            producer = Producer({"bootstrap.servers": address, "log_level": 0, **settings})
+
+            def write(values: list[bytes]) -> None:
+                for value in values:
+                    producer.produce("orders", value)
+                    producer.poll(0.001)
+
+            write(VALUES[:250])
+            assert producer.flush(TIMEOUT_S) == 0
+            admin = AdminClient({"bootstrap.servers": address})
+            admin.delete_topics(["orders"])["orders"].result(TIMEOUT_S)
+            with suppress(KafkaException):
+                write(VALUES[250:])
+                # A producer that has given up may wait for its own messages until this time is over.
+                producer.flush(GIVEN_UP_S)
+
+        await asyncio.to_thread(write_on)
+        written = await asyncio.to_thread(confluent_write, address, "orders", VALUES, "none")
+        read = await asyncio.to_thread(confluent_read, address, "orders", end_of(address, "orders"))
+        assert list(read[written[0] :]) == VALUES
+        survivors = [VALUES.index(value) for value in read[: written[0]]]
+        assert survivors == sorted(set(survivors))
+
+    in_cluster(make_cluster, story)
+
+
+def end_of(address: str, topic: str) -> int:
+    """Return one past the last offset of partition 0."""
+    consumer = Consumer({"bootstrap.servers": address, "group.id": "unused"})
+    _, end = consumer.get_watermark_offsets(TopicPartition(topic, 0), TIMEOUT_S)
+    consumer.close()
+    return int(end)
+
+
+def test_with_certificates_clients_must_show_one(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    async def story() -> None:
+        cluster = make_cluster(("n1",))
+        pki = tmp_path / "pki"
+        hosts = ["--hosts", cluster["n1"].host]
+        assert main(["certs", str(pki), "--nodes", "n1", "--clients", "alice", *hosts]) == 0
+        cluster.secure(pki, "alice")
+        address = cluster.serve_kafka()
+        cluster.start()
+        await cluster.leader()
+        trusted = {"security.protocol": "ssl", "ssl.ca.location": str(pki / "ca.pem")}
+        shown = {
+            "ssl.certificate.location": str(pki / "alice.pem"),
+            "ssl.key.location": str(pki / "alice.key"),
+        }
+
+        def write(**settings: object) -> object:
+            quick = {"message.timeout.ms": 5000, "log_level": 0}
+            return confluent_write(address, "orders", VALUES, "lz4", **quick, **settings)
+
+        assert len(await asyncio.to_thread(write, **trusted, **shown)) == len(VALUES)  # type: ignore[arg-type]
+        for settings in ({}, trusted):
+            with pytest.raises(AssertionError):
+                await asyncio.to_thread(write, **settings)
+        # It says one of the two in five seconds.
+        assert "Kafka client not secured" in cluster["n1"].says()
+
+    asyncio.run(story())
+
+
+# --- Kafka's own tools, which need a JVM ---
+
+
+def tool(name: str, *arguments: str, data: bytes = b"") -> bytes:
+    """Run one of Kafka's command line tools; return what it prints."""
+    # A short life needs neither the best code nor threads that collect garbage.
+    quick = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+    command = ["java", *quick, "-cp", f"{JARS}/*", f"org.apache.kafka.tools.{name}", *arguments]
+    done = subprocess.run(command, input=data, capture_output=True, timeout=2 * TIMEOUT_S)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+needs_java = pytest.mark.skipif(
+    shutil.which("java") is None or not JARS.is_dir(),
+    reason="there is no java here, or there are no jars of Kafka: make kafka-tools",
+)
+
+
+@needs_java
+def test_kafka_s_console_tools_write_and_read(make_cluster: MakeCluster) -> None:
+    async def story(cluster: ProcessCluster, address: str) -> None:
+        to = ("--bootstrap-server", address)
+        data = b"\n".join(VALUES) + b"\n"
+        await asyncio.to_thread(tool, "ConsoleProducer", *to, "--topic", "orders", data=data)
+        wanted = ("--partition", "0", "--offset", "earliest", "--max-messages", str(len(VALUES)))
+        read = await asyncio.to_thread(
+            tool, "consumer.ConsoleConsumer", *to, "--topic", "orders", *wanted
+        )
+        assert read == data
+
+    in_cluster(make_cluster, story)

@@ -1,0 +1,139 @@
+"""Administration clients of Kafka, unmodified, at three real nodes: each does everything that it can do to topics."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewTopic,
+    OffsetSpec,
+)
+from kafka.admin import ConfigResource as PythonResource
+from kafka.admin import ConfigResourceType, KafkaAdminClient
+from kafka.admin import NewTopic as PythonTopic
+from kafka.admin import OffsetSpec as PythonOffset
+from kafka.structs import TopicPartition as PythonPartition
+
+from tests.support.kafka_clients import TIMEOUT_S, confluent_write
+from tests.support.process_cluster import ProcessCluster
+from tests.system.conftest import MakeCluster
+from tests.system.test_kafka import in_cluster, needs_java, tool
+
+# The cluster's usual value, that a tool nevertheless sets, and others.
+SETTINGS = {"cleanup.policy": "delete", "retention.ms": "604800000"}
+
+
+def test_python_clients_administer_topics(make_cluster: MakeCluster) -> None:
+    async def story(cluster: ProcessCluster, address: str) -> None:
+        # Whichever node they ask, the leader included.
+        for node in cluster:
+            await asyncio.to_thread(by_librdkafka, node.kafka_address, f"c-{node.node_id}")
+            await asyncio.to_thread(by_kafka_python, node.kafka_address, f"p-{node.node_id}")
+
+    in_cluster(make_cluster, story)
+
+
+def by_librdkafka(address: str, topic: str) -> None:
+    admin = AdminClient({"bootstrap.servers": address})
+
+    def done(futures: dict[Any, Any]) -> Any:
+        (future,) = futures.values()
+        return future.result(TIMEOUT_S)
+
+    def stated() -> dict[str, str]:
+        """Return what somebody has set."""
+        found = done(admin.describe_configs([ConfigResource("topic", topic)]))
+        return {name: entry.value for name, entry in found.items() if entry.source == 1}
+
+    done(admin.create_topics([NewTopic(topic, 1, 3, config=SETTINGS)]))
+    assert stated() == SETTINGS
+    size = ConfigEntry("segment.bytes", "1048576", incremental_operation=AlterConfigOpType.SET)
+    resource = ConfigResource("topic", topic, incremental_configs=[size])
+    done(admin.incremental_alter_configs([resource]))
+    assert stated() == SETTINGS | {"segment.bytes": "1048576"}
+    assert list(confluent_write(address, topic, [b"a", b"b", b"c"], "none")) == [0, 1, 2]
+    first = TopicPartition(topic, 0)
+    latest = done(admin.list_offsets({first: OffsetSpec.max_timestamp()}))
+    assert latest.offset in (0, 1, 2)
+    assert done(admin.delete_records([TopicPartition(topic, 0, 2)])).low_watermark == 2
+    assert done(admin.list_offsets({first: OffsetSpec.earliest()})).offset == 2
+    done(admin.delete_topics([topic]))
+
+
+def by_kafka_python(address: str, topic: str) -> None:
+    admin = KafkaAdminClient(bootstrap_servers=address)
+
+    def resource(**configs: str | None) -> PythonResource:
+        named = {name.replace("_", "."): value for name, value in configs.items()}
+        return PythonResource(ConfigResourceType.TOPIC, topic, configs=named or None)
+
+    def stated() -> dict[str, str]:
+        found = admin.describe_configs([resource()])["topic"][topic]
+        return {name: entry["value"] for name, entry in found.items()}
+
+    admin.create_topics([PythonTopic(topic, 1, 3, topic_configs=SETTINGS)])
+    assert stated() == SETTINGS
+    refused = admin.alter_configs([resource(cleanup_policy="compact")])
+    assert "does not compact" in refused["topic"][topic]
+    # By the older request, which names everything that is to be set.
+    admin.alter_configs([resource(retention_bytes="1000")], incremental=False)
+    assert stated() == SETTINGS | {"retention.bytes": "1000"}
+    admin.create_partitions({topic: 3})
+    (described,) = admin.describe_topic_partitions([topic])["topics"]
+    assert len(described["partitions"]) == 3
+    partition = PythonPartition(topic, 2)
+    offsets = admin.list_partition_offsets({partition: PythonOffset.MAX_TIMESTAMP})
+    assert offsets[partition].offset == -1
+    sizes = [
+        each["partitions"]
+        for node in admin.describe_log_dirs()
+        for each in node["log_dirs"][0]["topics"]
+        if each["name"] == topic
+    ]
+    assert [len(each) for each in sizes] == [3, 3, 3]
+    assert admin.list_partition_reassignments() == {}
+    assert topic in admin.list_config_resources()["topic"]
+    admin.delete_topics([topic])
+    admin.close()
+
+
+@needs_java
+def test_kafka_s_own_tools_administer_topics(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    async def story(cluster: ProcessCluster, address: str) -> None:
+        to, topic = ("--bootstrap-server", address), ("--topic", "orders")
+        entity = ("--entity-type", "topics", "--entity-name", "orders")
+
+        async def run(name: str, *arguments: str) -> str:
+            return (await asyncio.to_thread(tool, name, *to, *arguments)).decode()
+
+        wanted = [part for each in SETTINGS.items() for part in ("--config", "=".join(each))]
+        await run("TopicCommand", "--create", *topic, "--partitions", "1", *wanted)
+        changes = ("--add-config", "max.message.bytes=2000000", "--delete-config", "cleanup.policy")
+        await run("ConfigCommand", *entity, "--alter", *changes)
+        written = await asyncio.to_thread(confluent_write, address, "orders", [b"a", b"b"], "none")
+        assert list(written) == [0, 1]
+        # Together: each begins with a second of its own.
+        described, offsets, directories = await asyncio.gather(
+            run("TopicCommand", "--describe", *topic),
+            run("GetOffsetShell", *topic, "--time", "max-timestamp"),
+            run("LogDirsCommand", "--describe"),
+        )
+        assert "Configs: max.message.bytes=2000000,retention.ms=604800000" in described
+        assert offsets.startswith("orders:0:")
+        sizes = json.loads(directories.splitlines()[-1])
+        assert [each["broker"] for each in sizes["brokers"]] == [1, 2, 3]
+        partitions = [{"topic": "orders", "partition": 0, "offset": 1}]
+        file = tmp_path / "records.json"
+        file.write_text(json.dumps({"version": 1, "partitions": partitions}))
+        deleted = await run("DeleteRecordsCommand", "--offset-json-file", str(file))
+        assert "low_watermark: 1" in deleted
+
+    in_cluster(make_cluster, story)

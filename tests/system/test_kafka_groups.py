@@ -1,0 +1,268 @@
+"""Consumer groups of unmodified Kafka clients at three real nodes: members and nodes come, go and die."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
+from pathlib import Path
+
+import pytest
+from confluent_kafka import ConsumerGroupState, ConsumerGroupTopicPartitions, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from tests.support.kafka_clients import KCAT, NO_KCAT, TIMEOUT_S, confluent_write
+from tests.support.paths import ROOT
+from tests.support.process_cluster import ProcessCluster, until
+from tests.system.test_kafka import needs_java, tool
+
+PARTITION_COUNT = 6
+RECORD_COUNT = 300
+# Of a member that is killed, and of those that must outlive a change of the leader on a busy machine.
+SHORT_MS, LONG_MS = 1000, 20_000
+# Without it librdkafka fills one partition for a while, and then the next one.
+EVENLY = {"sticky.partitioning.linger.ms": 0}
+
+
+@pytest.fixture(scope="module")
+def address(shared_cluster: ProcessCluster) -> str:
+    """Return where Kafka clients reach the cluster, whose nodes have not started yet."""
+    return shared_cluster.serve_kafka()
+
+
+class Members:
+    """Members of one group, each a process, and what they have said."""
+
+    def __init__(self, directory: Path, address: str, topic: str) -> None:
+        self._directory, self._address, self._topic = directory, address, topic
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._names = (f"member-{number}" for number in count(1))
+
+    def start(self, client: str, session_ms: int) -> str:
+        name = next(self._names)
+        command = [sys.executable, "-m", "tests.system.kafka_group_member", client]
+        with open(self._directory / name, "wb") as output:
+            self.processes[name] = subprocess.Popen(
+                [*command, self._address, "workers", self._topic, str(session_ms)],
+                cwd=ROOT,
+                stdout=output,
+                stderr=subprocess.DEVNULL,
+            )
+        return name
+
+    def close(self) -> None:
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
+
+    def said(self, name: str) -> list[list[str]]:
+        """Return the complete lines of a member, in words."""
+        text = (self._directory / name).read_text()
+        return [line.split() for line in text[: text.rfind("\n") + 1].splitlines()]
+
+    def assigned_count(self) -> int:
+        """Return how often members were assigned partitions."""
+        return sum(words[1] == "assigned" for name in self.processes for words in self.said(name))
+
+    async def joined(self, *names: str) -> None:
+        async def found() -> bool:
+            return all(any(words[1] == "assigned" for words in self.said(name)) for name in names)
+
+        await until(found, f"{', '.join(names)} have partitions")
+
+    async def have_read(self, wanted: int) -> None:
+        """Return when the records 0 to `wanted` have been read."""
+
+        async def found() -> bool:
+            return self.missing(wanted) == set()
+
+        await until(found, f"{wanted} records are read")
+
+    def missing(self, wanted: int) -> set[int]:
+        read = {
+            int(words[4])
+            for name in self.processes
+            for words in self.said(name)
+            if words[1] == "read"
+        }
+        return set(range(wanted)) - read
+
+    def check_repeats(self) -> None:
+        """Fail if somebody was assigned a partition and read what had been committed before."""
+        commits = [
+            (float(words[0]), *map(int, words[2:]))
+            for name in self.processes
+            for words in self.said(name)
+            if words[1] == "committed"
+        ]
+        assert commits
+        for name in self.processes:
+            assigned_s, begun = 0.0, set[int]()
+            for at, event, *numbers in self.said(name):
+                if event == "assigned":
+                    assigned_s, begun = float(at), set()
+                elif event == "read" and int(numbers[0]) not in begun:
+                    partition, offset = int(numbers[0]), int(numbers[1])
+                    begun.add(partition)
+                    before = [
+                        end
+                        for at_s, each, end in commits
+                        if each == partition and at_s < assigned_s
+                    ]
+                    assert offset >= max(before, default=0), (name, partition)
+
+
+@pytest.fixture
+def make_members(tmp_path: Path, address: str) -> Iterator[Callable[[str], Members]]:
+    made: list[Members] = []
+
+    def make(topic: str) -> Members:
+        made.append(Members(tmp_path, address, topic))
+        return made[-1]
+
+    yield make
+    for members in made:
+        members.close()
+
+
+def create(address: str, topic: str) -> AdminClient:
+    """Create a topic; return the client that did."""
+    admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
+    admin.create_topics([NewTopic(topic, PARTITION_COUNT)])[topic].result(TIMEOUT_S)
+    return admin
+
+
+def test_no_record_is_skipped_and_only_uncommitted_ones_repeat(
+    address: str, running_cluster: ProcessCluster, make_members: Callable[[str], Members]
+) -> None:
+    """Three libraries in one group: a member dies, one leaves, one joins; the leader dies, and all nodes at once."""
+    written = 0
+    cluster, members = running_cluster, make_members("jobs")
+
+    async def write() -> None:
+        nonlocal written
+        values = [b"%d" % number for number in range(written, written + RECORD_COUNT)]
+        await asyncio.to_thread(confluent_write, address, "jobs", values, "none", **EVENLY)
+        written += RECORD_COUNT
+
+    async def story() -> None:
+        await cluster.leader()
+        await asyncio.to_thread(create, address, "jobs")
+        members.start("confluent-kafka", LONG_MS)
+        leaving = members.start("kafka-python", LONG_MS)
+        dying = members.start("aiokafka", SHORT_MS)
+        await members.joined(*members.processes)
+        await write()
+        members.processes[dying].kill()
+        await write()
+        await members.have_read(written)
+        members.processes[leaving].terminate()
+        members.start("aiokafka", LONG_MS)
+        joining = members.start("kafka-python", LONG_MS)
+        await members.joined(joining)
+        await write()
+        await members.have_read(written)
+        assigned_count = members.assigned_count()
+        leader = await cluster.leader()
+        await write()
+        cluster.kill(leader)
+        await write()
+        await members.have_read(written)
+        assert members.assigned_count() == assigned_count
+        cluster.start(leader)
+        await write()
+        cluster.kill()
+        cluster.start()
+        await cluster.leader()
+        await write()
+        await members.have_read(written)
+        members.check_repeats()
+
+    asyncio.run(story())
+
+
+def test_a_tool_sees_changes_and_deletes_groups(
+    address: str, running_cluster: ProcessCluster
+) -> None:
+    async def story() -> None:
+        await running_cluster.leader()
+        await asyncio.to_thread(body)
+
+    def read() -> int:
+        """Have kcat read on to the end, and leave."""
+        assert KCAT is not None
+        command = [KCAT, "-b", address, "-G", "readers", "-q", "-e", "orders"]
+        settings = ("auto.offset.reset=earliest", "session.timeout.ms=1000")
+        for setting in (*settings, "heartbeat.interval.ms=300"):
+            command[1:1] = ["-X", setting]
+        done = subprocess.run(command, capture_output=True, timeout=TIMEOUT_S)
+        assert done.returncode == 0, done.stderr
+        return len(done.stdout.splitlines())
+
+    def body() -> None:
+        admin = create(address, "orders")
+        values = [b"%d" % number for number in range(RECORD_COUNT)]
+        confluent_write(address, "orders", values, "none", **EVENLY)
+        assert [read(), read()] == [RECORD_COUNT, 0]
+        listed = admin.list_consumer_groups().result(TIMEOUT_S)
+        assert ("readers", ConsumerGroupState.EMPTY) in [
+            (g.group_id, g.state) for g in listed.valid
+        ]
+        assert listed.errors == []
+        found = offsets(address, "readers", "orders")
+        assert sum(each.offset for each in found) == RECORD_COUNT
+        first = [TopicPartition("orders", each.partition, 0) for each in found]
+        wanted = [ConsumerGroupTopicPartitions("readers", first)]
+        admin.alter_consumer_group_offsets(wanted)["readers"].result(TIMEOUT_S)
+        assert read() == RECORD_COUNT
+        admin.delete_consumer_groups(["readers"])["readers"].result(TIMEOUT_S)
+        assert all(each.offset < 0 for each in offsets(address, "readers", "orders"))
+
+    if KCAT is None:
+        pytest.skip(NO_KCAT)
+    asyncio.run(story())
+
+
+def offsets(address: str, group: str, topic: str) -> Sequence[TopicPartition]:
+    """Return what a group has committed for a topic; a negative offset is none."""
+    admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
+    partitions = [TopicPartition(topic, each) for each in range(PARTITION_COUNT)]
+    wanted = [ConsumerGroupTopicPartitions(group, partitions)]
+    found = admin.list_consumer_group_offsets(wanted)[group].result(TIMEOUT_S)
+    return list(found.topic_partitions)
+
+
+@needs_java
+def test_kafka_s_own_consumer_and_its_tool_for_groups(
+    address: str, running_cluster: ProcessCluster
+) -> None:
+    to = ("--bootstrap-server", address)
+
+    def groups(*arguments: str) -> str:
+        return tool("consumer.group.ConsumerGroupCommand", *to, *arguments).decode()
+
+    def body() -> None:
+        create(address, "bills")
+        values = [b"%d" % number for number in range(RECORD_COUNT)]
+        confluent_write(address, "bills", values, "none", **EVENLY)
+        wanted = ("--topic", "bills", "--from-beginning", "--max-messages", str(RECORD_COUNT))
+        read = tool("consumer.ConsoleConsumer", *to, *wanted, "--group", "java")
+        assert sorted(read.split(), key=int) == values
+        # Group, topic, partition, committed offset, end, lag.
+        rows = [line.split() for line in groups("--describe", "--group", "java").splitlines()]
+        described = [row for row in rows if row[:2] == ["java", "bills"]]
+        assert sum(int(row[3]) for row in described) == RECORD_COUNT
+        assert {row[5] for row in described} == {"0"}
+        back = ("--reset-offsets", "--to-earliest", "--all-topics", "--execute")
+        groups(*back, "--group", "java")
+        assert all(each.offset == 0 for each in offsets(address, "java", "bills"))
+        assert "java" in groups("--delete", "--group", "java")
+        assert all(each.offset < 0 for each in offsets(address, "java", "bills"))
+
+    async def story() -> None:
+        await running_cluster.leader()
+        await asyncio.to_thread(body)
+
+    asyncio.run(story())

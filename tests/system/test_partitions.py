@@ -1,0 +1,97 @@
+"""Topics with several partitions at three real nodes, and what Kafka clients wrote as `distlog consume` prints it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+
+from aiokafka import AIOKafkaProducer
+
+from distlog.client import Client, Producer, partition_of
+from tests.support.kafka_clients import confluent_write
+from tests.support.process_cluster import ProcessCluster
+from tests.system.commands import run
+from tests.system.conftest import MakeCluster
+
+PARTITION_COUNT = 3
+KEYS = [b"customer %d" % number for number in range(8)]
+# Written before, while and after the leader is killed.
+ROUND_COUNT, RECORDS_IN_ROUND = 3, 2000
+
+
+async def told(*arguments: str) -> bytes:
+    """Return what a command prints.  Fails unless it ends well."""
+    finished = await run(*arguments)
+    assert (finished.status, finished.errors) == (0, "")
+    return finished.output
+
+
+def test_every_node_prints_exactly_what_a_kafka_client_wrote(make_cluster: MakeCluster) -> None:
+    values = [b"", "größer".encode(), b"\xff\0\r", *(b"word %d" % number for number in range(5000))]
+
+    async def scenario() -> None:
+        cluster = make_cluster()
+        address = cluster.serve_kafka()
+        cluster.start()
+        await cluster.leader()
+        await asyncio.to_thread(confluent_write, address, "words", values, "lz4")
+        for node in cluster:
+            arguments = ("consume", "--topic", "words", "--from", "start", "--server", node.address)
+            assert await told(*arguments) == b"".join(value + b"\n" for value in values)
+
+    asyncio.run(scenario())
+
+
+def test_each_partition_has_every_record_once_and_in_order_whoever_leads(
+    make_cluster: MakeCluster,
+) -> None:
+    async def scenario() -> None:
+        cluster = make_cluster()
+        address = cluster.serve_kafka()
+        cluster.start()
+        await cluster.leader()
+        server = ("--server", cluster.addresses)
+        create = ("topic", "create", "orders", "--partitions", str(PARTITION_COUNT), *server)
+        await told(*create)
+        async with Client(cluster.addresses) as client:
+            async with await client.open_producer("orders") as producer:
+                await check_rounds(cluster, client, producer)
+                await told("topic", "delete", "orders", "--yes", *server)
+                await told(*create)
+                await check_rounds(cluster, client, producer)
+            async with AIOKafkaProducer(bootstrap_servers=address) as kafka:
+                for key in KEYS:
+                    sent = await kafka.send_and_wait("orders", b"by Kafka", key=key)
+                    offset = await client.produce(b"by gRPC", topic="orders", key=key)
+                    # Both choose the same partition.
+                    assert (sent.partition, sent.offset + 1) == (partition_of(offset), offset)
+
+    asyncio.run(scenario())
+
+
+async def check_rounds(cluster: ProcessCluster, client: Client, producer: Producer) -> None:
+    """Write to an empty topic while its leader is killed, and compare what is there."""
+    expected: dict[int, list[bytes]] = defaultdict(list)
+    for number in range(ROUND_COUNT):
+        values = [b"%d-%d" % (number, each) for each in range(RECORDS_IN_ROUND)]
+        # The second half has none.
+        keys: list[bytes | None] = [KEYS[each % len(KEYS)] for each in range(RECORDS_IN_ROUND // 2)]
+        keys += [None] * (RECORDS_IN_ROUND - len(keys))
+        futures = [
+            await producer.produce(value, key=key) for value, key in zip(values, keys, strict=True)
+        ]
+        if number == 1:
+            leader = await cluster.leader()
+            cluster.kill(leader)
+            await producer.flush()
+            cluster.start(leader)
+        for value, offset in zip(values, await asyncio.gather(*futures), strict=True):
+            assert offset == len(expected[partition_of(offset)])
+            expected[partition_of(offset)].append(value)
+    assert len(expected) == PARTITION_COUNT
+    found: dict[int, list[bytes]] = defaultdict(list)
+    async with client.consume("orders") as records:
+        for _ in range(ROUND_COUNT * RECORDS_IN_ROUND):
+            record = await anext(records)
+            found[record.partition].append(record.value)
+    assert found == expected

@@ -1,0 +1,152 @@
+"""The programs of docs/use/recipes.md run as they stand there, in an empty directory, and type checkers accept them."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import re
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pandas as pd
+import pytest
+
+from distlog import SyncClient
+from distlog.testing import Cluster, node
+from tests.support.paths import ROOT
+
+PAGE = ROOT / "docs" / "use" / "recipes.md"
+# Each program by the heading above it.
+PROGRAMS = dict(
+    re.findall(r"^## (.*?)\n.*?^```python\n(.*?)^```", PAGE.read_text("utf-8"), re.M | re.S)
+)
+PEOPLE = 'name,note\r\nAnn,"one\ntwo"\r\nBob,\r\n'
+
+
+@pytest.fixture(scope="module")
+def log() -> Iterator[Cluster]:
+    with node() as started:
+        yield started
+
+
+def environment(log: Cluster) -> dict[str, str]:
+    kept = {name: value for name, value in os.environ.items() if not name.startswith("DISTLOG_")}
+    return kept | {"DISTLOG_SERVER": log.address, "PYTHONUNBUFFERED": "1"}
+
+
+@pytest.mark.parametrize(
+    ("title", "output"),
+    [
+        ("A script", "0 b'customer 7' b'2 apples'"),
+        ("Event sourcing: decide, and write only if nothing has changed", "True False"),
+        ("The latest value of each key", "{b'apple': b'5', b'pear': b'4'}"),
+        ("CSV in, CSV out", ""),
+        ("pandas and Arrow", "20.333333333333332"),
+        ("A million messages, with progress", "1,000,000 of 1,000,000 are safe"),
+    ],
+)
+def test_a_program_runs_to_its_end(title: str, output: str, log: Cluster, tmp_path: Path) -> None:
+    # As Excel saves it.
+    (tmp_path / "people.csv").write_text(PEOPLE, "utf-8-sig", newline="")
+    finished = subprocess.run(
+        [sys.executable, "-c", PROGRAMS[title]],
+        cwd=tmp_path,
+        env=environment(log),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (finished.returncode, finished.stderr) == (0, "")
+    assert finished.stdout.strip().rpartition("\n")[2].rpartition("\r")[2] == output
+    if title.startswith("CSV"):
+        assert (tmp_path / "copy.csv").read_bytes().decode() == PEOPLE
+    if title.startswith("pandas"):
+        assert list(pd.read_parquet(tmp_path / "measures.parquet")["celsius"]) == [20.5, 21.0, 19.5]
+
+
+def test_workers_share_the_work(log: Cluster, tmp_path: Path) -> None:
+    with SyncClient(log.address) as client:
+        client.create_topic("jobs", partition_count=8)
+        for number in range(16):
+            client.produce("jobs", b"%d" % number, partition=number % 8)
+    program = PROGRAMS["Workers that share a topic"]
+    worker = subprocess.Popen(
+        [sys.executable, "-c", program], env=environment(log), stdout=subprocess.PIPE, text=True
+    )
+    assert worker.stdout is not None
+    try:
+        done = {worker.stdout.readline() for _ in range(16)}
+    finally:
+        worker.kill()
+        worker.communicate()
+    assert done == {f"done: {number}\n" for number in range(16)}
+
+
+def test_a_browser_sees_what_is_said_and_misses_nothing(log: Cluster, tmp_path: Path) -> None:
+    title = "A web page that shows events as they happen"
+    (tmp_path / "chat.py").write_text(PROGRAMS[title])
+    # The server takes over a socket that listens already, so nobody has to wait for it.
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        port, number = listening.getsockname()[1], listening.fileno()
+        server = subprocess.Popen(
+            [sys.executable, "-m", "uvicorn", "chat:app", "--fd", str(number), "--lifespan", "on"],
+            cwd=tmp_path,
+            env=environment(log),
+            pass_fds=[number],
+        )
+    try:
+        for offset, said in enumerate((b"hello\r\nthere", b"again")):
+            speaking = http.client.HTTPConnection("127.0.0.1", port)
+            speaking.request("POST", "/say", said)
+            assert speaking.getresponse().read() == b"%d" % offset
+        for headers, event in (
+            ({}, b"id: 0\ndata: hello\ndata: there\n\n"),
+            ({"Last-Event-ID": "0"}, b"id: 1\ndata: again\n\n"),
+        ):
+            browser = http.client.HTTPConnection("127.0.0.1", port)
+            browser.request("GET", "/events", headers=headers)
+            assert browser.getresponse().read(len(event)) == event
+            browser.close()
+    finally:
+        server.kill()
+        server.wait()
+
+
+def test_a_notebook_cell_works_where_an_event_loop_runs(log: Cluster, tmp_path: Path) -> None:
+    # A notebook shows the value of the last expression, and has a loop.
+    *lines, last = PROGRAMS["A notebook cell"].strip().split("\n")
+    body = "\n".join(f"    {line}" for line in (*lines, f"print({last})"))
+    program = f"import asyncio\n\nasync def cell():\n{body}\n\nasyncio.run(cell())\n"
+    told = subprocess.check_output([sys.executable, "-c", program], env=environment(log), text=True)
+    assert told == "['tried it']\n"
+
+
+exec(PROGRAMS["Tests with real nodes"])
+
+
+def test_type_checkers_accept_every_program(tmp_path: Path) -> None:
+    assert len(PROGRAMS) == 10
+    for number, program in enumerate(PROGRAMS.values()):
+        (tmp_path / f"recipe_{number}.py").write_text(program)
+    command = [
+        sys.executable,
+        "-m",
+        "mypy",
+        "--strict",
+        "--follow-imports=silent",
+        "--cache-dir",
+        str(tmp_path / "cache"),
+        ".",
+    ]
+    finished = subprocess.run(
+        command,
+        cwd=tmp_path,
+        env=os.environ | {"MYPYPATH": str(PAGE.parents[2])},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert finished.returncode == 0, finished.stdout

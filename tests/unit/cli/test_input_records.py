@@ -1,0 +1,112 @@
+"""What lines become: keys and values, and the JSON of `distlog consume`."""
+
+from __future__ import annotations
+
+import pytest
+
+from distlog.cli.records import produce
+from distlog.cli.records.input_records import InputRecord, JsonReader, LineReader
+from distlog.cli.records.json_records import json_line
+from distlog.client import NULL, Record
+from distlog.errors import ConfigurationInvalid, InvalidRequest
+from tests.support.commands import parsed
+
+
+def test_a_line_has_a_key_in_front_or_one_key_is_for_all() -> None:
+    reader = LineReader(None, b":", [("h", b"1")])
+    assert reader.records([b"a:b:c", b":"]) == [
+        InputRecord(b"b:c", b"a", [("h", b"1")]),
+        InputRecord(b"", b"", [("h", b"1")]),
+    ]
+    with pytest.raises(InvalidRequest, match="line 3: has no ':' after its key"):
+        reader.records([b"without"])
+    assert LineReader(b"k", b"", ()).records([b"a:b"]) == [InputRecord(b"a:b", b"k", ())]
+
+
+def test_what_consume_prints_becomes_the_same_records() -> None:
+    records = [
+        Record(7, b"value", b"key", (("name", b"\xff"), ("other", b"")), 5),
+        Record(8, b"\0\xfe", None, (), 5),
+        Record(9, b"", b"", (), 5),
+    ]
+    lines = [json_line("orders", record) for record in records]
+    assert JsonReader((), (), print).records([*lines, b"  "]) == [
+        InputRecord(record.value, record.key, record.headers) for record in records
+    ]
+
+
+def test_json_keeps_nulls_times_and_partitions() -> None:
+    told: list[str] = []
+    line = json_line("orders", Record(7, NULL, b"k", (("a", NULL), ("b", b"")), 5))
+    reader = JsonReader((), ("times", "partitions"), told.append)
+    assert reader.records([line]) == [InputRecord(None, b"k", (("a", None), ("b", b"")), 5, 0)]
+    assert told == []
+    with pytest.raises(InvalidRequest, match="line 2: has no whole number in timestamp_ms"):
+        reader.records([b'{"value": "", "partition": 0, "timestamp_ms": "today"}'])
+
+
+def test_json_reports_each_loss_once() -> None:
+    told: list[str] = []
+    line = b'{"value": "", "partition": 1, "timestamp_ms": -1, "id": 7, "headers": [{"name": "a", "type": 1}]}'
+    records = JsonReader((), ("times",), told.append).records([line, line])
+    assert records == [InputRecord(b"", None, (("a", b""),))] * 2
+    assert [words.partition(";")[0] for words in told] == [
+        "dropping the field 'headers.type', first in line 1",
+        "line 1 has a negative timestamp_ms: such records get the leader's time",
+        "dropping the field 'id', first in line 1",
+        "dropping the partitions of the input",
+    ]
+
+
+def test_null_marker_makes_tombstones() -> None:
+    reader = produce.reader_of(parsed(produce, None, "--key-separator", ":", "--null-marker", "-"))
+    assert reader is not None
+    assert [each.value for each in reader.records([b"a:-", b"a:", b"a:--"])] == [None, b"", b"--"]
+
+
+def test_arguments_are_the_bytes_that_were_typed() -> None:
+    reader = produce.reader_of(parsed(produce, None, "--key", "\udce9", "--header", "h=\udce9"))
+    assert reader is not None
+    assert reader.records([b"v"]) == [InputRecord(b"v", b"\xe9", [("h", b"\xe9")])]
+
+
+@pytest.mark.parametrize(
+    ("line", "problem"),
+    [
+        (b"plain text", "line 1: is not a JSON object"),
+        (b"[1]", "line 1: is not a JSON object"),
+        (b"[" * 100_000, "line 1: is not a JSON object"),
+        (b'{"name": "x"}', "line 1: has no value"),
+        (b'{"value": null, "value_base64": 5}', "line 1: value_base64 is not a text"),
+        (b'{"value": "", "headers": [{"key": "a"}]}', "line 1: has a header without a name"),
+        (b'{"value": "\\ud83d"}', "line 1: value has half of a character"),
+        (b'{"value": 5}', "line 1: value is not a text"),
+        (b'{"value_base64": "?"}', "line 1: value_base64 is not base64"),
+        (b'{"value": "", "headers": "x"}', "line 1: has headers that are not a list"),
+    ],
+)
+def test_what_is_no_record_in_json_is_named(line: bytes, problem: str) -> None:
+    with pytest.raises(InvalidRequest, match=problem):
+        JsonReader((), (), print).records([line])
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("--key", "a", "--key-separator", ":"),
+        ("--key-separator", ":", "--format", "csv"),
+        ("--key-separator", ""),
+        ("--key", "a", "--format", "json"),
+        ("--null-marker", "-"),
+        ("--keep", "times"),
+        ("--keep", "offsets", "--format", "json"),
+        ("--keep", "partitions", "--format", "json", "--partition", "0"),
+        ("--separator", ";"),
+        ("--separator", ";;", "--format", "csv"),
+        ("--header-line", "2"),
+    ],
+    ids=" ".join,
+)
+def test_flags_that_do_not_go_together_are_refused(arguments: tuple[str, ...]) -> None:
+    with pytest.raises(ConfigurationInvalid, match=arguments[0]):
+        produce.reader_of(parsed(produce, None, *arguments))

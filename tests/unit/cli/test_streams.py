@@ -1,0 +1,130 @@
+"""The standard output of a command: every byte arrives, or the command fails."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from distlog.cli.console.streams import WholeWriter
+from distlog.cli.records.lines import wait_until_readable
+from tests.support.commands import environment, finish, start
+from tests.support.fake_cluster import FakeCluster
+from tests.support.running import run
+
+# More than a pipe holds.
+SIZE = 1 << 20
+
+
+def test_a_pipe_that_takes_only_a_part_at_a_time_gets_everything() -> None:
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    content = os.urandom(SIZE)
+    got: list[bytes] = []
+
+    def read() -> None:
+        with open(reading, "rb") as file:
+            got.append(file.read())
+
+    reader = threading.Thread(target=read)
+    reader.start()
+    assert WholeWriter(writing).write(content) == SIZE
+    os.close(writing)
+    reader.join()
+    assert got == [content]
+
+
+def test_without_python_s_buffer_no_record_is_lost_in_a_pipe_that_does_not_block() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            cluster.fill([b"x" * 1000] * 500)
+            reading, writing = os.pipe()
+            os.set_blocking(writing, False)
+            process = await start(
+                "consume", "--server", cluster.addresses[0], stdout=writing, flags=("-u",)
+            )
+            os.close(writing)
+            size = 0
+            while True:
+                await wait_until_readable(reading)
+                chunk = os.read(reading, SIZE)
+                if not chunk:
+                    break
+                size += len(chunk)
+            os.close(reading)
+            finished = await finish(process)
+            assert (finished.code, finished.error, size) == (0, "", 500 * 1001)
+
+    run(scenario())
+
+
+def test_a_tail_ends_when_its_reader_does_and_not_at_the_next_record() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            cluster.fill([b"one"])
+            reading, writing = os.pipe()
+            server = cluster.addresses[0]
+            process = await start("consume", "--follow", "--server", server, stdout=writing)
+            os.close(writing)
+            await wait_until_readable(reading)
+            assert os.read(reading, 100) == b"one\n"
+            os.close(reading)
+            finished = await finish(process)
+            assert (finished.code, finished.error) == (0, "")
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("closed", [">&-", "<&- >&- 2>&-"])
+def test_a_command_whose_output_is_closed_succeeds(closed: str) -> None:
+    command = [sys.executable, "-m", "distlog", "--version"]
+    done = subprocess.run(["sh", "-c", f'exec "$@" {closed}', "sh", *command], env=environment())
+    assert done.returncode == 0
+
+
+@pytest.mark.parametrize("arguments", ["-u -m distlog --version", "-m distlog consume --help"])
+def test_a_full_disk_fails_a_command(arguments: str) -> None:
+    with open("/dev/full", "wb") as full:
+        command = [sys.executable, *arguments.split()]
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, env=environment())
+    assert done.returncode == 1
+    assert done.stderr == b"distlog: error: No space left on device\n"
+
+
+def test_a_help_that_nobody_reads_to_its_end_is_no_mistake() -> None:
+    reading, writing = os.pipe()
+    os.close(reading)
+    command = [sys.executable, "-m", "distlog", "consume", "--help"]
+    done = subprocess.run(command, stdout=writing, stderr=subprocess.PIPE, env=environment())
+    os.close(writing)
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
+def test_sigterm_has_an_effect_also_in_process_one_and_in_the_background() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            cluster.fill([b"one"])
+            # As a shell starts what a script runs in the background.
+            ignoring = "import os, signal, sys; signal.signal(signal.SIGINT, signal.SIG_IGN); os.execv(sys.executable, sys.argv[1:])"
+            command = [sys.executable, "-m", "distlog", "consume", "--follow", "--server"]
+            process = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-c", ignoring, *command, cluster.addresses[0]),
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+                env=environment(),
+            )
+            assert process.stdout is not None
+            assert await process.stdout.readline() == b"one\n"
+            # Ctrl-C is not meant for it.
+            process.send_signal(signal.SIGINT)
+            process.send_signal(signal.SIGTERM)
+            finished = await finish(process)
+            # By itself: a signal without a handler, which would make it -15, does nothing to process 1.
+            assert (finished.code, finished.error) == (128 + signal.SIGTERM, "")
+
+    run(scenario())

@@ -1,0 +1,89 @@
+"""`open_producer(compression=...)`: smaller on the wire and on the disk, and the same records for every reader."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import distlog
+from distlog.client import Batch
+from distlog.client.records import packer, stored_form
+from distlog.client.values import NewRecord
+from distlog.errors import InvalidRequest
+from distlog.records.block import ATTRIBUTE_KAFKA, Block
+from distlog.records.kafka import check_batch
+from distlog.records.kafka.packing import PACKERS, stamped
+from tests.support.fake_cluster import FakeCluster
+from tests.support.running import run
+from tests.unit.client.producing import client_of, numbered
+
+SAMPLE = [b'{"customer": %d, "total": 99.50}' % number for number in range(200)]
+RECORDS = st.lists(
+    st.builds(
+        NewRecord,
+        st.binary(max_size=20),
+        st.none() | st.binary(max_size=5),
+        st.lists(st.tuples(st.text(max_size=5), st.binary(max_size=5)), max_size=2).map(tuple),
+    ),
+    min_size=1,
+    max_size=60,
+)
+
+
+@settings(max_examples=30)
+@given(records=RECORDS, codec=st.sampled_from(list(PACKERS)))
+def test_a_packed_block_has_the_same_records(records: list[NewRecord], codec: str) -> None:
+    block = Block.from_records(*stored_form(records * 20))
+    found = packer(codec)(block)
+    assert found.record_count == len(records) * 20
+    if not found.attributes & ATTRIBUTE_KAFKA:
+        return
+    assert found.size < block.size
+    (batch,) = found.records()
+    checked = check_batch(stamped(batch, 7), size_max=1 << 20)
+    assert (checked.record_count, checked.greatest_timestamp) == (len(records) * 20, 7)
+    frames, count = Block.from_kafka(checked.data).frames, checked.record_count
+    read = Batch("", 0, count, ATTRIBUTE_KAFKA, 0, 0, memoryview(frames), range(count))
+    assert [each[1:4] for each in read.records()] == records * 20
+
+
+def test_what_a_compressing_producer_writes_is_read_as_ever(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with distlog.open(str(tmp_path)) as log:
+            plain = await log.produce(b"plain")
+            async with await log.open_producer(compression="zstd", linger_s=0.05) as producer:
+                await producer.produce_many(SAMPLE)
+                keyed = await producer.produce_batch([NewRecord(b"v" * 500, b"k", {"h": b"1"})] * 9)
+            async with log.consume(end="latest") as records:
+                found = [record async for record in records]
+            assert [record.value for record in found[:201]] == [b"plain", *SAMPLE]
+            assert found[-1][1:4] == (b"v" * 500, b"k", (("h", b"1"),))
+            assert keyed.result() == range(201, 210)
+            times = [record.timestamp_ms for record in found]
+            assert times == sorted(times)
+            assert times[0] > 1_700_000_000_000
+            assert (await log.read(5)).value == SAMPLE[4]
+            size = (await log.describe_topic()).size
+            assert size < sum(map(len, SAMPLE)) / 2
+            assert plain == 0
+
+    run(scenario())
+
+
+def test_a_cluster_that_knows_no_such_batches_gets_them_as_they_are() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            async with await client.open_producer(compression="gzip") as producer:
+                await producer.produce_many(numbered(500))
+            assert cluster.log == numbered(500)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("compression", ["lz4", "ZSTD", "", 3])
+def test_an_unknown_compression_is_refused(compression: object) -> None:
+    with pytest.raises(InvalidRequest, match="must be None or one of zstd, gzip, snappy"):
+        packer(compression)

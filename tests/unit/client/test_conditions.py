@@ -1,0 +1,80 @@
+"""`produce(..., expected_offset=...)`: written only if nobody else was faster, exactly, whatever fails meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from distlog.client import Client
+from distlog.errors import InvalidRequest, OffsetMismatch, UpgradeNeeded
+from tests.support.client_faults import Fault
+from tests.support.fake_cluster import FakeCluster
+from tests.support.running import run
+from tests.unit.client.producing import client_of
+
+# Faults that end an attempt by themselves; the others need a deadline.
+ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT_UP)]
+
+
+@settings(max_examples=15)
+@given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
+def test_accounts_that_are_read_and_changed_by_many_lose_nothing(faults: list[Fault]) -> None:
+    async def add(client: Client, times: int) -> None:
+        """Add 1 to the balance, which is the value of the last record."""
+        seen, balance = 0, 0
+        while times:
+            try:
+                seen = 1 + await client.produce(b"%d" % (balance + 1), expected_offset=seen)
+            except OffsetMismatch as error:
+                seen = error.actual
+                balance = int((await client.read(seen - 1)).value)
+            else:
+                balance, times = balance + 1, times - 1
+
+    async def scenario() -> None:
+        async with FakeCluster(faults=faults) as cluster, client_of(cluster) as client:
+            async with client_of(cluster, seed=2) as another:
+                await asyncio.gather(add(client, 5), add(client, 5), add(another, 5))
+            assert cluster.log == [b"%d" % balance for balance in range(1, 16)]
+
+    run(scenario())
+
+
+def test_a_record_whose_first_attempt_was_lost_is_refused_for_certain() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            cluster.fill([b"a"])
+            cluster.set_faults([Fault.UNKNOWN_BEFORE])
+            with pytest.raises(OffsetMismatch) as refused:
+                await client.produce(b"b", expected_offset=0)
+            assert (refused.value.expected, refused.value.actual) == (0, 1)
+            await client.produce(b"b", expected_offset=1)
+            assert cluster.log == [b"a", b"b"]
+
+    run(scenario())
+
+
+def test_a_node_that_would_ignore_the_offset_is_asked_for_nothing() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            cluster.knows_conditions = False
+            with pytest.raises(UpgradeNeeded, match="expected offset need a newer version"):
+                await client.produce(b"a", expected_offset=7)
+            assert cluster.log == []
+
+    run(scenario())
+
+
+def test_a_topic_with_several_partitions_has_no_single_end() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            await client.create_topic("orders", partition_count=2)
+            with pytest.raises(InvalidRequest, match="orders has 2 partitions"):
+                await client.produce("orders", b"a", expected_offset=0)
+            assert await client.produce("orders", b"a", partition=1, expected_offset=0) == 0
+            assert await client.produce("orders", b"b", key=b"k", expected_offset=0) == 0
+
+    run(scenario())

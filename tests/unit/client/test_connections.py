@@ -1,0 +1,133 @@
+"""The connections to a node: enough of them, and none that is dead for long."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from distlog.client import Client
+from distlog.client.transport import connections
+from tests.support.fake_cluster import FakeCluster
+from tests.support.running import run
+from tests.unit.client.forwarder import Forwarder
+
+
+@asynccontextmanager
+async def behind_a_network() -> AsyncIterator[tuple[FakeCluster, Forwarder, Client]]:
+    async with FakeCluster(node_count=1) as cluster, Forwarder(cluster.addresses[0]) as network:
+        cluster.nodes[0].address = network.address
+        async with Client(network.address, retry_pause_s=0.001, timeout_s=10) as client:
+            yield cluster, network, client
+
+
+@pytest.fixture
+def short_pings(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "PING_AFTER_S", 0.5)
+    monkeypatch.setattr(connections, "PING_TIMEOUT_S", 0.2)
+
+
+@pytest.mark.usefixtures("short_pings")
+def test_a_follower_whose_connection_died_without_a_word_goes_on_when_a_ping_is_not_answered() -> (
+    None
+):
+    async def scenario() -> None:
+        async with behind_a_network() as (cluster, network, client):
+            cluster.fill([b"a"])
+            async with client.consume() as follower:
+                assert (await anext(follower)).value == b"a"
+                network.forget_connections()
+                await cluster.append_value(b"b")
+                async with asyncio.timeout(5):
+                    assert (await anext(follower)).value == b"b"
+
+    run(scenario())
+
+
+def test_a_write_on_a_connection_that_died_without_a_word_is_repeated_on_a_new_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("distlog.client.transport.routing.ATTEMPT_TIMEOUT_S", 1.0)
+
+    async def scenario() -> None:
+        async with behind_a_network() as (cluster, network, client):
+            await client.produce(b"a")
+            network.forget_connections()
+            await client.produce(b"b")
+            assert cluster.log == [b"a", b"b"]
+
+    run(scenario())
+
+
+def test_a_producer_whose_connection_died_without_a_word_goes_on_by_a_new_one() -> None:
+    async def scenario() -> None:
+        async with behind_a_network() as (cluster, network, client):
+            async with await client.open_producer(answer_timeout_s=0.3) as producer:
+                await (await producer.produce(b"a"))
+                network.forget_connections()
+                await (await producer.produce(b"b"))
+            assert cluster.log == [b"a", b"b"]
+
+    run(scenario())
+
+
+def test_a_reader_whose_connection_died_without_a_word_goes_on_by_a_new_one() -> None:
+    async def scenario() -> None:
+        async with behind_a_network() as (cluster, network, client):
+            cluster.fill([b"a"])
+            async with client.consume(end=2, record_timeout_s=0.5) as consumer:
+                assert (await anext(consumer)).value == b"a"
+                network.forget_connections()
+                cluster.fill([b"b"])
+                assert (await anext(consumer)).value == b"b"
+
+    run(scenario())
+
+
+def test_followers_beyond_what_a_connection_carries_get_another_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(connections, "CALL_COUNT_MAX", 4)
+
+    async def scenario() -> None:
+        async with behind_a_network() as (cluster, network, client):
+            followers = [client.consume() for _ in range(10)]
+            reads = [asyncio.ensure_future(anext(follower)) for follower in followers]
+            await cluster.nodes[0].called("ConsumeBatch", len(followers))
+            await client.produce(b"a")
+            assert {record.value for record in await asyncio.gather(*reads)} == {b"a"}
+            assert 3 <= network.connection_count <= 5
+
+    run(scenario())
+
+
+def test_a_client_has_more_followers_and_producers_than_http2_lets_on_one_connection() -> None:
+    async def scenario() -> None:
+        async with (
+            FakeCluster(node_count=1, stream_count_max=100) as cluster,
+            Client(cluster.addresses, timeout_s=10) as client,
+        ):
+            followers = [client.consume() for _ in range(130)]
+            reads = [asyncio.ensure_future(anext(follower)) for follower in followers]
+            await cluster.nodes[0].called("ConsumeBatch", len(followers))
+            await client.produce(b"a")
+            assert {record.value for record in await asyncio.gather(*reads)} == {b"a"}
+
+    run(scenario())
+
+
+def test_a_connection_that_was_given_up_is_closed_when_nothing_is_on_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("distlog.client.transport.routing.ATTEMPT_TIMEOUT_S", 1.0)
+
+    async def scenario() -> None:
+        async with behind_a_network() as (_, network, client):
+            await client.produce(b"a")
+            network.forget_connections()
+            await client.produce(b"b")
+            await network.has_closed_forgotten.wait()
+
+    run(scenario())

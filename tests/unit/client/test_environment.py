@@ -1,0 +1,63 @@
+"""`from distlog import Client`, and a `Client()` that finds its cluster by itself."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+import distlog
+import distlog.client
+from distlog import Client
+from distlog.base.addresses import DEFAULT_SERVERS
+from distlog.errors import ConfigurationInvalid, InvalidRequest
+from tests.support.fake_cluster import FakeCluster
+from tests.support.running import run
+
+
+def test_everything_of_the_client_is_named_at_the_top() -> None:
+    assert distlog.__all__ == distlog.client.__all__
+    assert all(getattr(distlog, name) is getattr(distlog.client, name) for name in distlog.__all__)
+    assert {"Client", "__version__"} <= set(dir(distlog))
+    with pytest.raises(AttributeError, match="module 'distlog' has no attribute 'Clinet'"):
+        getattr(distlog, "Clinet")  # noqa: B009
+
+
+def test_the_client_is_loaded_when_it_is_used() -> None:
+    program = (
+        "import sys, distlog; assert not {'grpc', 'asyncio', 'distlog.client'} & set(sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_client_without_addresses_takes_those_of_the_environment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            monkeypatch.setenv(
+                "DISTLOG_SERVER", f" {cluster.addresses[0]} , {cluster.addresses[1]}"
+            )
+            async with Client() as client:
+                await client.produce(b"a")
+            assert cluster.log == [b"a"]
+
+    run(scenario())
+
+
+def test_without_a_variable_it_is_the_nodes_of_this_machine(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delenv("DISTLOG_SERVER", raising=False)
+    assert ",".join(Client()._routing.addresses) == DEFAULT_SERVERS
+
+
+def test_what_is_wrong_with_the_environment_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DISTLOG_SERVER", "localhost")
+    with pytest.raises(InvalidRequest, match="DISTLOG_SERVER: 'localhost' is not HOST:PORT"):
+        Client()
+    monkeypatch.setenv("DISTLOG_SERVER", "localhost:1")
+    monkeypatch.setenv("DISTLOG_TLS_CERT", "client.pem")
+    with pytest.raises(ConfigurationInvalid, match="--tls-ca: is required"):
+        Client()

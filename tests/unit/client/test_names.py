@@ -1,0 +1,79 @@
+"""Names of nodes: one that stands for nothing, and one whose address changes, as that of a pod does at each restart."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from distlog.client import Client
+from distlog.errors import Unreachable
+from tests.support.fake_cluster import FakeCluster
+from tests.support.own_network import needs_own_network, run_in_own_network
+from tests.support.running import run
+from tests.unit.client.name_server import NameServer
+
+NAME = "n1.test"
+
+
+@needs_own_network
+def test_a_name_without_an_address_is_an_error_that_says_so_and_nothing_was_written(
+    tmp_path: Path,
+) -> None:
+    run_in_own_network(write_to_nowhere, tmp_path)
+
+
+def write_to_nowhere() -> None:
+    async def scenario() -> None:
+        names = NameServer()
+        await names.start()
+        async with FakeCluster(node_count=1) as cluster:
+            typed = cluster.addresses[0]
+            cluster.nodes[0].address = f"{NAME}:8400"
+            async with Client(typed, timeout_s=0.5) as client:
+                with pytest.raises(Unreachable, match="its name has no address"):
+                    await client.produce(b"a")
+
+    run(scenario())
+
+
+@needs_own_network
+def test_a_node_that_comes_back_at_another_address_is_found_at_once(tmp_path: Path) -> None:
+    run_in_own_network(move_twice, tmp_path)
+
+
+def move_twice() -> None:
+    async def scenario() -> None:
+        names = NameServer()
+        await names.start()
+        await move(names, is_told=True)
+        await move(names, is_told=False)
+
+    run(scenario())
+
+
+async def move(names: NameServer, *, is_told: bool) -> None:
+    """Restart a node at another address.  is_told: whether its name stands for the old one meanwhile, or for none."""
+    names.addresses[NAME] = "127.0.0.2"
+    async with FakeCluster(node_count=1, host="127.0.0.2") as cluster:
+        (node,) = cluster.nodes
+        port = node.address.rpartition(":")[2]
+        node.address = f"{NAME}:{port}"
+        async with Client(node.address) as client:
+            await client.produce(b"a")
+            node.address = f"127.0.0.2:{port}"
+            await node.stop()
+            if not is_told:
+                del names.addresses[NAME]
+            writing = asyncio.create_task(client.produce(b"b"))
+            # So long that gRPC by itself would look the name up again only after many seconds.
+            await names.asked(10)
+            cluster.host = "127.0.0.3"
+            await node.start()
+            node.address = f"{NAME}:{port}"
+            loop = asyncio.get_running_loop()
+            moved_at = loop.time()
+            names.addresses[NAME] = "127.0.0.3"
+            await writing
+            assert loop.time() - moved_at < 3

@@ -1,0 +1,179 @@
+"""Concurrent calls of `Client.produce`: they share blocks, and each is told what became of its own record."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import chain
+
+from distlog.client import NewRecord, partition_of
+from distlog.client.producing.single_records import SingleRecords
+from distlog.client.producing.window import BATCH_SIZE
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.routing import Routing
+from distlog.errors import OutcomeUnknown, RecordTooLarge, TopicNotFound, Unreachable
+from tests.support.client_faults import Fault
+from tests.support.fake_cluster import FakeCluster
+from tests.support.running import run
+from tests.unit.client.producing import PATIENT_S, PAUSE_S, client_of, numbered
+from tests.unit.client.test_cancellation import cancel_tasks_of
+
+
+def test_those_that_wait_share_a_block() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+
+            async def repeat(value: bytes) -> list[int]:
+                return [await client.produce(value) for _ in range(5)]
+
+            offsets = await asyncio.gather(*map(repeat, numbered(16)))
+            assert sorted(chain.from_iterable(offsets)) == list(range(80))
+            for value, told in zip(numbered(16), offsets, strict=True):
+                assert {cluster.log[offset] for offset in told} == {value}
+            assert cluster.block_sizes == [16] * 5
+
+    run(scenario())
+
+
+def test_a_refused_record_takes_no_other_with_it() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            cluster.record_size_max = 5
+            values = [b"1", b"2", b"too large", b"4", b"5"]
+            calls = (client.produce(value) for value in values)
+            outcomes = await asyncio.gather(*calls, return_exceptions=True)
+            assert isinstance(outcomes.pop(2), RecordTooLarge)
+            assert sorted(outcomes) == [0, 1, 2, 3]  # type: ignore[type-var]
+            assert sorted(cluster.log) == [b"1", b"2", b"4", b"5"]
+
+    run(scenario())
+
+
+def test_each_caller_gets_an_error_of_its_own() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            calls = (client.produce("nowhere", b"x") for _ in range(4))
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+            assert {type(error) for error in errors} == {TopicNotFound}
+            assert len(set(map(id, errors))) == 4
+            await client.produce(b"x")
+
+    run(scenario())
+
+
+def test_keys_and_headers_go_where_they_would_go_alone() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            await client.create_topic("orders", partition_count=4)
+            keys = numbered(40)
+            alone = [await client.produce("orders", b"", key=key) for key in keys]
+            async with client_of(cluster) as another:
+                together = await asyncio.gather(
+                    *(another.produce("orders", b"", key=key, headers={"h": b""}) for key in keys),
+                    *(another.produce("orders", b"plain") for _ in keys),
+                )
+            assert list(map(partition_of, together[:40])) == list(map(partition_of, alone))
+            partitions = cluster.topics["orders"].partitions
+            assert sum(len(each.records) for each in partitions) == 120
+            for key, offset in zip(keys, together, strict=False):
+                assert partitions[partition_of(offset)].records[offset].key == key
+
+    run(scenario())
+
+
+def test_a_caller_that_is_cancelled_before_its_turn_writes_nothing() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster) as client:
+            cluster.gate.clear()
+            first, *others = numbered(4)
+            calls = [asyncio.create_task(client.produce(first))]
+            await cluster.nodes[0].called("ProduceBatch")
+            calls += [asyncio.create_task(client.produce(value)) for value in others]
+            # They begin to wait.
+            await asyncio.sleep(0)
+            calls[2].cancel()
+            cluster.gate.set()
+            await asyncio.wait(calls)
+            assert cluster.log == [b"0", b"1", b"3"]
+
+    run(scenario())
+
+
+def test_shared_blocks_under_way_are_repeated_when_somebody_cancels_their_tasks() -> None:
+    async def scenario() -> None:
+        async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
+            await client.produce(b"a")
+            cluster.gate.clear()
+            cluster.nodes[0].calls.clear()
+            # Tasks of this file, which nobody cancels.
+            waiting = [asyncio.create_task(write(client.produce(b"b"))) for _ in range(3)]
+            await cluster.nodes[0].called("block")
+            cancel_tasks_of("distlog/client")
+            cluster.gate.set()
+            assert sorted(await asyncio.gather(*waiting)) == [1, 2, 3]
+            assert cluster.log == [b"a", b"b", b"b", b"b"]
+
+    run(scenario())
+
+
+def test_when_no_node_can_be_reached_everybody_is_told() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.5) as client:
+            for node in cluster.nodes:
+                await node.stop()
+            calls = (client.produce(b"x") for _ in range(4))
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+            assert {type(error) for error in errors} == {Unreachable}
+
+    run(scenario())
+
+
+def test_a_block_whose_answer_was_lost_is_not_written_twice() -> None:
+    async def scenario() -> None:
+        lost = [Fault.NONE, Fault.BREAK_AFTER, Fault.END_AFTER, Fault.MOVE_AND_BREAK_AFTER]
+        async with FakeCluster(faults=lost) as cluster, client_of(cluster) as client:
+            values = numbered(10)
+            offsets = await asyncio.gather(*map(client.produce, values))
+            assert [cluster.log[offset] for offset in offsets] == values
+            assert len(cluster.log) == 10
+            assert cluster.wrong_repeats == []
+
+    run(scenario())
+
+
+def test_callers_share_a_block_whatever_time_they_have_and_go_on_with_it() -> None:
+    async def scenario() -> None:
+        async with FakeCluster(node_count=1, faults=[Fault.MUTE]) as cluster:
+            routing = Routing(cluster.addresses, retry_pause_s=PAUSE_S, random=None)
+            records = SingleRecords(routing)
+
+            async def call(value: bytes, timeout_s: float) -> int:
+                return await records.produce("", NewRecord(value), None, Deadline(timeout_s))
+
+            # Their block is written, and nobody is told.
+            times_s = PATIENT_S, 0.3, PATIENT_S / 2, PATIENT_S
+            outcomes = await asyncio.gather(
+                *map(call, numbered(4), times_s), return_exceptions=True
+            )
+            assert isinstance(outcomes.pop(1), OutcomeUnknown | Unreachable)
+            assert [cluster.log[offset] for offset in outcomes] == [b"0", b"2", b"3"]  # type: ignore[index]
+            assert len(set(cluster.log)) == len(cluster.log)
+            assert max(cluster.block_sizes) >= 2
+            records.close()
+            await routing.close()
+
+    run(scenario())
+
+
+def test_headers_count_for_the_size_of_a_block() -> None:
+    async def scenario() -> None:
+        async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
+            headers = {"h": bytes(50_000)}
+            await asyncio.gather(*(client.produce(b"", headers=headers) for _ in range(40)))
+            assert len(cluster.log) == 40
+            assert 1 < max(cluster.block_sizes) <= BATCH_SIZE // 50_000
+
+    run(scenario())
+
+
+async def write(call: object) -> int:
+    return await call  # type: ignore[misc, no-any-return]

@@ -1,0 +1,102 @@
+"""The stream that blocks go out on, without a network: each call gets its own answer or none."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import grpc.aio
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.producing import single_records
+from distlog.client.transport.streams import ProduceStream
+from distlog.errors import OutcomeUnknown
+from tests.support.fake_cluster import FakeCluster
+from tests.support.running import run
+from tests.unit.client.producing import client_of
+
+CALL_COUNT = 3
+
+
+class FakeCall:
+    """What gRPC gives for a call.  It answers each request with the request's size as the offset, when a test lets it."""
+
+    def __init__(self) -> None:
+        self.is_cancelled = False
+        self.gate = asyncio.Event()
+        self.has_all = asyncio.Event()
+        self._answers: asyncio.Queue[Any] = asyncio.Queue()
+
+    def done(self) -> bool:
+        return self.is_cancelled
+
+    async def wait_for_connection(self) -> None:
+        return
+
+    async def write(self, request: bytes) -> None:
+        await asyncio.sleep(0)
+        self._answers.put_nowait(log_pb2.ProduceBatchResponse(base_offset=len(request)))
+        if self._answers.qsize() == CALL_COUNT:
+            self.has_all.set()
+
+    async def read(self) -> Any:
+        await self.gate.wait()
+        return await self._answers.get()
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        self.gate.set()
+        self._answers.put_nowait(grpc.aio.EOF)
+
+
+def stream_of(call: FakeCall) -> ProduceStream:
+    connections = SimpleNamespace(heard=lambda _: None, doubt=lambda *_: None)
+    node: Any = SimpleNamespace(title="n1", connections=connections, produce_batch=lambda: call)
+    return ProduceStream(node)
+
+
+def test_calls_at_the_same_time_get_their_own_answers() -> None:
+    async def scenario() -> None:
+        call = FakeCall()
+        stream = stream_of(call)
+        call.gate.set()
+        answers = await asyncio.gather(*(stream.call(bytes(size), 20) for size in range(1, 20)))
+        assert [answer.base_offset for answer in answers] == list(range(1, 20))
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("abandoned", [0, 1])
+def test_nobody_gets_the_answer_of_a_call_that_was_given_up(abandoned: int) -> None:
+    async def scenario() -> None:
+        call = FakeCall()
+        stream = stream_of(call)
+        calls = [
+            asyncio.create_task(stream.call(bytes(size), 20)) for size in range(1, CALL_COUNT + 1)
+        ]
+        await call.has_all.wait()
+        calls[abandoned].cancel()
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        assert isinstance(outcomes.pop(abandoned), asyncio.CancelledError)
+        # The first one waited for its own answer already.
+        *others, last = outcomes
+        assert isinstance(last, OutcomeUnknown)
+        assert abandoned == 0 or others[0].base_offset == 1  # type: ignore[union-attr]
+        assert stream.is_over
+
+    run(scenario())
+
+
+def test_a_stream_that_nobody_uses_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(single_records, "IDLE_S", 0.0)
+
+    async def scenario() -> None:
+        async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
+            await client.produce(b"a")
+            await client.list_topics()
+            await client.produce(b"b")
+            assert cluster.nodes[0].calls.count("ProduceBatch") == 2
+
+    run(scenario())

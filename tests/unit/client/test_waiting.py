@@ -1,0 +1,64 @@
+"""What a program's log says when calls only seem to hang."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from distlog.client import Client
+from distlog.client.transport import waiting
+from distlog.errors import NoLeader, Unreachable
+from tests.support.fake_cluster import FakeCluster
+from tests.support.running import run
+
+
+@pytest.fixture(autouse=True)
+def said_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(waiting, "SILENCE_MAX_S", 0.0)
+
+
+def test_a_call_without_a_server_says_what_it_waits_for(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario() -> None:
+        async with FakeCluster(node_count=1) as cluster:
+            monkeypatch.setenv("DISTLOG_SERVER", cluster.addresses[0])
+            await cluster.nodes[0].stop()
+            async with Client(timeout_s=0.5) as client:
+                with pytest.raises(Unreachable):
+                    await client.produce(b"x")
+            (said,) = caplog.messages
+            assert f"problem=no answer from {cluster.addresses[0]}" in said
+            assert said.endswith("(the addresses are those in DISTLOG_SERVER)")
+
+    run(scenario())
+
+
+def test_calls_without_a_majority_say_so_once(caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, Client(cluster.addresses, timeout_s=0.5) as client:
+            cluster.leader, cluster.election_rounds = None, 1_000_000
+            calls = (client.produce(b"x") for _ in range(3))
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+            assert {type(error) for error in errors} == {NoLeader}
+            (said,) = caplog.messages
+            assert said.startswith("calls wait for a leader, which needs most of the nodes")
+
+    run(scenario())
+
+
+def test_a_program_that_wants_to_be_told_finds_nothing_in_its_log(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def scenario() -> None:
+        told: list[Exception] = []
+        async with FakeCluster() as cluster:
+            cluster.leader, cluster.election_rounds = None, 1_000_000
+            async with Client(cluster.addresses, timeout_s=0.5, on_retry=told.append) as client:
+                with pytest.raises(NoLeader):
+                    await client.produce(b"x")
+        assert told
+        assert caplog.messages == []
+
+    run(scenario())

@@ -1,0 +1,192 @@
+"""When a leader raises the cluster's level, and what it refuses instead."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from distlog.base.reserve import Reserve
+from distlog.base.runtime import SystemClock
+from distlog.cluster.raft.space import Space
+from distlog.cluster.replica.cluster_level import ClusterLevel, need_of
+from distlog.cluster.replica.proposals import Proposals
+from distlog.errors import DistlogError, StorageFull, UpgradeNeeded
+from distlog.records.block import Block
+from distlog.security.policy import Permission, RoleMembership
+from distlog.state.commands import (
+    Append,
+    ChangePolicy,
+    Command,
+    OpenProducer,
+    ProducerStamp,
+    RaiseLevel,
+    TrimTopic,
+    decode_entry,
+)
+from distlog.state.results import LevelRaised
+from tests.support.entries import append
+from tests.support.kafka_batches import kafka_batch
+from tests.support.simulated_disk import SimulatedDisk
+from tests.support.states import Replica
+
+
+class Leader:
+    """Proposals of a leader with one other member, which knows the levels up to `other_knows`."""
+
+    def __init__(self) -> None:
+        self.machine = Replica().machine
+        self.other_knows = 2
+        self.disk = SimulatedDisk()
+        self.reserve = Reserve(self.disk, "reserve", 1 << 20)
+        self.level = ClusterLevel(self.machine, self._lacking)
+        space = Space(self.reserve, range(1))
+        self.proposals = Proposals(
+            self.machine, SystemClock(), space, 1 << 30, lambda: None, self.level
+        )
+
+    def _lacking(self, level: int) -> list[str]:
+        return ["n2 (older version)"] if self.other_knows < level else []
+
+    def submit(self, *commands: Command) -> list[asyncio.Future[Any]]:
+        return [self.proposals.submit(command) for command in commands]
+
+    def taken(self) -> list[list[type[Command]]]:
+        """Take a step; return the kinds of commands in each entry that is proposed, and let all of them wait for their outcome."""
+        entries = [decode_entry(payload) for payload, _ in self.proposals.take_entries()]
+        return [[type(command) for command in entry.commands] for entry in entries]
+
+
+def new() -> Append:
+    """Return a command that level 1 does not have."""
+    return Append(1, Block.from_kafka(kafka_batch([b"new"])))
+
+
+def story(body: Callable[[Leader], None]) -> None:
+    async def main() -> None:
+        body(Leader())
+
+    asyncio.run(main())
+
+
+def error_of(future: asyncio.Future[Any]) -> BaseException | None:
+    return future.exception() if future.done() else None
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        new(),
+        append(b"x", stamp=ProducerStamp(1, 0, 0, is_kafka=True)),
+        OpenProducer(0, is_kafka=True),
+        ChangePolicy((Permission("root", "*", "*"), Permission("Jane Doe", "*", "consume")), ()),
+        ChangePolicy((RoleMembership("jane", "all writers"),), ()),
+    ],
+    ids=[
+        *("a Kafka batch", "a Kafka producer's records", "a Kafka producer"),
+        *("a subject with a blank", "a role with a blank"),
+    ],
+)
+def test_what_the_first_release_does_not_know_needs_level_2(command: Command) -> None:
+    need = need_of(command)
+    assert need.level == 2
+    assert need.feature
+
+
+def test_a_rule_for_a_consumer_group_needs_level_3() -> None:
+    change = ChangePolicy((Permission("Jane Doe", "group:workers", "consume"),), ())
+    assert need_of(change).level == 3
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        append(b"x"),
+        append(b"x", stamp=ProducerStamp(1, 0, 0)),
+        OpenProducer(0),
+        TrimTopic(1, 0),
+        # Taking away what cannot be there is no mistake for any version.
+        ChangePolicy((Permission("jane", "*", "*"),), (Permission("Jane Doe", "*", "*"),)),
+    ],
+    ids=lambda command: type(command).__name__,
+)
+def test_what_the_first_release_knows_needs_level_1(command: Command) -> None:
+    assert need_of(command).level == 1
+
+
+def test_an_expected_offset_needs_level_3() -> None:
+    assert need_of(append(b"x", expected=0)).level == 3
+
+
+def test_the_level_is_raised_once_and_in_an_entry_before_all_that_waits() -> None:
+    def body(leader: Leader) -> None:
+        leader.submit(append(b"x"), new(), append(b"y"), new())
+        assert leader.taken() == [[RaiseLevel], [Append] * 4]
+        # Not applied yet, and not to be proposed again.
+        assert (leader.machine.level, leader.level.reached) == (1, 2)
+        leader.submit(new(), append(bytes(300 << 10)))
+        assert leader.taken() == [[Append, Append]]
+
+    story(body)
+
+
+def test_a_member_that_does_not_know_the_level_is_named_at_once() -> None:
+    def body(leader: Leader) -> None:
+        leader.other_knows = 1
+        with pytest.raises(UpgradeNeeded) as refused:
+            leader.submit(new())
+        assert "upgrade or start n2 (older version), and try again" in str(refused.value)
+        leader.submit(append(b"x"))
+        assert leader.taken() == [[Append]]
+
+    story(body)
+
+
+def test_a_member_that_comes_while_commands_wait_keeps_the_level_from_rising() -> None:
+    def body(leader: Leader) -> None:
+        plain, refused, also_plain = leader.submit(append(b"x"), new(), append(b"y"))
+        leader.other_knows = 1
+        assert leader.taken() == [[Append, Append]]
+        assert isinstance(error_of(refused), UpgradeNeeded)
+        assert not plain.done()
+        assert not also_plain.done()
+        assert leader.level.reached == 1
+        leader.other_knows = 2
+        leader.submit(new(), append(bytes(300 << 10)))
+        assert leader.taken() == [[RaiseLevel], [Append, Append]]
+
+    story(body)
+
+
+def test_a_full_disk_refuses_what_needs_the_level_and_the_level_stays() -> None:
+    def body(leader: Leader) -> None:
+        refused, _ = leader.submit(new(), TrimTopic(1, 0))
+        leader.disk.capacity = leader.disk.used
+        assert leader.reserve.give_up(4 << 10)
+        assert leader.taken() == [[TrimTopic]]
+        assert isinstance(error_of(refused), StorageFull)
+        assert leader.level.reached == 1
+
+    story(body)
+
+
+def test_a_leader_that_is_deposed_forgets_that_it_has_raised_the_level() -> None:
+    def body(leader: Leader) -> None:
+        (lost,) = leader.submit(new())
+        assert leader.taken() == [[RaiseLevel], [Append]]
+        leader.proposals.abandon("it was cut off", lambda: DistlogError())
+        assert lost.exception() is not None
+        assert leader.level.reached == 1
+
+    story(body)
+
+
+def test_the_level_never_falls() -> None:
+    replica = Replica()
+    raised: list[int] = []
+    replica.machine.level_raised = lambda: raised.append(replica.machine.level)
+    assert replica.apply(RaiseLevel(2), RaiseLevel(1)) == [LevelRaised(2), LevelRaised(2)]
+    assert replica.apply(RaiseLevel(2)) == [LevelRaised(2)]
+    assert raised == [2]

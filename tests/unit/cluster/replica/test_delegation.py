@@ -1,0 +1,90 @@
+"""A follower has the leader create topics and open Kafka producers, and passes on what the leader says."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from distlog.errors import InvalidRequest, NoLeader, OutcomeUnknown, TopicExists
+from tests.support.replica_nodes import NodeCluster, on_virtual_time
+
+
+def in_cluster(story: Callable[[NodeCluster], Awaitable[None]]) -> None:
+    async def run() -> None:
+        cluster = NodeCluster()
+        await cluster.start()
+        await story(cluster)
+        await cluster.stop()
+
+    on_virtual_time(run)
+
+
+def test_every_node_has_topics_created_and_producers_opened() -> None:
+    async def story(cluster: NodeCluster) -> None:
+        producer_ids = set()
+        for place in cluster.places.values():
+            await place.log.create_topic_by_leader(f"topic-of-{place.name}")
+            # Acknowledged, and so there for whoever asks for proof.
+            await place.log.confirm()
+            assert place.log.partition_count(f"topic-of-{place.name}") == 1
+            producer_ids.add(await place.log.open_producer_by_leader())
+        assert len(producer_ids) == 3
+
+    in_cluster(story)
+
+
+def test_what_the_leader_refuses_is_refused_in_its_words() -> None:
+    async def story(cluster: NodeCluster) -> None:
+        follower = cluster.followers[0].log
+        await follower.create_topic_by_leader("orders")
+        with pytest.raises(TopicExists, match="orders"):
+            await follower.create_topic_by_leader("orders")
+        with pytest.raises(InvalidRequest, match="characters"):
+            await follower.create_topic_by_leader("a b")
+
+    in_cluster(story)
+
+
+def test_a_follower_that_hears_no_leader_has_nobody_to_ask() -> None:
+    async def story(cluster: NodeCluster) -> None:
+        follower = cluster.followers[0]
+        others = [each for each in cluster.places if each != follower.name]
+        cluster.network.partition([follower.name], others)
+        await cluster.loop.pass_time(20)
+        with pytest.raises(NoLeader):
+            await follower.log.create_topic_by_leader("orders")
+        cluster.network.heal()
+        await cluster.loop.pass_time(5)
+
+    in_cluster(story)
+
+
+def test_when_the_leader_is_lost_nobody_knows_what_became_of_it() -> None:
+    async def story(cluster: NodeCluster) -> None:
+        leader, follower = cluster.leader, cluster.followers[0]
+        others = [each for each in cluster.places if each != leader.name]
+        asked = asyncio.ensure_future(follower.log.create_topic_by_leader("orders"))
+        await asyncio.sleep(0)
+        cluster.network.partition([leader.name], others)
+        with pytest.raises(OutcomeUnknown):
+            await asked
+        await cluster.loop.until(lambda: any(cluster[name].log.is_leader for name in others))
+        # It is safe to ask again: the topic exists once.
+        await cluster.loop.pass_time(5)
+        await follower.log.create_topic_by_leader("orders")
+        cluster.network.heal()
+        await cluster.loop.pass_time(5)
+
+    in_cluster(story)
+
+
+def test_a_leader_that_does_not_say_where_kafka_clients_reach_it_is_not_asked() -> None:
+    async def story(cluster: NodeCluster) -> None:
+        follower = cluster.followers[0].log
+        follower.kafka_address_of = lambda _: ""
+        with pytest.raises(NoLeader, match="serves no Kafka clients"):
+            await follower.create_topic_by_leader("orders")
+
+    in_cluster(story)

@@ -1,0 +1,118 @@
+"""Readers of every kind get the records that a Kafka producer wrote, and Kafka consumers those of every producer."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
+from distlog.records.kafka import KafkaRecord, first_at_or_after, records_of
+from distlog.records.kafka.encoding import encode_record, encode_values
+from distlog.records.kafka.fetching import kafka_frames
+from distlog.storage.stored_batch import StoredBatch
+from tests.support.batch_readers import READERS, seen, stored
+from tests.support.record_batches import ENCODERS, Given, encoded
+
+MANY = [
+    Given(1_000 + at, b"k%d" % at if at % 3 else None, b"v" * at if at % 5 else None, [("n", None)])
+    for at in range(50)
+]
+FEW = [Given(2_000, b"", b"", [("é", b"x"), ("é", b"")]), Given(1_500, None, b"last")]
+
+
+def produced(*batches: Sequence[Given], codec: int = 0) -> StoredBatch:
+    made = [encoded(ENCODERS["aiokafka"], batch, codec) for batch in batches]
+    return stored(Block.join([Block.from_kafka(batch) for batch in made]))
+
+
+def expected(*batches: Sequence[Given], base_offset: int = 100) -> list[KafkaRecord]:
+    given = [record for batch in batches for record in batch]
+    return [
+        KafkaRecord(offset, each.value, each.key, tuple(each.headers), each.timestamp_ms)
+        for offset, each in enumerate(given, base_offset)
+    ]
+
+
+@pytest.mark.parametrize("codec", range(5))
+def test_records_are_what_the_producer_wrote(codec: int) -> None:
+    batch = produced(MANY, FEW, MANY, codec=codec)
+    assert list(records_of(batch)) == expected(MANY, FEW, MANY)
+
+
+def test_only_the_wanted_records_are_read() -> None:
+    batch, records = produced(FEW, MANY, FEW), expected(FEW, MANY, FEW)
+    for start in range(99, 155):
+        for end in (start, start + 1, start + 3, 200):
+            wanted = [each for each in records if start <= each.offset < end]
+            assert list(records_of(batch, range(start, end))) == wanted
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_consumer_gets_the_batches_of_a_producer(reader: str) -> None:
+    batch = produced(FEW, MANY, FEW, codec=4)
+    fetched = b"".join(kafka_frames(batch, 100, 1 << 20))
+    assert seen(READERS[reader], fetched) == expected(FEW, MANY, FEW)
+    # From the batch with the offset on, and as many as have room.
+    from_the_second = b"".join(kafka_frames(batch, 103, 1 << 20))
+    assert seen(READERS[reader], from_the_second) == expected(FEW, MANY, FEW)[2:]
+    assert seen(READERS[reader], b"".join(kafka_frames(batch, 0, 1))) == expected(FEW)
+    assert kafka_frames(batch, 0, 1, at_least_one=False) == []
+
+
+@pytest.mark.parametrize("reader", READERS)
+@pytest.mark.parametrize("count", [1, 3, 200])
+def test_a_consumer_gets_the_records_of_a_grpc_producer(reader: str, count: int) -> None:
+    values = [b"v" * (at * 7 % 300) for at in range(count)]
+    plain = stored(Block.from_records(values))
+    given = [Given(9_000, None, value) for value in values]
+    fetched = b"".join(kafka_frames(plain, 100, 1))
+    assert seen(READERS[reader], fetched) == expected(given)
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_consumer_gets_keys_and_headers_of_a_grpc_producer(reader: str) -> None:
+    headers = [log_pb2.Header(name="é", value=b"1"), log_pb2.Header(name="é", value=b"")]
+    messages = [
+        log_pb2.Record(value=b"a", key=b"", headers=headers),
+        log_pb2.Record(value=b"b" * 1_000),
+        log_pb2.Record(),
+    ]
+    data = [each.SerializeToString() for each in messages] + [b"\xff no message"]
+    batch = stored(Block.from_records(data, ATTRIBUTE_STRUCTURED))
+    given = [
+        Given(9_000, b"", b"a", [("é", b"1"), ("é", b"")]),
+        Given(9_000, None, b"b" * 1_000),
+        Given(9_000, None, b""),
+        Given(9_000, None, b"\xff no message"),
+    ]
+    assert seen(READERS[reader], b"".join(kafka_frames(batch, 100, 1))) == expected(given)
+
+
+def test_many_values_are_encoded_as_one_by_one() -> None:
+    values = [b"v" * size for size in (*range(0, 400, 3), 8_180, 8_190, 9_000, 0, 1 << 20)] * 70
+    assert encode_values(values) == b"".join(map(encode_record, range(len(values)), values))
+
+
+def test_nodes_of_all_versions_send_the_same_bytes() -> None:
+    plain = stored(Block.from_records([b"a", b"bc"]))
+    assert b"".join(kafka_frames(plain, 100, 1)) == bytes.fromhex(
+        "0000000000000064 00000042 00000007 02 2167d992 0000 00000001 0000000000002328 0000000000002328"
+        "ffffffffffffffff ffff ffffffff 00000002"
+        "0e 00 00 00 01 02 61 00   10 00 00 02 01 04 6263 00"
+    )
+
+
+def test_search_by_time_finds_the_exact_record() -> None:
+    batch = produced(FEW, MANY)
+    assert first_at_or_after(batch, 0) == (100, 2_000)
+    assert first_at_or_after(batch, 2_001) is None
+    assert first_at_or_after(produced(MANY, FEW), 1_049) == (149, 1_049)
+    assert first_at_or_after(produced(MANY, FEW), 1_050) == (150, 2_000)
+
+
+def test_search_by_time_takes_the_time_of_the_batch_where_records_have_none() -> None:
+    plain = stored(Block.from_records([b"a", b"b"]))
+    assert first_at_or_after(plain, 9_000) == (100, 9_000)
+    assert first_at_or_after(plain, 9_001) is None

@@ -1,0 +1,85 @@
+"""Blocks: what is framed is what is stored, and what does not fit is refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from distlog.errors import InvalidRequest
+from distlog.records.block import (
+    ATTRIBUTE_KAFKA,
+    ATTRIBUTES_KNOWN,
+    HEADER,
+    PREFIX,
+    Block,
+    crc32c,
+    kafka_offset_count,
+    kafka_timestamp_ms,
+)
+from tests.support.kafka_batches import ZSTD, kafka_batch
+
+THREE = kafka_batch([b"a", b"bb", b"ccc"], [5, 9, 7])
+ONE = kafka_batch([b"one"], 11)
+
+
+def test_a_kafka_batch_is_one_frame_with_the_bytes_that_its_producer_sent() -> None:
+    block = Block.from_kafka(memoryview(THREE))
+    assert block.frames == PREFIX.pack(len(THREE)) + THREE
+    assert (block.record_count, block.frame_count, block.attributes) == (3, 1, ATTRIBUTE_KAFKA)
+    assert block.lengths.tolist() == [len(THREE)]
+    assert block.data_crc32c == crc32c(block.frames)
+    assert list(block.records()) == [THREE]
+
+
+def test_count_and_greatest_time_of_a_compressed_batch_are_in_its_header() -> None:
+    frames = Block.from_kafka(kafka_batch([b"x" * 100] * 50, range(50, 100), codec=ZSTD)).frames
+    assert (kafka_offset_count(frames), kafka_timestamp_ms(frames)) == (50, 99)
+
+
+def test_an_encoded_kafka_batch_counts_its_offsets_and_has_one_length() -> None:
+    block = Block.from_kafka(THREE)
+    encoded = block.encode()
+    assert HEADER.unpack_from(encoded)[:2] == (3, 2)
+    assert len(encoded) == block.encoded_size == HEADER.size + 4 + 8 + len(THREE)
+    decoded = Block.decode(encoded, known=ATTRIBUTES_KNOWN)
+    assert (decoded.record_count, decoded.frame_count, decoded.attributes) == (3, 1, 2)
+    assert decoded.frames == block.frames
+    assert decoded.encode() == encoded
+
+
+def test_joined_kafka_batches_keep_a_frame_each() -> None:
+    joined = Block.join([Block.from_kafka(each) for each in (THREE, ONE, THREE)])
+    assert (joined.record_count, joined.frame_count) == (7, 3)
+    assert joined.offset_counts == (3, 1, 3)
+    assert list(joined.records()) == [THREE, ONE, THREE]
+    assert joined.data_crc32c == crc32c(joined.frames)
+
+
+def test_joined_records_count_an_offset_each() -> None:
+    joined = Block.join([Block.from_records([b"a", b""]), Block.from_records([b"b"])])
+    assert (joined.record_count, joined.frame_count, joined.offset_counts) == (3, 3, ())
+
+
+def test_a_client_cannot_bring_kafka_batches_that_nobody_has_checked() -> None:
+    with pytest.raises(InvalidRequest, match="unknown attributes 0x2"):
+        Block.decode(Block.from_kafka(THREE).encode())
+
+
+def encoded(frame: bytes, record_count: int, attributes: int = ATTRIBUTE_KAFKA) -> bytes:
+    frames = PREFIX.pack(len(frame)) + frame
+    header = HEADER.pack(record_count, attributes, 0, crc32c(frames), len(frames))
+    return header + len(frame).to_bytes(4, "little") + frames
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(encoded(THREE, 2), id="another count"),
+        pytest.param(encoded(THREE[:60], 3), id="shorter than a batch's header"),
+        pytest.param(encoded(b"", 1), id="empty"),
+        pytest.param(encoded(THREE, 3, 3), id="structured as well"),
+        pytest.param(encoded(THREE[:23] + b"\xff" * 4 + THREE[27:], 1), id="no offsets"),
+    ],
+)
+def test_a_block_that_is_no_kafka_batch_of_its_count_is_refused(data: bytes) -> None:
+    with pytest.raises(InvalidRequest, match="not a Kafka record batch of"):
+        Block.decode(data, known=ATTRIBUTES_KNOWN)

@@ -1,0 +1,116 @@
+"""With TLS and a user, a client without certificate and password gets only the calls that need no permission."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import grpc
+import pytest
+
+from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.base.runtime import ThreadWorker
+from distlog.security.files import DiskFileReader
+from distlog.security.logins import Logins
+from distlog.security.policy import Action, Permission, Policy
+from distlog.server.common.authorization import Authorization, AuthorizationSettings
+from distlog.server.common.gate import NoAudit
+from tests.support import grpc_server as grpc_serving
+from tests.support import kafka_server as kafka_serving
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.unit.security.test_operations import CALLS, LISTED, NAME, Node, is_denied, text_of
+
+# With certificates no task watches for a lockout, which the end of the gRPC port would wait for.
+TLS = AuthorizationSettings(is_encrypted=True, takes_certificates=True)
+
+
+class ClosableAudit(NoAudit):
+    async def close(self, timeout_s: float) -> bool:
+        return True
+
+
+@asynccontextmanager
+async def authorized(
+    fake: FakeReplicatedLog, settings: AuthorizationSettings
+) -> AsyncIterator[Authorization]:
+    worker = ThreadWorker("passwords")
+    audit: Any = ClosableAudit()
+    logins = Logins(fake.users, worker, bytes)
+    authorization = Authorization(fake.policy, settings, DiskFileReader(), audit, bytes, logins)
+    authorization.start()
+    try:
+        async with asyncio.timeout(120):
+            await kafka_serving.until(lambda: authorization.authorizer.is_known)
+            yield authorization
+    finally:
+        await authorization.stop()
+        worker.close()
+
+
+def test_every_call_of_both_protocols_is_denied() -> None:
+    async def body() -> None:
+        fake = FakeReplicatedLog()
+        async with (
+            authorized(fake, TLS) as authorization,
+            grpc_serving.serving(fake, gate=authorization.gate) as grpc_port,
+            kafka_serving.serving(fake, gate=authorization.gate) as kafka_port,
+        ):
+            node = Node(fake, grpc_port.channel, await kafka_port.connect())
+            await node.reset(())
+            fake.policy.put(Policy())
+            before = node.state()
+            for call in CALLS:
+                response = await node.send(call)
+                if not is_denied(response):
+                    assert call.lists or set(call.operation.rights) <= set(LISTED), call
+                    assert NAME not in text_of(response), call
+                assert (node.state(), fake.policy.current) == (before, Policy()), call
+            servers = log_pb2_grpc.LogStub(grpc_port.channel).GetServers
+            assert (await servers(log_pb2.GetServersRequest())).cluster_id
+
+    asyncio.run(body())
+
+
+@pytest.mark.parametrize(
+    ("settings", "rules", "is_allowed"),
+    [
+        (TLS, (), False),
+        (TLS, (Permission("alice", "*", "*"),), False),
+        (TLS, (Permission("alice", "*", "*"), Permission("*", NAME, "consume")), True),
+        (AuthorizationSettings(is_encrypted=True, allows_anonymous=True), (), True),
+        (AuthorizationSettings(), (), True),
+    ],
+)
+def test_only_a_rule_or_the_setting_admits_anonymous_clients(
+    settings: AuthorizationSettings, rules: tuple[Permission, ...], is_allowed: bool
+) -> None:
+    async def body() -> None:
+        fake = FakeReplicatedLog()
+        fake.users.add("alice", "a password")
+        fake.policy.put(Policy(rules))
+        async with authorized(fake, settings) as authorization:
+            assert authorization.authorizer.is_allowed("", Action.CONSUME, NAME) == is_allowed
+            assert authorization.authorizer.is_allowed("alice", Action.CONSUME, NAME)
+
+    asyncio.run(body())
+
+
+def test_first_user_ends_streams_and_last_one_opens_again() -> None:
+    async def body() -> None:
+        fake = FakeReplicatedLog()
+        fake.append(b"one")
+        async with (
+            authorized(fake, TLS) as authorization,
+            grpc_serving.serving(fake, gate=authorization.gate) as port,
+        ):
+            log: Any = log_pb2_grpc.LogStub(port.channel)
+            stream = log.ConsumeStream(log_pb2.ConsumeRequest())
+            await stream.read()
+            fake.users.add("alice", "a password")
+            assert await stream.code() == grpc.StatusCode.PERMISSION_DENIED
+            await fake.users.remove("alice")
+            assert await log.Consume(log_pb2.ConsumeRequest()).code() == grpc.StatusCode.OK
+
+    asyncio.run(body())

@@ -1,0 +1,76 @@
+"""A node warns once when no administrator can log in with a password."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import pytest
+
+from distlog.security.authorizer import Authorizer
+from distlog.security.enforcer import PolicyDecider
+from distlog.security.lockout import LOCKOUT_WARNING, watch_for_lockout
+from distlog.security.logins import Logins
+from distlog.security.policy import Permission, Policy, RoleMembership, Rule
+from tests.support.fake_users import FakeUsers
+from tests.unit.security.test_logins import Worker
+
+ROOT = Permission("root", "*", "*")
+Step = Callable[[Authorizer, FakeUsers], object]
+
+
+def watch(*steps: Step, is_encrypted: bool = True, **settings: Any) -> None:
+    """Run each step, and let the check after it end."""
+
+    async def body() -> None:
+        authorizer, users = Authorizer(administrators=["rescue"]), FakeUsers()
+        logins = Logins(users, Worker(), bytes, **settings)  # type: ignore[arg-type]
+        watching = asyncio.create_task(
+            watch_for_lockout(authorizer, logins, is_encrypted=is_encrypted, delay_s=0)
+        )
+        for step in steps:
+            step(authorizer, users)
+            for _ in range(20):
+                await asyncio.sleep(0)
+        assert not watching.done()
+        watching.cancel()
+
+    asyncio.run(body())
+
+
+def having(rules: Sequence[Rule], *names: str) -> Step:
+    def step(authorizer: Authorizer, users: FakeUsers) -> None:
+        authorizer.replace(PolicyDecider(Policy(rules)))
+        for name in names:
+            users.add(name, "password")
+
+    return step
+
+
+@pytest.mark.parametrize(
+    ("step", "settings", "warns"),
+    [
+        (having([]), {}, False),
+        (having([ROOT]), {}, True),
+        (having([ROOT], "alice"), {}, True),
+        (having([ROOT], "alice", "root"), {}, False),
+        (having([ROOT], "rescue"), {}, False),
+        (having([ROOT, RoleMembership("alice", "root")], "alice"), {}, False),
+        (having([Permission("*", "cluster:*", "administer")]), {}, False),
+        (having([ROOT], "root"), {"is_encrypted": False}, True),
+        (having([ROOT], "root"), {"is_encrypted": False, "takes_open_passwords": True}, False),
+        (lambda authorizer, users: None, {}, False),
+    ],
+)
+def test_warns_only_without_an_administrator(
+    step: Step, settings: dict[str, bool], warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    watch(step, **settings)
+    assert caplog.messages == [LOCKOUT_WARNING] * warns
+
+
+def test_warns_once_for_each_lockout(caplog: pytest.LogCaptureFixture) -> None:
+    other = Permission("other", "*", "*")
+    watch(having([ROOT]), having([ROOT], "alice"), having([ROOT], "root"), having([other]))
+    assert caplog.messages == [LOCKOUT_WARNING] * 2

@@ -1,0 +1,243 @@
+"""Passwords: what is kept of one, and who gets in with it."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from distlog.errors import InvalidRequest, NoLeader, NotAuthenticated, Overloaded, UserNotFound
+from distlog.security import logins as logins_module
+from distlog.security.logins import Logins
+from distlog.security.passwords import (
+    Credential,
+    Mechanism,
+    credential_of,
+    is_password_of,
+    salted,
+)
+from distlog.security.scram import BadMessage, ClientFirst, ServerExchange
+from distlog.security.users import StoredUser
+from tests.support.fake_users import FakeUsers, user_with
+
+SHA_256, SHA_512 = Mechanism
+
+
+# --- SCRAM ---
+
+
+def test_the_example_of_rfc_7677() -> None:
+    salt = base64.b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
+    credential = credential_of(SHA_256, 4096, salt, salted("pencil", SHA_256, salt, 4096))
+    first = ClientFirst.read(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO")
+    exchange = ServerExchange(first, credential, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0")
+    nonce = b"r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
+    assert exchange.challenge == nonce + b",s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
+    last = b"c=biws," + nonce + b",p="
+    proof = b"dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="
+    assert exchange.finish(last + proof) == b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="
+    with pytest.raises(NotAuthenticated, match="unknown user or wrong password"):
+        exchange.finish(last + b"A" + proof[1:])
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        b"",
+        b"n,,",
+        b"n,,n=a",
+        b"p=tls-unique,,n=a,r=x",
+        b"n,a=b,n=a,r=x",
+        b"n,,m=x,n=a,r=x",
+        b"n,,n=a=b,r=x",
+        b"n,,n=a,r=" + b"x" * 257,
+        b"\xff\xff",
+    ],
+)
+def test_a_first_message_that_is_none_is_refused(message: bytes) -> None:
+    with pytest.raises(BadMessage):
+        ClientFirst.read(message)
+
+
+@pytest.mark.parametrize("proof", ["ä", "AAAAä", "A", "", "AAAA"])
+def test_malformed_proof_is_a_bad_message(proof: str) -> None:
+    credential = user_with("a", "password").credentials[0]
+    exchange = ServerExchange(ClientFirst.read(b"n,,n=a,r=x"), credential, "y")
+    with pytest.raises(BadMessage, match="proof"):
+        exchange.finish(f"c=biws,r=xy,p={proof}".encode())
+
+
+def test_names_with_commas_and_equal_signs_arrive() -> None:
+    assert ClientFirst.read(b"n,a=a=2Cb=3D,n=a=2Cb=3D,r=x").user == "a,b="
+
+
+@pytest.mark.parametrize(
+    "last", [b"", b"c=biws,r=other,p=eA==", b"c=biws,r=xy,p=!", b"c=biws,r=xy"]
+)
+def test_a_last_message_that_is_none_is_refused(last: bytes) -> None:
+    exchange = ServerExchange(
+        ClientFirst.read(b"n,,n=a,r=x"), user_with("a", "p").credentials[0], "y"
+    )
+    with pytest.raises(BadMessage):
+        exchange.finish(last)
+
+
+def test_librdkafka_may_repeat_its_nonce_and_nobody_may_replace_it() -> None:
+    """As the librdkafka of Debian 12 does it, for kcat."""
+    salt = b"saltsalt"
+    secret = salted("pencil", SHA_512, salt, 4096)
+    credential = credential_of(SHA_512, 4096, salt, secret)
+    exchange = ServerExchange(ClientFirst.read(b"n,,n=a,r=client"), credential, "server")
+    for nonce, is_accepted in ((b"clientclientserver", True), (b"othersclientserver", False)):
+        unsigned = b"c=biws,r=" + nonce
+        key = SHA_512.sign(secret, b"Client Key")
+        signed = b",".join((b"n=a,r=client", exchange.challenge, unsigned))
+        signature = SHA_512.sign(SHA_512.hash(key), signed)
+        proof = base64.b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True)))
+        if is_accepted:
+            assert exchange.finish(unsigned + b",p=" + proof).startswith(b"v=")
+        else:
+            with pytest.raises(BadMessage, match="does not belong to the first one"):
+                exchange.finish(unsigned + b",p=" + proof)
+
+
+# --- Passwords, as PLAIN and gRPC have them ---
+
+
+class Worker:
+    """Does at once what it is told, and counts it."""
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def submit(self, function: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
+        self.count += 1
+        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        future.set_result(function(*arguments))
+        return future
+
+
+def test_local_user_hides_the_cluster_s_and_needs_no_leader() -> None:
+    async def body() -> None:
+        users, local = FakeUsers(), user_with("root", "local")
+        logins = Logins(users, Worker(), bytes, local_users=[local])  # type: ignore[arg-type]
+        assert logins.is_used
+        users.add("root", "stored")
+        users.unknown = NoLeader(problem="none", retry_delay_s=1.0)
+        assert logins.is_current(await logins.check("root", "local"))
+        with pytest.raises(NotAuthenticated):
+            await logins.check("root", "stored")
+
+    asyncio.run(body())
+
+
+def made() -> tuple[Logins, FakeUsers, Any]:
+    users, worker = FakeUsers(), Worker()
+    users.add("alice", "a pässword")
+    return Logins(users, worker, lambda size: bytes(size)), users, worker  # type: ignore[arg-type]
+
+
+def test_a_password_is_checked_once_until_its_user_changes() -> None:
+    async def run() -> None:
+        logins, users, worker = made()
+        alice = await logins.check("alice", "a pässword")
+        assert await logins.check("alice", "a pässword") is alice
+        assert worker.count == 1
+        with pytest.raises(NotAuthenticated):
+            await logins.check("alice", "a password")
+        assert worker.count == 2
+        assert logins.is_current(alice)
+        await users.set(user_with("alice", "another"))
+        assert not logins.is_current(alice)
+        with pytest.raises(NotAuthenticated):
+            await logins.check("alice", "a pässword")
+        await logins.check("alice", "another")
+        await users.remove("alice")
+        with pytest.raises(NotAuthenticated):
+            await logins.check("alice", "another")
+
+    asyncio.run(run())
+
+
+def test_the_password_that_was_set_last_counts() -> None:
+    async def run() -> None:
+        logins, users, _ = made()
+        await users.set(StoredUser("alice", user_with("alice", "newer").credentials[:1]))
+        await logins.check("alice", "newer")
+        with pytest.raises(NotAuthenticated):
+            await logins.check("alice", "a pässword")
+
+    asyncio.run(run())
+
+
+def test_a_node_that_cannot_ask_knows_whom_it_knows() -> None:
+    async def run() -> None:
+        logins, users, _ = made()
+        users.unknown = NoLeader("an election is under way", 0.2)
+        await logins.check("alice", "a pässword")
+        with pytest.raises(NoLeader):
+            await logins.check("bob", "a pässword")
+
+    asyncio.run(run())
+
+
+def test_only_so_many_passwords_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        logins, _, _ = made()
+        monkeypatch.setattr(logins_module, "WAITING_COUNT_MAX", 0)
+        with pytest.raises(Overloaded):
+            await logins.check("alice", "a pässword")
+
+    asyncio.run(run())
+
+
+# --- Users ---
+
+
+def test_credentials_of_one_mechanism_are_changed_and_removed_alone() -> None:
+    async def run() -> None:
+        users = FakeUsers()
+        users.add("alice", "one")
+        await users.set(StoredUser("alice", user_with("alice", "two").credentials[1:]))
+        alice = users.find("alice")
+        assert alice is not None
+        passwords = [
+            next(each for each in ("one", "two") if is_password_of(each, credential))
+            for credential in alice.credentials
+        ]
+        assert passwords == ["one", "two"]
+        await users.remove("alice", (SHA_256,))
+        with pytest.raises(UserNotFound):
+            await users.remove("alice", (SHA_256,))
+        await users.remove("alice", (SHA_512,))
+        assert users.all() == []
+
+    asyncio.run(run())
+
+
+GOOD = user_with("a", "p").credentials[0]
+
+
+@pytest.mark.parametrize(
+    "user",
+    [
+        StoredUser("*", (GOOD,)),
+        StoredUser("", (GOOD,)),
+        StoredUser("a\nb", (GOOD,)),
+        StoredUser("a", ()),
+        StoredUser("a", (GOOD, GOOD)),
+        StoredUser("a", (Credential(SHA_256, 4095, GOOD.salt, GOOD.stored_key, GOOD.server_key),)),
+        StoredUser("a", (Credential(SHA_256, 16385, GOOD.salt, GOOD.stored_key, GOOD.server_key),)),
+        StoredUser("a", (Credential(SHA_256, 4096, b"salt", GOOD.stored_key, GOOD.server_key),)),
+        StoredUser("a", (Credential(SHA_512, 4096, GOOD.salt, GOOD.stored_key, GOOD.server_key),)),
+    ],
+)
+def test_a_user_who_cannot_be_is_refused(user: StoredUser) -> None:
+    async def run() -> None:
+        with pytest.raises(InvalidRequest):
+            await FakeUsers().set(user)
+
+    asyncio.run(run())

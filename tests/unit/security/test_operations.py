@@ -1,0 +1,394 @@
+"""Tries every row of the table of operations by both protocols: with exactly its rights, with each right missing, and with stale rules."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import grpc.aio
+import pytest
+from kio.index import load_request_schema
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.replica.status import KEEP_ALL, SegmentLimits
+from distlog.errors import InvalidRequest, NoLeader, NotAuthorized
+from distlog.security.authorizer import Authorizer
+from distlog.security.operations import On, Operation
+from distlog.security.policy import Action, Permission, Policy
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.grpc import calls
+from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.kafka import apis
+from distlog.server.kafka.acl_view import AclOperation
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.error_codes import Code
+from distlog.state.groups.stored import CommittedOffset, GroupTable
+from tests.support import grpc_server as grpc_serving
+from tests.support import kafka_server as kafka_serving
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.paths import ROOT
+from tests.unit.server.grpc.test_authorization_matrix import outcome
+from tests.unit.server.kafka.test_acls import creation, wanted
+from tests.unit.server.kafka.test_authorization_matrix import REFUSALS, codes_in, sample
+
+# The topic and the group have the same name, so a right on one must not count for the other.
+NAME = "orders"
+RESOURCES = {
+    On.CLUSTER: "cluster:*",
+    On.GROUP: f"group:{NAME}",
+    On.LISTED_GROUP: f"group:{NAME}",
+    On.TOPIC: NAME,
+    On.SOME_TOPIC: NAME,
+    On.LISTED_TOPIC: NAME,
+}
+LISTED = (On.LISTED_GROUP, On.LISTED_TOPIC)
+EVERYTHING = (Permission("*", "*", "*"),)
+OTHERS_ONLY = (Permission("root", "*", "*"),)
+PARTITION = log_pb2.TopicPartition(topic=NAME)
+# Requests that name the topic, where those of the matrix do not.
+NAMING = {
+    "OpenProducer": log_pb2.OpenProducerRequest(topic=NAME),
+    "AttendGroup": log_pb2.AttendGroupRequest(
+        group=NAME, member_id="m", number=1, session_timeout_ms=9000, topics=[NAME]
+    ),
+    "CommitOffsets": log_pb2.CommitOffsetsRequest(
+        group=NAME, offsets=[log_pb2.GroupOffset(topic=NAME, offset=2)]
+    ),
+    "FetchOffsets": log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION]),
+    "DeleteOffsets": log_pb2.DeleteOffsetsRequest(group=NAME, partitions=[PARTITION]),
+    "ResetOffsets": log_pb2.ResetOffsetsRequest(group=NAME, topic=NAME, latest=True),
+}
+# Kafka requests that would change something, where a sample would be invalid.
+CHANGING: dict[int, dict[str, Any]] = {
+    apis.CREATE_ACLS: {"creations": [creation(AclOperation.ALL)]},
+    apis.DELETE_ACLS: {"filters": [wanted(principal_filter="User:root")]},
+    apis.OFFSET_COMMIT: {
+        **sample(load_request_schema(apis.OFFSET_COMMIT, 9)),
+        "generation_id_or_member_epoch": -1,
+    },
+    apis.INCREMENTAL_ALTER_CONFIGS: {
+        "resources": [
+            {
+                "resource_type": 2,
+                "resource_name": NAME,
+                "configs": [{"name": "retention.ms", "config_operation": 0, "value": "60000"}],
+            }
+        ],
+        "validate_only": False,
+    },
+}
+
+
+@dataclass(frozen=True)
+class Call:
+    """A gRPC call or a Kafka request."""
+
+    operation: Operation
+    # The name of a gRPC method, or the key of a Kafka API.
+    method: str | int
+    request: Any = None
+    # The request names no topic, so the response lists the topics that the caller may describe.
+    lists: bool = False
+
+    def __str__(self) -> str:
+        return self.method if isinstance(self.method, str) else f"kafka.{APIS[self.method].name}"
+
+
+ALL_TOPICS = Call(
+    Operation.FIND_TOPICS,
+    apis.METADATA,
+    {**sample(load_request_schema(apis.METADATA, 12)), "topics": None},
+    True,
+)
+
+
+def all_calls() -> Iterator[Call]:
+    for full_name, operation in OPERATIONS.items():
+        name = full_name.rpartition(".")[2]
+        if operation.needs_permission:
+            yield Call(operation, name, NAMING.get(name), lists=On.TOPIC not in operation.rights)
+    for key, api in APIS.items():
+        if api.operation.needs_permission:
+            values = CHANGING.get(key) or sample(load_request_schema(key, api.last))
+            is_list = key == apis.LIST_CONFIG_RESOURCES
+            yield Call(api.operation, key, {"resource_types": [2]} if is_list else values, is_list)
+    at_end = log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION], begin_at_end=True)
+    yield Call(Operation.COMMIT_OFFSETS, "FetchOffsets", at_end)
+    yield Call(
+        Operation.READ_OFFSETS, "FetchOffsets", log_pb2.FetchOffsetsRequest(group=NAME), True
+    )
+    whole_group = {"groups": [{"group_id": NAME, "topics": None}]}
+    yield Call(Operation.READ_OFFSETS, apis.OFFSET_FETCH, whole_group, True)
+    yield ALL_TOPICS
+
+
+CALLS = list(all_calls())
+GUARDED = [operation for operation in Operation if operation.needs_permission]
+
+
+class Node:
+    """Both ports of a node, over one fake log.  The caller is anonymous, and gets its rights from rules for `*`."""
+
+    def __init__(
+        self, fake: FakeReplicatedLog, channel: grpc.aio.Channel, kafka: kafka_serving.Client
+    ) -> None:
+        self.fake = fake
+        self._channel = channel
+        self._kafka = kafka
+
+    async def reset(self, rules: Iterable[Permission], *, exists: bool = True) -> None:
+        """Put rules into force.  exists: there is the topic, with two partitions, three records and a committed offset."""
+        fake, groups = self.fake, self.fake.stored_groups
+        fake.topics, fake.producers = {"default": fake.topics["default"]}, {}
+        fake.is_leader, fake.has_left, fake.target = True, False, 0
+        groups.state.groups = GroupTable()
+        groups.coordinator.abandon(NoLeader("the test begins again", 0))
+        fake.add_group(NAME)
+        if exists:
+            created = await fake.create_topic(NAME, SegmentLimits(), KEEP_ALL, 2)
+            fake.append(b"a", b"b", b"c", topic=NAME)
+            groups.state.groups.commit(NAME, [CommittedOffset(created.topic_id, 0, 1)], 1)
+        if fake.users.find("alice") is None:
+            fake.users.add("alice", "a password")
+        fake.policy.put(Policy((*OTHERS_ONLY, *rules)))
+
+    def state(self) -> str:
+        """Return everything that a call can change, except the rules."""
+        fake, groups = self.fake, self.fake.stored_groups.state.groups
+        members = fake.is_leader, fake.has_left, fake.target, fake.added, fake.removed
+        group = groups.find(NAME), list(groups.offsets_of(NAME))
+        topics = [topic.describe() for topic in fake.topics.values()]
+        return repr((topics, fake.producers, members, group, fake.users.all()))
+
+    async def send(self, call: Call) -> Any:
+        if isinstance(call.method, int):
+            return await self._kafka.call(call.method, APIS[call.method].last, call.request)
+        return await outcome(self._channel, call.method, NAME, call.request)
+
+
+def serve(body: Callable[[Node], Awaitable[None]]) -> None:
+    async def run() -> None:
+        fake, authorizer = FakeReplicatedLog(), Authorizer()
+        await follow_policy(fake.policy, authorizer, is_strict=True)
+        gate = Gate(authorizer, NoAudit(), bytes)
+        async with (
+            asyncio.timeout(120),
+            grpc_serving.serving(fake, gate=gate) as grpc_port,
+            kafka_serving.serving(fake, gate=gate, creates_topics=False) as kafka_port,
+        ):
+            await body(Node(fake, grpc_port.channel, await kafka_port.connect()))
+
+    asyncio.run(run())
+
+
+def is_denied(response: Any) -> bool:
+    return isinstance(response, NotAuthorized) or bool(REFUSALS & set(codes_in(response)))
+
+
+def text_of(response: Any) -> str:
+    return f"{type(response).__name__}: {response}"
+
+
+def all_rights_but(on: On, action: Action) -> Iterator[Permission]:
+    """Yield every right that must not help: all on other kinds and on other names, and the other actions on this resource."""
+    resource = RESOURCES[on]
+    kinds = {"cluster:*": "cluster:*", f"group:{NAME}": "group:*", NAME: "topic:*"}
+    yield from (Permission("*", kind, "*") for own, kind in kinds.items() if own != resource)
+    if on not in (On.CLUSTER, On.SOME_TOPIC):
+        yield Permission("*", f"{resource}-*", "*")
+    # Every action includes `describe`, and `administer` includes `create`.
+    if action is not Action.DESCRIBE:
+        including = {action, Action.ADMINISTER} if action is Action.CREATE else {action}
+        yield from (Permission("*", resource, other) for other in Action if other not in including)
+
+
+def calls_of(operation: Operation) -> list[Call]:
+    return [call for call in CALLS if call.operation is operation]
+
+
+def name_of(value: Any) -> str:
+    return str(value.name.lower())
+
+
+def test_every_operation_has_a_call() -> None:
+    assert {call.operation for call in CALLS} == set(GUARDED)
+
+
+@pytest.mark.parametrize("operation", GUARDED, ids=name_of)
+def test_the_rights_of_the_table_suffice(operation: Operation) -> None:
+    async def body(node: Node) -> None:
+        rights = operation.rights.items()
+        for call in calls_of(operation):
+            await node.reset(Permission("*", RESOURCES[on], action) for on, action in rights)
+            response = await node.send(call)
+            assert response is not None, call
+            assert not is_denied(response), f"{call}: {response}"
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    ("operation", "on"), [(each, on) for each in GUARDED for on in each.rights], ids=name_of
+)
+def test_missing_right_changes_and_reveals_nothing(operation: Operation, on: On) -> None:
+    async def body(node: Node) -> None:
+        rules = list(all_rights_but(on, operation.rights[on]))
+        for call in calls_of(operation):
+            is_listed = on in LISTED or (on is On.TOPIC and call.lists)
+            texts = []
+            for exists in (True, False):
+                await node.reset(rules, exists=exists)
+                before, policy = node.state(), node.fake.policy.current
+                response = await node.send(call)
+                texts.append(text_of(response))
+                if not is_listed:
+                    assert is_denied(response), f"{call}: {response}"
+                    assert (node.state(), node.fake.policy.current) == (before, policy), call
+            assert texts[0] == texts[1], f"{call} reveals the topic"
+            assert on is not On.LISTED_GROUP or NAME not in texts[0], f"{call} reveals the group"
+
+    serve(body)
+
+
+def test_lists_show_what_the_caller_may_describe() -> None:
+    async def body(node: Node) -> None:
+        for call in CALLS:
+            if call.lists and On.LISTED_TOPIC in call.operation.rights:
+                texts = []
+                for exists in (True, False):
+                    await node.reset(EVERYTHING, exists=exists)
+                    texts.append(text_of(await node.send(call)))
+                assert texts[0] != texts[1], call
+
+    serve(body)
+
+
+def test_reset_of_a_whole_group_names_no_hidden_topic() -> None:
+    async def body(node: Node) -> None:
+        await node.reset([Permission("*", "group:*", "*")])
+        request = log_pb2.ResetOffsetsRequest(group=NAME, latest=True)
+        response = await node.send(Call(Operation.CHANGE_OFFSETS, "ResetOffsets", request))
+        assert isinstance(response, NotAuthorized)
+        assert response.resource == "topic:*"
+
+    serve(body)
+
+
+@pytest.mark.parametrize("topic", ["*", "cluster:*", "cluster:", f"group:{NAME}", "group:*"])
+def test_topic_name_cannot_borrow_other_rights(topic: str) -> None:
+    async def body(node: Node) -> None:
+        await node.reset(all_rights_but(On.TOPIC, Action.DESCRIBE))
+        request = log_pb2.ProduceRequest(topic=topic, record=b"x")
+        response = await node.send(Call(Operation.WRITE_RECORDS, "ProduceStream", request))
+        assert isinstance(response, NotAuthorized if topic == "*" else InvalidRequest)
+
+    serve(body)
+
+
+# --- A node whose rules are stale --------------------------------------------------------------------
+
+# A follower forwards a request for a producer id, so it must catch up for that, too.
+CATCHING_UP = [
+    call
+    for call in CALLS
+    if call.operation.is_administrative or call.method == apis.INIT_PRODUCER_ID
+]
+
+
+@pytest.mark.parametrize("is_open", [False, True], ids=["old rules", "no rules yet"])
+def test_changes_are_decided_after_catching_up(is_open: bool) -> None:
+    async def body(node: Node) -> None:
+        policy = node.fake.policy
+        for call in CATCHING_UP:
+            await node.reset(EVERYTHING)
+            if is_open:
+                policy.put(Policy())
+            policy.lacking.append(lambda: policy.put(Policy(OTHERS_ONLY)))
+            before = node.state()
+            assert is_denied(await node.send(call)), call
+            assert (node.state(), policy.current) == (before, Policy(OTHERS_ONLY)), call
+
+    serve(body)
+
+
+def test_node_that_cannot_catch_up_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(calls, "LEAVE_WAIT_S", 0)
+    retriable = {Code.NOT_CONTROLLER, Code.NOT_LEADER_OR_FOLLOWER}
+    retriable |= {Code.NOT_COORDINATOR, Code.COORDINATOR_LOAD_IN_PROGRESS}
+
+    async def body(node: Node) -> None:
+        node.fake.policy.unknown = NoLeader("an election is under way", 0.1)
+        for call in CATCHING_UP:
+            await node.reset(EVERYTHING)
+            before = node.state(), node.fake.policy.current
+            response = await node.send(call)
+            assert isinstance(response, NoLeader) or retriable & set(codes_in(response)), call
+            assert (node.state(), node.fake.policy.current) == before, call
+
+    serve(body)
+
+
+def test_node_that_never_caught_up_answers_only_discovery(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(calls, "LEAVE_WAIT_S", 0)
+
+    async def body(node: Node) -> None:
+        policy = node.fake.policy
+        policy.has_caught_up, policy.unknown = False, NoLeader("an election is under way", 0.1)
+        for call in CALLS:
+            await node.reset(EVERYTHING)
+            before, response = node.state(), await node.send(call)
+            is_refused = isinstance(response, NoLeader) or any(codes_in(response))
+            assert is_refused or (call.lists and NAME not in text_of(response)), call
+            assert not is_denied(response), f"{call}: clients do not retry after a denial"
+            assert node.state() == before, call
+        response = await node.send(Call(Operation.DISCOVER, "GetServers"))
+        assert isinstance(response, log_pb2.GetServersResponse)
+        policy.unknown = None
+        # With a leader, the first call makes the node catch up.
+        for call in (ALL_TOPICS, *calls_of(Operation.DESCRIBE_TOPIC)):
+            policy.has_caught_up = False
+            await node.reset(EVERYTHING)
+            response = await node.send(call)
+            assert policy.has_caught_up, call
+            assert not isinstance(response, NoLeader), call
+
+    serve(body)
+
+
+def test_read_that_meets_the_first_rule_returns_nothing() -> None:
+    async def body(node: Node) -> None:
+        fake = node.fake
+        await node.reset(())
+        fake.policy.put(Policy())
+
+        async def catch_up() -> None:
+            fake.policy.put(Policy(OTHERS_ONLY))
+
+        fake._prove = catch_up  # type: ignore[method-assign]
+        call = Call(Operation.DESCRIBE_TOPIC, "DescribeTopic")
+        assert isinstance(await node.send(call), NoLeader)
+        assert isinstance(await node.send(call), NotAuthorized)
+
+    serve(body)
+
+
+# --- The manual ----------------------------------------------------------------------------------------
+
+
+def test_manual_has_the_table() -> None:
+    page = (ROOT / "docs/operate/security.md").read_text()
+    missing = [row for row in map(manual_row, Operation) if row not in page]
+    assert not missing, "put these rows into docs/operate/security.md:\n" + "\n".join(missing)
+
+
+def manual_row(operation: Operation) -> str:
+    rights = [f"`{action}` on {on.value}" for on, action in operation.rights.items()]
+    methods = [name for name, each in OPERATIONS.items() if each is operation]
+    ours = [name.rpartition(".")[2] for name in methods if name.startswith("log.")]
+    ours += ["health", "reflection"] if len(ours) < len(methods) else []
+    kafka = [api.name for api in APIS.values() if api.operation is operation]
+    cells = operation.title, "; ".join(rights) or "none", ", ".join(ours), ", ".join(kafka)
+    return f"| {' | '.join(cells)} |"

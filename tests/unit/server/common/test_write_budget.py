@@ -1,0 +1,116 @@
+"""Room for writes: connections get it in turns, small writes have their own, and a stream is read only when it has some."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from typing import Any
+
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.server.common import write_budget as write_room
+from distlog.server.common.limits import MIB, ServerLimits
+from distlog.server.common.write_budget import RoomShare, StreamRoom, WriteRoom
+from tests.support.grpc_server import Serving, serve
+from tests.unit.server.grpc.test_produce_batch import answers, request, round_trips
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_connections_get_room_in_the_order_in_which_they_ask(seed: int) -> None:
+    random, share = Random(seed), RoomShare(100)
+    asked: list[int] = []
+    granted: list[int] = []
+    sizes = [random.choice([1, 10, 50, 100, 150]) for _ in range(200)]
+    for number, size in enumerate(sizes):
+        asked.append(number)
+        if share.ask(size, lambda number=number: granted.append(number)):  # type: ignore[misc]
+            granted.append(number)
+        if granted and random.random() < 0.5:
+            share.release(sizes[granted[0]])
+            asked.remove(granted.pop(0))
+        held = [sizes[each] for each in granted]
+        assert share.size == sum(held)
+        assert share.size <= 100 or len(held) == 1
+        assert asked[: len(granted)] == granted
+    while granted:
+        share.release(sizes[granted.pop(0)])
+    assert (share.size, share.is_full) == (0, False)
+
+
+def test_a_stream_without_room_is_not_read_and_small_writes_are() -> None:
+    async def body(server: Serving) -> None:
+        fake = server.fake
+        fake.holding = True
+        large = bytes(4 * MIB - 100)
+        first = server.log.ProduceBatch(iter([request(large)] * 3))
+        await fake.until(lambda: len(fake.proposed) == 3)
+        second = server.log.ProduceBatch(iter([request(b"second")]))
+        small = asyncio.ensure_future(server.log.Produce(log_pb2.ProduceRequest(record=b"small")))
+        await fake.until(lambda: len(fake.proposed) == 4)
+        await round_trips(server)
+        assert len(fake.proposed) == 4
+        fake.release(1)
+        await fake.until(lambda: len(fake.proposed) == 5)
+        fake.holding = False
+        fake.release()
+        assert (await small).offset == 3
+        assert await answers(first) == [(0, 1), (1, 1), (2, 1)]
+        assert await answers(second) == [(4, 1)]
+        assert server.listener.room.size == 0
+
+    serve(body, ServerLimits(record_size_max=4 * MIB, writes_size_max=12 * MIB))
+
+
+class Silent:
+    """The context of a stream whose client sends nothing."""
+
+    async def read(self) -> Any:
+        await asyncio.get_running_loop().create_future()
+
+
+def test_a_stream_that_is_idle_gives_its_room_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(write_room, "READ_TIME_MAX_S", 0)
+
+    async def run() -> None:
+        room = WriteRoom(MIB, MIB)
+        async with asyncio.timeout(20):
+            readers = [asyncio.create_task(StreamRoom(room).read(Silent())) for _ in range(5)]
+            granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            await asyncio.sleep(0)
+            assert not room.large.ask(MIB, lambda: granted.set_result(None))
+            await granted
+            for reader in readers:
+                reader.cancel()
+            await asyncio.wait(readers)
+            room.large.release(MIB)
+            assert room.size == 0
+
+    asyncio.run(run())
+
+
+class Eager:
+    """The context of a stream whose client always has another message of 1 MiB."""
+
+    async def read(self) -> Any:
+        return bytes(MIB)
+
+
+def test_a_stream_that_holds_more_than_its_share_waits_for_its_own_answers() -> None:
+    async def run() -> None:
+        room = WriteRoom(MIB, 7 * MIB)
+        early, late = StreamRoom(room), StreamRoom(room)
+        async with asyncio.timeout(20):
+            for _ in range(5):
+                await early.read(Eager())
+            await late.read(Eager())
+            reading = asyncio.create_task(early.read(Eager()))
+            await late.read(Eager())
+            assert not reading.done()
+            early.answered()
+            await reading
+            early.close()
+            late.close()
+        assert (room.size, room.holder_count) == (0, 0)
+
+    asyncio.run(run())

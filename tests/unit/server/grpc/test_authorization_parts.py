@@ -1,0 +1,142 @@
+"""Where the policy of a node comes from: never from two places, and that there is none is said where it matters."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from distlog.base.runtime import SystemClock, ThreadWorker
+from distlog.errors import ConfigurationInvalid
+from distlog.security.audit import AuditLog
+from distlog.security.certificates import CLIENT
+from distlog.security.files import DiskFileReader
+from distlog.security.issue import Authority, general_name
+from distlog.security.policy import Action, Permission, Policy
+from distlog.security.rotated_file import RotatedFile
+from distlog.server.common.authorization import Authorization, AuthorizationSettings
+from tests.support.fake_replicated_log import FakePolicy
+
+ROOT = Permission("root", "*", "*")
+
+
+def authorized(
+    tmp_path: Path,
+    settings: AuthorizationSettings,
+    body: Callable[[Authorization, FakePolicy], None],
+) -> None:
+    """Run `body`, which may not wait."""
+
+    async def run() -> None:
+        policy, worker = FakePolicy(), ThreadWorker("audit")
+        lines = RotatedFile(str(tmp_path / "audit.log"), size_max=1 << 20, count_max=2)
+        audit = AuditLog(lines, worker, SystemClock(), str)
+        authorization = Authorization(
+            policy, settings, DiskFileReader(), audit, lambda size: bytes(size)
+        )
+        try:
+            body(authorization, policy)
+        finally:
+            await authorization.stop()
+            worker.close()
+
+    asyncio.run(run())
+
+
+def with_file(tmp_path: Path) -> AuthorizationSettings:
+    path = tmp_path / "policy.csv"
+    path.write_text("p, root, *, *\n")
+    return AuthorizationSettings(policy_path=str(path))
+
+
+def test_a_node_with_a_file_in_a_cluster_with_a_policy_does_not_start(tmp_path: Path) -> None:
+    def body(authorization: Authorization, policy: FakePolicy) -> None:
+        policy.put(Policy((ROOT,)))
+        with pytest.raises(ConfigurationInvalid, match="start without --acl-policy"):
+            authorization.start()
+
+    authorized(tmp_path, with_file(tmp_path), body)
+
+
+def test_a_policy_that_appears_beside_a_file_is_complained_of_and_changes_nothing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def body(authorization: Authorization, policy: FakePolicy) -> None:
+        authorization.start()
+        policy.put(Policy((Permission("eve", "*", "*"),)))
+        assert not authorization.authorizer.is_allowed("eve", Action.CONSUME, "x")
+        assert authorization.authorizer.is_allowed("root", Action.CONSUME, "x")
+
+    authorized(tmp_path, with_file(tmp_path), body)
+    assert [record.levelname for record in caplog.records] == ["ERROR"]
+
+
+@pytest.mark.parametrize("is_reachable", [False, True])
+def test_a_node_that_others_reach_says_that_there_is_no_policy(
+    tmp_path: Path, is_reachable: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def run() -> None:
+        policy, worker = FakePolicy(), ThreadWorker("audit")
+        lines = RotatedFile(str(tmp_path / "audit.log"), size_max=1 << 20, count_max=2)
+        authorization = Authorization(
+            policy,
+            AuthorizationSettings(is_reachable=is_reachable),
+            DiskFileReader(),
+            AuditLog(lines, worker, SystemClock(), str),
+            lambda size: bytes(size),
+        )
+        authorization.start()
+        for _ in range(3):
+            await asyncio.sleep(0)
+            policy.put(Policy())
+        await authorization.stop()
+        worker.close()
+
+    asyncio.run(run())
+    said = [record.getMessage() for record in caplog.records]
+    assert len(said) == is_reachable
+    assert all("distlog acl add" in each for each in said)
+
+
+def certificate(*names: str, unit: str = "") -> bytes:
+    """Return a certificate for CN=first name and the others as hosts, in PEM."""
+    now = datetime.now(UTC)
+    authority = Authority.new("ca", now, now + timedelta(days=1))
+    hosts = [general_name(name) for name in names[1:]]
+    return authority.sign(names[0], hosts, [CLIENT], now, authority.end, unit).certificate
+
+
+def of_distlog() -> bytes:
+    now = datetime.now(UTC)
+    authority = Authority.new("ca", now, now + timedelta(days=1))
+    return authority.node("n1", ["localhost"], now, authority.end).certificate
+
+
+@pytest.mark.parametrize(
+    ("name", "shown", "is_node"),
+    [
+        ("URI:distlog://node/{node}", of_distlog(), True),
+        ("URI:distlog://node/{node}", certificate("distlog://node/n1"), False),
+        ("CN:node-{node}", certificate("node-n1", "localhost"), True),
+        ("CN:{node}", certificate("alice", "n1"), False),
+        ("DNS:{node}.log.example", certificate("x", "localhost", "n1.log.example"), True),
+        ("OU:{node}", certificate("x", unit="n1"), True),
+        ("OU:nodes", certificate("n1", unit="nodes"), False),
+        ("any", of_distlog(), False),
+        ("", of_distlog(), False),
+    ],
+)
+def test_a_node_is_known_by_its_certificate_where_that_names_it(
+    tmp_path: Path, name: str, shown: bytes, is_node: bool
+) -> None:
+    """As at the port for nodes: by a name of this kind, wherever it stands, and by no other one that looks like it."""
+
+    def body(authorization: Authorization, policy: FakePolicy) -> None:
+        assert authorization.gate.is_node(shown, "n1") is is_node
+        assert not authorization.gate.is_node(shown, "n2")
+        assert not authorization.gate.is_node(shown, "")
+
+    authorized(tmp_path, AuthorizationSettings(node_name=name), body)

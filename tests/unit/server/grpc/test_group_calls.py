@@ -1,0 +1,253 @@
+"""The calls of consumer groups: members that share partitions, offsets, and what is refused."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from typing import Any
+
+import grpc
+import pytest
+
+from distlog import errors
+from distlog.api.log.v1 import log_pb2
+from distlog.api.status import error_from_message
+from distlog.errors import DistlogError
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.group_service import host_of
+from distlog.state.groups.consumer_protocol import Partition, encode_assignment
+from distlog.state.groups.stored import StoredGroup, StoredMember
+from tests.support.grpc_server import Serving, refusal, serve
+
+
+def attendance(member_id: str, number: int = 1, **fields: Any) -> log_pb2.AttendGroupRequest:
+    """Return the request of a member of the group `workers` that reads `jobs`."""
+    return log_pb2.AttendGroupRequest(
+        group="workers",
+        member_id=member_id,
+        number=number,
+        session_timeout_ms=9000,
+        release_timeout_ms=9000,
+        **{"topics": ["jobs"], **fields},
+    )
+
+
+async def create(server: Serving, partition_count: int = 4) -> None:
+    request = log_pb2.CreateTopicRequest(topic="jobs", partition_count=partition_count)
+    await server.cluster.CreateTopic(request)
+    for partition in range(partition_count):
+        topic = f"jobs:{partition}" if partition else "jobs"
+        server.fake.append(b"one", b"two", b"three", topic=topic)
+
+
+def offset(partition: int, number: int, topic: str = "jobs") -> log_pb2.GroupOffset:
+    return log_pb2.GroupOffset(topic=topic, partition=partition, offset=number)
+
+
+def partitions(*numbers: int, topic: str = "jobs") -> list[log_pb2.TopicPartition]:
+    return [log_pb2.TopicPartition(topic=topic, partition=number) for number in numbers]
+
+
+async def refused(call: Any) -> DistlogError | None:
+    return (await refusal(call)).error
+
+
+def test_a_second_member_gets_the_partitions_that_the_first_one_lets_go_of() -> None:
+    async def body(server: Serving) -> None:
+        await create(server)
+        first = await server.groups.AttendGroup(attendance("a"))
+        assert [each.partition for each in first.partitions] == [0, 1, 2, 3]
+        other = await server.groups.AttendGroup(attendance("b"))
+        assert not other.partitions
+        held = {"generation": first.generation, "held": first.partitions}
+        asked = await server.groups.AttendGroup(attendance("a", 2, **held))
+        assert len(asked.partitions) == 2
+        waiting = server.groups.AttendGroup(attendance("b", 2, generation=other.generation))
+        held = {"generation": asked.generation, "held": asked.partitions}
+        kept = await server.groups.AttendGroup(attendance("a", 3, **held))
+        assert kept.partitions == asked.partitions
+        taken = await waiting
+        both = sorted(each.partition for each in (*kept.partitions, *taken.partitions))
+        assert both == [0, 1, 2, 3]
+        described = await server.groups.DescribeGroup(log_pb2.DescribeGroupRequest(group="workers"))
+        assert [member.member_id for member in described.members] == ["a", "b"]
+        assert [len(member.partitions) for member in described.members] == [2, 2]
+        assert {member.host for member in described.members} == {"127.0.0.1"}
+
+    serve(body)
+
+
+def test_commits_are_kept_and_lag_is_what_lies_behind_them() -> None:
+    async def body(server: Serving) -> None:
+        await create(server)
+        member = await server.groups.AttendGroup(attendance("a"))
+        request = log_pb2.CommitOffsetsRequest(
+            group="workers",
+            member_id="a",
+            generation=member.generation,
+            offsets=[offset(0, 2), offset(1, 9), offset(0, 0, "nothing")],
+        )
+        answer = await server.groups.CommitOffsets(request)
+        found = [error_from_message(each.error) for each in answer.refused]
+        assert [type(error) for error in found] == [
+            errors.OffsetOutOfRange,
+            errors.PartitionNotAssigned,
+        ]
+        fetched = await server.groups.FetchOffsets(log_pb2.FetchOffsetsRequest(group="workers"))
+        assert list(fetched.offsets) == [offset(0, 2)]
+        described = await server.groups.DescribeGroup(log_pb2.DescribeGroupRequest(group="workers"))
+        assert [each.lag for each in described.partitions] == [1, 3, 3, 3]
+        listed = await server.groups.ListGroups(log_pb2.ListGroupsRequest())
+        assert listed.groups == [
+            log_pb2.GroupSummary(
+                group="workers",
+                state="Stable",
+                protocol="distlog",
+                member_count=1,
+                lag=10,
+                topics=["jobs"],
+            )
+        ]
+
+    serve(body)
+
+
+def test_a_group_that_begins_at_the_end_does_so_in_all_partitions_and_once() -> None:
+    async def body(server: Serving) -> None:
+        await create(server)
+        member = await server.groups.AttendGroup(attendance("a"))
+        request = log_pb2.FetchOffsetsRequest(
+            group="workers",
+            partitions=partitions(1),
+            begin_at_end=True,
+            member_id="a",
+            generation=member.generation,
+        )
+        assert list((await server.groups.FetchOffsets(request)).offsets) == [offset(1, 3)]
+        server.fake.append(b"four", topic="jobs:2")
+        # Later ones find what was committed, and no offset for a partition that is new.
+        add = log_pb2.AddPartitionsRequest(topic="jobs", partition_count=5)
+        await server.cluster.AddPartitions(add)
+        del request.partitions[:]
+        request.partitions.extend(partitions(2, 4))
+        assert list((await server.groups.FetchOffsets(request)).offsets) == [offset(2, 3)]
+
+    serve(body)
+
+
+def test_a_group_goes_on_elsewhere_only_without_members() -> None:
+    async def body(server: Serving) -> None:
+        await create(server, 2)
+        await server.groups.AttendGroup(attendance("a"))
+        request = log_pb2.ResetOffsetsRequest(group="workers", topic="jobs", latest=True)
+        assert isinstance(await refused(server.groups.ResetOffsets(request)), errors.GroupNotEmpty)
+        delete = log_pb2.DeleteGroupRequest(group="workers")
+        assert isinstance(await refused(server.groups.DeleteGroup(delete)), errors.GroupNotEmpty)
+        leave = log_pb2.LeaveGroupRequest(group="workers", member_id="a")
+        await server.groups.LeaveGroup(leave)
+        assert isinstance(await refused(server.groups.LeaveGroup(leave)), errors.GroupMemberUnknown)
+        request.dry_run = True
+        planned = await server.groups.ResetOffsets(request)
+        fetch = log_pb2.FetchOffsetsRequest(group="workers")
+        assert not (await server.groups.FetchOffsets(fetch)).offsets
+        request.dry_run = False
+        assert await server.groups.ResetOffsets(request) == planned
+        assert list((await server.groups.FetchOffsets(fetch)).offsets) == [
+            offset(0, 3),
+            offset(1, 3),
+        ]
+        one = log_pb2.ResetOffsetsRequest(group="workers", topic="jobs", partitions=[1], offset=1)
+        (reset,) = (await server.groups.ResetOffsets(one)).resets
+        assert (reset.partition, reset.old_offset, reset.new_offset) == (1, 3, 1)
+        await server.groups.DeleteGroup(delete)
+        assert isinstance(await refused(server.groups.DeleteGroup(delete)), errors.GroupNotFound)
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"member_id": ""}, "member_id"),
+        ({"member_id": "a\nb"}, "member_id"),
+        ({"client_id": "x" * 256}, "client_id"),
+        ({"group": "x" * 256}, "the name must be 1 to 255 bytes"),
+        ({"topics": []}, "name at least one"),
+        ({"topics": ["nothing"]}, "nothing"),
+        ({"session_timeout_ms": 10}, "session_timeout"),
+        ({"held": [log_pb2.TopicPartition(topic="a:1")]}, "has a ':' in it"),
+        ({"held": [log_pb2.TopicPartition()] * 10_001}, "at most 10000 exist"),
+    ],
+)
+def test_a_wrong_attendance_is_refused_in_words(fields: dict[str, Any], expected: str) -> None:
+    async def body(server: Serving) -> None:
+        await create(server, 1)
+        request = attendance("a")
+        for name, value in fields.items():
+            if isinstance(value, list):
+                del getattr(request, name)[:]
+                getattr(request, name).extend(value)
+            else:
+                setattr(request, name, value)
+        assert expected in (await refusal(server.groups.AttendGroup(request))).text
+
+    serve(body)
+
+
+def test_silent_members_are_taken_out_where_the_leader_is_seldom_heard() -> None:
+    async def body(server: Serving) -> None:
+        await create(server, 1)
+        await server.groups.AttendGroup(attendance("a"))
+        groups = server.fake.stored_groups
+        groups.coordinator.attach(groups.state, Random(1), tick_interval_s=2.0)
+        for _ in range(6):
+            groups.pass_time(2.0)
+        assert not groups.coordinator.describe("workers").members
+
+    serve(body)
+
+
+def test_members_that_wait_are_limited_and_told_when_the_leader_changes() -> None:
+    async def body(server: Serving) -> None:
+        await create(server, 1)
+        first = await server.groups.AttendGroup(attendance("a"))
+        held = {"generation": first.generation, "held": first.partitions}
+        waiting = asyncio.ensure_future(
+            refusal(server.groups.AttendGroup(attendance("a", 2, **held)))
+        )
+        too_many = refusal(server.groups.AttendGroup(attendance("a", 3, **held)))
+        # Whichever comes second.
+        found = await too_many
+        assert found.code in (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.INVALID_ARGUMENT)
+        server.fake.is_leader = False
+        server.fake.groups.abandon(errors.NotLeader("n2", "127.0.0.1:8410"))
+        assert isinstance((await waiting).error, errors.NotLeader | errors.Overloaded)
+
+    serve(body, ServerLimits(attending_count_max=1))
+
+
+@pytest.mark.parametrize(
+    ("peer", "host"),
+    [("ipv4:10.0.0.7:4711", "/10.0.0.7"), ("ipv6:%5B::1%5D:4711", "/::1"), ("unix:", "/")],
+)
+def test_a_member_is_shown_with_the_address_that_it_calls_from(peer: str, host: str) -> None:
+    assert host_of(peer) == host
+
+
+@pytest.mark.parametrize(
+    "faulty",
+    [("jobs", -1), ("jobs", -9), ("jobs", 4), ("jobs", 0), ("jobs:1", 0), ("none", -2), ("\0", 0)],
+)
+def test_a_faulty_assignment_shows_only_existing_partitions(faulty: tuple[str, int]) -> None:
+    async def body(server: Serving) -> None:
+        await create(server)
+        assignment = encode_assignment([Partition("jobs", 0), Partition(*faulty)])
+        member = StoredMember("m", "", "", "", 9000, 9000, b"", assignment)
+        stored = StoredGroup("faulty", 1, "consumer", "range", "m", (member,))
+        server.fake.stored_groups.state.groups.store(stored, 1)
+        (listed,) = (await server.groups.ListGroups(log_pb2.ListGroupsRequest())).groups
+        assert (listed.lag, list(listed.topics)) == (3, ["jobs"])
+        described = await server.groups.DescribeGroup(log_pb2.DescribeGroupRequest(group="faulty"))
+        assert list(described.members[0].partitions) == partitions(0)
+
+    serve(body)

@@ -1,0 +1,108 @@
+"""gRPC clients read what Kafka clients wrote, also those that know nothing of it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, Block, crc32c, split_frames
+from distlog.server.grpc import consume
+from tests.support.fake_replicated_log import TIMESTAMP_MS, FakeReplicatedLog
+from tests.support.grpc_server import Serving, serve
+from tests.support.record_batches import ENCODERS, Given, encoded
+
+FIRST = [Given(5_000, b"k", b"a", [("h", b"1"), ("n", None)]), Given(4_000, None, None)]
+SECOND = [Given(6_000 + at, None, b"%d" % at * 20) for at in range(100)]
+
+
+def fill(fake: FakeReplicatedLog, codec: int = 0) -> None:
+    """Append a record of a gRPC client, a stored batch of two Kafka batches, and one more record."""
+    fake.append(b"before")
+    batches = [encoded(ENCODERS["aiokafka"], given, codec) for given in (FIRST, SECOND)]
+    fake.append_block(Block.join([Block.from_kafka(each) for each in batches]))
+    fake.append(b"after")
+
+
+def responses() -> list[log_pb2.ConsumeResponse]:
+    """What a reader of single records gets."""
+    kafka = [
+        log_pb2.ConsumeResponse(
+            record=each.value or b"",
+            offset=offset,
+            key=each.key,
+            headers=[
+                log_pb2.Header(name=name, value=value, is_null=value is None)
+                for name, value in each.headers
+            ],
+            is_null=each.value is None,
+            timestamp_ms=each.timestamp_ms,
+        )
+        for offset, each in enumerate([*FIRST, *SECOND], 1)
+    ]
+    before = log_pb2.ConsumeResponse(record=b"before", timestamp_ms=TIMESTAMP_MS)
+    after = log_pb2.ConsumeResponse(record=b"after", offset=103, timestamp_ms=TIMESTAMP_MS + 103)
+    return [before, *kafka, after]
+
+
+@pytest.mark.parametrize("codec", [0, 4])
+def test_records_are_read_one_by_one(codec: int) -> None:
+    async def body(server: Serving) -> None:
+        fill(server.fake, codec)
+        expected = responses()
+        for offset in (0, 1, 2, 3, 4, 102, 50, 103, 2):
+            request = log_pb2.ConsumeRequest(offset=offset)
+            assert await server.log.Consume(request) == expected[offset]
+        for start in 0, 2, 60:
+            stream = server.log.ConsumeStream(log_pb2.ConsumeRequest(offset=start))
+            assert [await stream.read() for _ in expected[start:]] == expected[start:]
+
+    serve(body)
+
+
+def test_a_client_that_knows_kafka_batches_gets_them_as_they_are_stored() -> None:
+    async def body(server: Serving) -> None:
+        fill(server.fake, 4)
+        request = log_pb2.ConsumeBatchRequest(offset=50, attributes_known=ATTRIBUTE_KAFKA)
+        response = await server.log.ConsumeBatch(request).read()
+        stored = server.fake.topics["default"].batches[1]
+        assert (response.base_offset, response.record_count) == (1, 102)
+        assert (response.attributes, response.frames) == (ATTRIBUTE_KAFKA, stored.frames)
+
+    serve(body)
+
+
+async def read_converted(stream: Any, count: int) -> list[tuple[int, log_pb2.Record]]:
+    """Return records as a client of the first version reads them."""
+    found: list[tuple[int, log_pb2.Record]] = []
+    while len(found) < count:
+        batch = await stream.read()
+        assert batch.data_crc32c == crc32c(batch.frames)
+        records = list(split_frames(batch.frames))
+        assert len(records) == batch.record_count
+        assert batch.attributes in (0, ATTRIBUTE_STRUCTURED)
+        for offset, data in enumerate(records, batch.base_offset):
+            record = log_pb2.Record(value=data)
+            found.append((offset, log_pb2.Record.FromString(data) if batch.attributes else record))
+    return found
+
+
+@pytest.mark.parametrize("block_size_max", [1 << 20, 100])
+def test_a_client_that_does_not_know_them_gets_blocks(
+    monkeypatch: pytest.MonkeyPatch, block_size_max: int
+) -> None:
+    monkeypatch.setattr(consume, "BLOCK_SIZE_MAX", block_size_max)
+
+    async def body(server: Serving) -> None:
+        fill(server.fake, 4)
+        expected = responses()
+        for start in 0, 2, 60:
+            stream = server.log.ConsumeBatch(log_pb2.ConsumeBatchRequest(offset=start))
+            found = await read_converted(stream, len(expected) - start)
+            assert [offset for offset, _ in found] == list(range(start, 104))
+            for (_, record), response in zip(found, expected[start:], strict=True):
+                assert (record.value, record.key) == (response.record, response.key)
+                assert list(record.headers) == list(response.headers)
+
+    serve(body)

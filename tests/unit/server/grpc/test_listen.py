@@ -1,0 +1,312 @@
+"""Binding the address, and stopping: nothing hangs, nothing is lost, everybody is told."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from logging.handlers import QueueHandler
+from typing import Any
+
+import grpc
+import pytest
+
+from distlog import errors
+from distlog.api.log.v1 import log_pb2
+from distlog.base.addresses import is_loopback
+from distlog.client import Client
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.listen import Listener, socket_address
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.grpc_server import Serving, refusal, serve
+from tests.unit.server.grpc.test_consume_stream import fill, settled, tail
+
+PRODUCE = log_pb2.ProduceRequest(record=b"x")
+
+
+def listener(host: str, port: int = 0, *, insecure: bool = False) -> Listener:
+    return Listener(
+        FakeReplicatedLog(), host=host, port=port, insecure=insecure, random_bytes=bytes, now=float
+    )
+
+
+def test_an_address_in_use_is_refused_with_the_flag_to_change() -> None:
+    async def body(server: Serving) -> None:
+        with pytest.raises(errors.AddressUnavailable) as caught:
+            await listener("127.0.0.1", server.port).start()
+        assert str(caught.value) == (
+            f"cannot listen on 127.0.0.1:{server.port}: it is in use, or it is not an address of this machine; "
+            "stop what uses it, or choose another --listen"
+        )
+        # The first one is not disturbed.
+        assert (await server.log.Produce(PRODUCE)).offset == 0
+
+    serve(body)
+
+
+def test_one_of_several_nodes_that_start_at_the_same_time_gets_the_port() -> None:
+    async def body() -> None:
+        with socket.socket() as free:
+            free.bind(("127.0.0.1", 0))
+            port = free.getsockname()[1]
+        listeners = [listener(host, port, insecure=True) for host in ("127.0.0.1", "0.0.0.0") * 3]
+        outcomes = await asyncio.gather(
+            *(each.start() for each in listeners), return_exceptions=True
+        )
+        assert outcomes.count(port) == 1
+        refusals = [each for each in outcomes if isinstance(each, errors.AddressUnavailable)]
+        assert len(refusals) == len(listeners) - 1
+        for each in listeners:
+            await each.stop()
+
+    asyncio.run(body())
+
+
+def test_a_node_listens_where_a_claimed_address_cannot_be_shared(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def claim(host: str, port: int) -> socket.socket:
+        return socket.create_server((host, port))
+
+    monkeypatch.setattr("distlog.server.grpc.listen.claim_address", claim)
+
+    async def body(server: Serving) -> None:
+        assert (await server.log.Produce(PRODUCE)).offset == 0
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    ("connection_count_max", "call_count_max", "expected"),
+    [(10_000, 20_000, 8), (10_000, 5_000, 2), (4_000, 20_000, 4), (2, 20_000, 1), (2, 3, 1)],
+)
+def test_a_node_with_low_limits_has_fewer_grpc_servers(
+    connection_count_max: int, call_count_max: int, expected: int
+) -> None:
+    limits = ServerLimits(connection_count_max=connection_count_max, call_count_max=call_count_max)
+    assert limits.server_count == expected
+
+
+def test_a_node_warns_when_one_of_its_grpc_servers_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("distlog.server.common.limits.SERVER_CONNECTION_COUNT_MIN", 1)
+    monkeypatch.setattr("distlog.server.grpc.connections.LOOK_INTERVAL_S", 0)
+    logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
+    logger = logging.getLogger("distlog.server.connections")
+    monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])
+
+    async def body(server: Serving) -> None:
+        # The kernel chooses a server for each; the channel of the test has no connection yet.
+        _, writer = await asyncio.open_connection("127.0.0.1", server.port)
+        assert "connections=1 limit=2" in (await logged.get()).getMessage()
+        writer.close()
+
+    serve(body, ServerLimits(connection_count_max=2))
+
+
+def test_a_port_can_be_used_again_after_a_stop() -> None:
+    async def body(server: Serving) -> None:
+        await server.listener.stop()
+        again = listener("127.0.0.1", server.port)
+        assert await again.start() == server.port
+        await again.stop()
+
+    serve(body)
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "::", "192.0.2.1", "node.example"])
+def test_an_address_beyond_loopback_must_be_meant(host: str) -> None:
+    async def body() -> None:
+        with pytest.raises(errors.ConfigurationInvalid) as caught:
+            await listener(host).start()
+        assert caught.value.key == "listen"
+        assert "--insecure" in str(caught.value)
+
+    asyncio.run(body())
+
+
+def test_an_address_that_is_not_of_this_machine_is_unavailable_even_when_meant() -> None:
+    async def body() -> None:
+        with pytest.raises(errors.AddressUnavailable):
+            await listener("192.0.2.1", insecure=True).start()
+
+    asyncio.run(body())
+
+
+@pytest.mark.parametrize(
+    ("host", "expected", "address"),
+    [
+        ("127.0.0.1", True, "127.0.0.1:7"),
+        ("127.8.9.10", True, "127.8.9.10:7"),
+        ("::1", True, "[::1]:7"),
+        ("localhost", True, "127.0.0.1:7"),
+        ("0.0.0.0", False, "0.0.0.0:7"),
+        ("::", False, "[::]:7"),
+        ("localhost.example", False, "localhost.example:7"),
+        ("", False, ":7"),
+    ],
+)
+def test_only_loopback_addresses_are_loopback(host: str, expected: bool, address: str) -> None:
+    assert is_loopback(host) is expected
+    assert socket_address(host, 7) == address
+
+
+def test_a_stop_with_a_thousand_tails_takes_less_than_five_seconds() -> None:
+    async def body(server: Serving) -> None:
+        channels = [server.open_channel() for _ in range(10)]
+        tails = [
+            channel.unary_stream("/log.v1.Log/ConsumeStream")(b"")
+            for channel in channels
+            for _ in range(100)
+        ]
+        await server.fake.until(lambda: len(server.fake.waiting) == len(tails))
+        async with asyncio.timeout(5):
+            await server.listener.stop()
+        assert server.fake.waiting == {}
+        for stream in tails:
+            refused = await refusal(stream.read())
+            assert refused.code == grpc.StatusCode.UNAVAILABLE
+            assert isinstance(refused.error, errors.ShuttingDown)
+        for channel in channels:
+            await channel.close()
+
+    serve(body)
+
+
+def test_a_stop_cuts_a_write_that_does_not_end() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        writing = asyncio.ensure_future(refusal(server.log.Produce(PRODUCE)))
+        await server.fake.until(lambda: len(server.fake.held) == 1)
+        await server.listener.stop(timeout_s=0.05)
+        # From the transport, so the client takes the outcome as unknown.
+        assert (await writing).error is None
+
+    serve(body)
+
+
+def test_new_calls_are_told_that_the_node_stops_while_old_ones_end() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        writing = asyncio.ensure_future(answer(server.log.Produce(PRODUCE)))
+        await server.fake.until(lambda: len(server.fake.held) == 1)
+        stopping = asyncio.ensure_future(server.listener.stop(timeout_s=20))
+        for call in (
+            server.log.Produce(PRODUCE),
+            server.log.ProduceStream(iter([PRODUCE])).read(),
+            tail(server).read(),
+            server.cluster.Status(log_pb2.StatusRequest()),
+        ):
+            refused = await refusal(call)
+            assert refused.code == grpc.StatusCode.UNAVAILABLE
+            assert isinstance(refused.error, errors.ShuttingDown)
+        assert len(server.fake.proposed) == 1
+        assert not stopping.done()
+        server.fake.release()
+        assert (await writing).offset == 0
+        await stopping
+
+    serve(body)
+
+
+def test_a_stop_does_not_wait_for_a_reader_that_does_not_read() -> None:
+    async def body(server: Serving) -> None:
+        fill(server.fake)
+        stream = tail(server)
+        await stream.read()
+        await settled(server, lambda: len(server.fake.read_sizes))
+        async with asyncio.timeout(5):
+            await server.listener.stop(timeout_s=0.5)
+        assert server.listener.tail_count == 0
+
+    serve(body)
+
+
+def test_a_stop_does_not_wait_for_an_idle_produce_stream() -> None:
+    async def body(server: Serving) -> None:
+        stream = server.log.ProduceStream()
+        await stream.write(PRODUCE)
+        assert (await stream.read()).offset == 0
+        async with asyncio.timeout(5):
+            await server.listener.stop(timeout_s=20)
+        assert isinstance((await refusal(stream.read())).error, errors.ShuttingDown)
+
+    serve(body)
+
+
+def test_a_second_stop_and_a_stop_without_a_start_do_nothing() -> None:
+    async def body(server: Serving) -> None:
+        await server.listener.stop()
+        await server.listener.stop()
+        await listener("127.0.0.1").stop()
+
+    serve(body)
+
+
+async def answer(call: Any) -> Any:
+    return await call
+
+
+def test_connections_beyond_the_limit_are_closed_and_those_within_it_served() -> None:
+    async def body() -> None:
+        limited = Listener(
+            FakeReplicatedLog(),
+            host="127.0.0.1",
+            port=0,
+            insecure=False,
+            random_bytes=bytes,
+            now=float,
+            limits=ServerLimits(connection_count_max=2),
+        )
+        port = await limited.start()
+        connections = [await asyncio.open_connection("127.0.0.1", port) for _ in range(2)]
+        try:
+            for reader, _ in connections:
+                # A server of HTTP/2 speaks first.
+                assert await reader.read(1)
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            assert await reader.read() == b""
+            writer.close()
+            # One that goes makes room for another.
+            connections.pop()[1].close()
+            assert await served(port)
+        finally:
+            for _, writer in connections:
+                writer.close()
+            await limited.stop()
+
+    asyncio.run(body())
+
+
+async def served(port: int) -> bool:
+    """Tell whether a new connection is served within the time of a test."""
+    async with asyncio.timeout(10):
+        while True:
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            found = await reader.read(1)
+            writer.close()
+            if found:
+                return True
+
+
+def test_both_sides_say_that_a_node_has_as_many_connections_as_it_takes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("distlog.server.grpc.connections.LOOK_INTERVAL_S", 0)
+    logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
+    logger = logging.getLogger("distlog.server.connections")
+    monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])
+
+    async def body(server: Serving) -> None:
+        open_connections = [
+            await asyncio.open_connection("127.0.0.1", server.port) for _ in range(3)
+        ]
+        for reader, _ in open_connections:
+            assert await reader.read(1), "gRPC greets whom it takes"
+        async with Client(f"127.0.0.1:{server.port}") as client:
+            with pytest.raises(errors.Unreachable, match="as many connections as it takes"):
+                await client.servers()
+        assert "connections=3 limit=3" in (await logged.get()).getMessage()
+        for _, writer in open_connections:
+            writer.close()
+
+    serve(body, ServerLimits(connection_count_max=3))

@@ -1,0 +1,213 @@
+"""Logins with a password over gRPC: the same users as for Kafka clients, remembered until they change."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+import grpc.aio
+import pytest
+
+from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.api.login import login_metadata, told_login
+from distlog.base.runtime import ThreadWorker
+from distlog.client import Client, Record, Rule
+from distlog.client.transport.connections import Connections
+from distlog.cluster.replica.status import MemberStatus
+from distlog.errors import InvalidRequest, NotAuthenticated, NotAuthorized
+from distlog.security.authorizer import Authorizer
+from distlog.security.logins import ACCEPTED, REFUSED, Logins
+from distlog.security.policy import Permission, Policy
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
+from distlog.server.grpc.listen import Listener
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.grpc_server import INCIDENT_BYTES, calls_are_over
+from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit, Secured
+from tests.unit.server.grpc.test_authorization_matrix import ROWS, fill_anew, outcome
+
+PASSWORD = "a pässword: yes"
+RULES = (Permission("admin", "*", "*"), Permission("alice", "orders", "consume"))
+
+
+@dataclass
+class Guarded:
+    fake: FakeReplicatedLog
+    logins: Logins
+    address: str
+    credentials: grpc.ChannelCredentials | None
+    audit: RecordedAudit
+    listener: Listener
+    gate: Gate
+
+    def client(self, password: str = PASSWORD, user: str = "alice", **settings: Any) -> Client:
+        settings = {"credentials": self.credentials, **settings}
+        return Client(self.address, user=user, password=password, timeout_s=20, **settings)
+
+
+@asynccontextmanager
+async def guarded(
+    *, is_encrypted: bool = True, takes_open_passwords: bool = False
+) -> AsyncIterator[Guarded]:
+    """Serve a log from which alice may read orders; clients show no certificate."""
+    fake, audit, worker = FakeReplicatedLog(), RecordedAudit(), ThreadWorker("passwords")
+    fake.users.add("alice", PASSWORD)
+    fake.policy.put(Policy(RULES))
+    await fake.create_topic_by_leader("orders")
+    fake.append(b"one", topic="orders")
+    authorizer = Authorizer()
+    await follow_policy(fake.policy, authorizer, is_strict=True)
+    logins = Logins(
+        fake.users,
+        worker,
+        lambda size: bytes(range(size)),
+        takes_open_passwords=takes_open_passwords,
+        refusal_delay_s=0.0,
+    )
+    node = AUTHORITY.node("n1", ["localhost"], NOW, END)
+    gate = Gate(authorizer, audit, lambda size: INCIDENT_BYTES[:size], logins=logins)
+    listener = Listener(
+        fake,
+        host="127.0.0.1",
+        port=0,
+        insecure=False,
+        random_bytes=lambda size: INCIDENT_BYTES[:size],
+        now=asyncio.get_running_loop().time,
+        gate=gate,
+        credentials=(lambda: grpc.ssl_server_credentials([(node.key, node.certificate)]))
+        if is_encrypted
+        else None,
+    )
+    port = await listener.start()
+    address = f"localhost:{port}"
+    fake.members = (MemberStatus("n1", address, True, connected=True, match_index=None, lag=None),)
+    credentials = grpc.ssl_channel_credentials(AUTHORITY.issued.certificate)
+    try:
+        own = credentials if is_encrypted else None
+        yield Guarded(fake, logins, address, own, audit, listener, gate)
+    finally:
+        await listener.stop(timeout_s=0)
+        await calls_are_over()
+        worker.close()
+
+
+def run(body: Callable[[Guarded], Awaitable[None]], **settings: Any) -> None:
+    async def main() -> None:
+        async with asyncio.timeout(60), guarded(**settings) as server:
+            await body(server)
+
+    asyncio.run(main())
+
+
+def test_a_user_does_what_the_policy_says_and_is_checked_once() -> None:
+    async def body(server: Guarded) -> None:
+        async with server.client() as client:
+            reads = (client.read(0, topic="orders") for _ in range(20))
+            assert {record.value for record in await asyncio.gather(*reads)} == {b"one"}
+            with pytest.raises(NotAuthorized, match="'alice' may not consume 'default'"):
+                await client.read(0)
+            before = server.logins.counts[ACCEPTED]
+            await client.read(0, topic="orders")
+            assert server.logins.counts[ACCEPTED] == before
+
+    run(body)
+
+
+def test_who_changes_the_policy_by_password_keeps_the_right_to() -> None:
+    async def body(server: Guarded) -> None:
+        server.fake.users.add("admin", PASSWORD)
+        server.fake.users.add("second", PASSWORD)
+        async with server.client(user="admin") as client:
+            await client.change_policy(add=[Rule("second", "*", "*")])
+            with pytest.raises(InvalidRequest, match="admin could change nothing more"):
+                await client.change_policy(remove=[Rule("admin", "*", "*")])
+
+    run(body)
+
+
+@pytest.mark.parametrize(("user", "password"), [("alice", "another"), ("bob", PASSWORD)])
+def test_who_has_no_password_is_told_so(user: str, password: str) -> None:
+    async def body(server: Guarded) -> None:
+        async with server.client(password, user) as client:
+            with pytest.raises(NotAuthenticated, match=r"wrong password.*in the audit log"):
+                await client.read(0, topic="orders")
+        assert server.logins.counts[REFUSED] == 1
+        (note,) = server.audit.notes
+        assert (note["subject"], note["outcome"]) == (user, "DENIED")
+
+    run(body)
+
+
+def test_a_stream_ends_when_its_user_gets_another_password() -> None:
+    async def body(server: Guarded) -> None:
+        async with server.client() as client, client.consume("orders") as records:
+            assert (await anext(records)).value == b"one"
+            waiting: asyncio.Task[Record] = asyncio.ensure_future(anext(records))
+            await server.fake.until(lambda: bool(server.fake.waiting))
+            server.fake.users.add("alice", "another")
+            with pytest.raises(NotAuthenticated):
+                await waiting
+
+    run(body)
+
+
+def test_a_password_goes_over_an_open_connection_only_if_both_ends_say_so() -> None:
+    async def refused(server: Guarded) -> None:
+        with pytest.raises(InvalidRequest, match="not encrypted"):
+            server.client()
+        async with server.client(insecure_passwords=True) as client:
+            with pytest.raises(NotAuthenticated, match="--insecure-passwords"):
+                await client.read(0, topic="orders")
+
+    async def accepted(server: Guarded) -> None:
+        async with server.client(insecure_passwords=True) as client:
+            assert (await client.read(0, topic="orders")).value == b"one"
+
+    run(refused, is_encrypted=False)
+    run(accepted, is_encrypted=False, takes_open_passwords=True)
+
+
+@pytest.mark.parametrize("value", ["Basic", "Basic !", "Basic /w==", "Bearer x", "Basic YWxpY2U="])
+def test_what_is_no_login_lets_nobody_in(value: str) -> None:
+    async def body(server: Guarded) -> None:
+        assert server.credentials is not None
+        async with grpc.aio.secure_channel(server.address, server.credentials) as channel:
+            call: Any = log_pb2_grpc.LogStub(channel).Consume(
+                log_pb2.ConsumeRequest(topic="orders"), metadata=(("authorization", value),)
+            )
+            codes = grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED
+            assert await call.code() in codes
+
+    run(body)
+
+
+@pytest.mark.parametrize(
+    ("user", "column"), [("", "nobody"), ("keeper", "keeper"), ("root", "root")]
+)
+def test_every_call_is_allowed_or_denied_as_with_a_certificate(user: str, column: str) -> None:
+    async def body(server: Guarded) -> None:
+        port = int(server.address.rpartition(":")[2])
+        table = Secured(server.fake, server.gate, server.audit, server.listener, port)
+        server.fake.users.add("keeper", PASSWORD)
+        server.fake.users.add("root", PASSWORD)
+        login = login_metadata(user, PASSWORD) if user else ()
+        assert server.credentials is not None
+        channel = Connections(
+            lambda: grpc.aio.secure_channel(server.address, server.credentials), login
+        )
+        for row in ROWS:
+            fill_anew(table)
+            answer = await outcome(channel, row.method, row.topic)
+            assert isinstance(answer, NotAuthorized) != row.allowed[column], (row, answer)
+        await channel.close()
+
+    run(body)
+
+
+def test_names_and_passwords_arrive_as_they_are() -> None:
+    assert told_login(login_metadata("Jäne Doe", "a:b:")) == ("Jäne Doe", "a:b:")
+    assert told_login([("authorization", "Basic ä")]) == ("", "")

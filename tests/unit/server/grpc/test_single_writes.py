@@ -1,0 +1,50 @@
+"""Large records of single calls are received only when the node has room for them, whoever sends them."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.api.record_size import size_metadata, told_size
+from distlog.server.common.limits import MIB, ServerLimits
+from tests.support.grpc_server import Serving, serve
+
+LIMITS = ServerLimits(record_size_max=8 * MIB, writes_size_max=8 * MIB)
+
+
+@pytest.mark.parametrize("tells_size", [True, False])
+def test_a_large_record_waits_for_room_and_a_small_one_does_not(tells_size: bool) -> None:
+    async def body(server: Serving) -> None:
+        fake, room = server.fake, server.listener.room
+        fake.holding = True
+        large = log_pb2.ProduceRequest(record=bytes(8 * MIB))
+        metadata = size_metadata(8 * MIB) if tells_size else ()
+        calls = [
+            asyncio.ensure_future(server.log.Produce(large, metadata=metadata)) for _ in range(3)
+        ]
+        for count in 1, 3, 5:
+            await fake.until(lambda count=count: len(fake.proposed) == count)  # type: ignore[misc]
+            assert 8 * MIB < room.size < 9 * MIB
+            small = log_pb2.ProduceRequest(record=b"small")
+            answer = asyncio.ensure_future(server.log.Produce(small, metadata=size_metadata(5)))
+            await fake.until(lambda count=count: len(fake.proposed) == count + 1)  # type: ignore[misc]
+            fake.release()
+            await answer
+        assert sorted([(await call).offset for call in calls]) == [0, 2, 4]
+        assert room.size == 0
+
+    serve(body, LIMITS)
+
+
+def test_a_size_that_makes_no_sense_is_no_size() -> None:
+    assert [told_size(size_metadata(size)) for size in (0, 5, 1 << 16, 1 << 20)] == [
+        1 << 16,
+        1 << 16,
+        1 << 16,
+        1 << 20,
+    ]
+    for value in "", "-1", "many", b"1":
+        assert told_size([("distlog-record-size", value)]) is None
+    assert told_size(()) is None

@@ -1,0 +1,104 @@
+"""Creating, growing and deleting topics by Kafka's own requests: what is refused, and why."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_server import Client, Serving, serve
+from tests.unit.server.kafka.test_answers import new_topic
+
+SECOND = timedelta(seconds=1)
+
+
+async def create(client: Client, *topics: dict[str, Any], validate_only: bool = False) -> Any:
+    values = {"topics": topics, "timeout": SECOND, "validate_only": validate_only}
+    return (await client.call(apis.CREATE_TOPICS, 7, values)).topics
+
+
+def setting(name: str, value: str | None) -> dict[str, Any]:
+    return {"configs": [{"name": name, "value": value}]}
+
+
+@pytest.mark.parametrize(
+    ("values", "code", "problem"),
+    [
+        ({"num_partitions": 0}, Code.INVALID_PARTITIONS, "at least one"),
+        ({"replication_factor": 3}, Code.INVALID_REPLICATION_FACTOR, "1 members"),
+        ({"replication_factor": 0}, Code.INVALID_REPLICATION_FACTOR, "1 members"),
+        (
+            {"assignments": [{"partition_index": 0, "broker_ids": (1,)}]},
+            Code.INVALID_REPLICA_ASSIGNMENT,
+            "leave the assignment out",
+        ),
+        (setting("cleanup.policy", "compact"), Code.INVALID_CONFIG, "can only be delete"),
+        (setting("retention.mss", "1"), Code.INVALID_CONFIG, "retention.bytes, retention.ms"),
+        ({"name": "a b"}, Code.INVALID_TOPIC, "characters"),
+        ({"name": "default"}, Code.TOPIC_ALREADY_EXISTS, "exists"),
+    ],
+)
+@pytest.mark.parametrize("validate_only", [False, True])
+def test_a_topic_that_cannot_be_is_refused_in_words(
+    values: dict[str, Any], code: Code, problem: str, validate_only: bool
+) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        topics = new_topic("orders") | values, new_topic("good")
+        refused, good = await create(client, *topics, validate_only=validate_only)
+        assert (refused.error_code, good.error_code) == (code, Code.NONE)
+        assert problem in refused.error_message
+        expected = ["default"] if validate_only else ["default", "good"]
+        assert sorted(server.fake.topics) == expected
+
+    serve(body)
+
+
+def test_settings_of_kafka_become_the_retention() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        settings = {
+            "retention.ms": "-1",
+            "retention.bytes": "1000",
+            "cleanup.policy": "delete",
+        }
+        configs = [{"name": name, "value": value} for name, value in settings.items()]
+        (created,) = await create(client, new_topic("orders", configs=configs))
+        assert created.error_code == Code.NONE
+        retention = server.fake.topic("orders").retention
+        assert (retention.size, retention.age_ms) == (1000, 0)
+
+    serve(body)
+
+
+def test_a_topic_that_is_named_twice_is_not_created() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        topics = await create(client, new_topic("orders", 1), new_topic("orders", 2))
+        assert [each.error_code for each in topics] == [Code.INVALID_REQUEST] * 2
+        assert "orders" not in server.fake.topics
+
+    serve(body)
+
+
+def test_a_topic_has_no_id_to_delete_it_by() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        values = {"topics": [{"name": None, "topic_id": None}], "timeout": SECOND}
+        answer = await client.call(apis.DELETE_TOPICS, 6, values)
+        assert answer.responses[0].error_code == Code.UNKNOWN_TOPIC_ID
+
+    serve(body)
+
+
+def test_only_the_leader_changes_topics_and_clients_look_for_it() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.change_role(is_leader=False, has_leader=True)
+        (refused,) = await create(client, new_topic("orders"))
+        assert refused.error_code == Code.NOT_CONTROLLER
+
+    serve(body)

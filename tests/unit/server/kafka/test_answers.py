@@ -1,0 +1,367 @@
+"""Every version of every answer is what kio reads, and says what the request asked for."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from distlog.cluster.replica.status import KEEP_ALL, SegmentLimits
+from distlog.server.kafka import apis
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import fetch_values, produce_values
+from tests.support.kafka_server import Serving, serve
+
+SECOND = timedelta(seconds=1)
+TIMEOUT = {"timeout": SECOND}
+TRANSACTIONS = {
+    "state_filters": (),
+    "producer_id_filters": (),
+    "duration_filter": -1,
+    "transactional_id_pattern": None,
+}
+BATCH = kafka_batch([b"a", b"b"])
+
+
+def versions_of(key: int) -> Any:
+    return pytest.mark.parametrize("version", range(APIS[key].first, APIS[key].last + 1))
+
+
+@pytest.mark.parametrize("version", range(3, 13))
+def test_produce(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        values = produce_values({"default": {0: BATCH, 7: BATCH}, "no such": {0: BATCH}})
+        answer = await client.call(apis.PRODUCE, version, values)
+        good, missing = answer.responses[0].partition_responses
+        assert (good.index, good.error_code, good.base_offset) == (0, Code.NONE, 0)
+        assert (missing.index, missing.error_code) == (7, Code.UNKNOWN_TOPIC_OR_PARTITION)
+        (invalid,) = answer.responses[1].partition_responses
+        assert invalid.error_code == Code.INVALID_TOPIC
+        if version >= 8:
+            assert good.error_message is None
+            assert "characters" in invalid.error_message
+
+    serve(body)
+
+
+@versions_of(apis.FETCH)
+def test_fetch(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await client.produce("default", BATCH)
+        values = fetch_values({"default": {0: 1, 7: 0}, "missing": {0: 0}})
+        answer = await client.call(apis.FETCH, version, values)
+        (default, other) = answer.responses
+        good, missing = default.partitions
+        assert (good.partition_index, good.error_code, good.high_watermark) == (0, Code.NONE, 2)
+        # The whole batch, though it begins before what was asked for.
+        assert good.records == BATCH[:12] + b"\0\0\0\1" + BATCH[16:]
+        assert not good.aborted_transactions
+        assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert other.partitions[0].error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+
+    serve(body)
+
+
+@versions_of(apis.LIST_OFFSETS)
+def test_list_offsets(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await client.produce("default", kafka_batch([b"a", b"b", b"c"], [1000, 2000, 3000]))
+        times = {0: -1, 1: -2, 2: 1500, 3: 9999}
+        if version >= 7:
+            # The latest record, the start on the nodes' own disks, and what is elsewhere.
+            times |= {4: -3, 5: -4, 6: -5, 7: -6}
+        for partition in range(1, len(times)):
+            server.fake.topics[f"default:{partition}"] = server.fake.topics["default"]
+        asked = [{"partition_index": each, "timestamp": at} for each, at in times.items()]
+        values = {
+            "replica_id": -1,
+            "isolation_level": 0,
+            "topics": [{"name": "default", "partitions": asked}],
+            **TIMEOUT,
+        }
+        answer = await client.call(apis.LIST_OFFSETS, version, values)
+        found = {each.partition_index: each for each in answer.topics[0].partitions}
+        assert {each.error_code for each in found.values()} == {Code.NONE}
+        offsets = {each: (found[each].timestamp, found[each].offset) for each in found}
+        expected = {0: (-1, 3), 1: (-1, 0), 2: (2000, 1), 3: (-1, -1)}
+        if version >= 7:
+            expected |= {4: (3000, 2), 5: (-1, 0), 6: (-1, -1), 7: (-1, -1)}
+        assert offsets == expected
+
+    serve(body)
+
+
+@versions_of(apis.METADATA)
+def test_metadata(version: int) -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.create_topic_by_leader("orders")
+        await server.fake.add_partitions("orders", 3)
+        client = await server.connect()
+        names = [{"name": "orders", "topic_id": None}, {"name": "a b", "topic_id": None}]
+        values = {
+            "topics": names,
+            "allow_auto_topic_creation": False,
+            "include_cluster_authorized_operations": False,
+            "include_topic_authorized_operations": False,
+        }
+        answer = await client.call(apis.METADATA, version, values)
+        (broker,) = answer.brokers
+        assert (broker.node_id, broker.host, broker.port) == (1, "127.0.0.1", server.port)
+        orders, invalid = answer.topics
+        assert (orders.name, orders.error_code) == ("orders", Code.NONE)
+        assert [each.partition_index for each in orders.partitions] == [0, 1, 2]
+        assert {each.leader_id for each in orders.partitions} == {1}
+        assert orders.partitions[2].replica_nodes == (1,)
+        assert (invalid.name, invalid.error_code) == ("a b", Code.INVALID_TOPIC)
+        if version >= 7:
+            assert orders.partitions[0].leader_epoch == 3
+        # All topics.
+        everything = {**values, "topics": () if version == 0 else None}
+        answer = await client.call(apis.METADATA, version, everything)
+        assert [topic.name for topic in answer.topics] == ["default", "orders"]
+
+    serve(body)
+
+
+@versions_of(apis.API_VERSIONS)
+def test_api_versions(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        software = {"client_software_name": "test", "client_software_version": "1"}
+        answer = await client.call(apis.API_VERSIONS, version, software)
+        assert answer.error_code == Code.NONE
+        announced = {each.api_key: (each.min_version, each.max_version) for each in answer.api_keys}
+        assert announced == {key: (api.first, api.last) for key, api in APIS.items()}
+
+    serve(body)
+
+
+@versions_of(apis.INIT_PRODUCER_ID)
+def test_init_producer_id(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        values = {"transactional_id": None, "transaction_timeout": SECOND}
+        answers = [await client.call(apis.INIT_PRODUCER_ID, version, values) for _ in range(2)]
+        assert [each.error_code for each in answers] == [Code.NONE, Code.NONE]
+        assert answers[0].producer_id != answers[1].producer_id
+        assert answers[0].producer_epoch == 0
+        values["transactional_id"] = "t"
+        refused = await client.call(apis.INIT_PRODUCER_ID, version, values)
+        assert refused.error_code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+
+    serve(body)
+
+
+@versions_of(apis.OFFSET_FOR_LEADER_EPOCH)
+def test_offset_for_leader_epoch(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await client.produce("default", BATCH)
+        asked = [{"partition": 0, "leader_epoch": 5}, {"partition": 9, "leader_epoch": 5}]
+        values = {"replica_id": -1, "topics": [{"topic": "default", "partitions": asked}]}
+        answer = await client.call(apis.OFFSET_FOR_LEADER_EPOCH, version, values)
+        good, missing = answer.topics[0].partitions
+        assert (good.error_code, good.leader_epoch, good.end_offset) == (Code.NONE, 1, 2)
+        assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+
+    serve(body)
+
+
+@versions_of(apis.DESCRIBE_CLUSTER)
+def test_describe_cluster(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        values = {"include_cluster_authorized_operations": False, "include_fenced_brokers": False}
+        answer = await client.call(apis.DESCRIBE_CLUSTER, version, values)
+        assert (answer.error_code, answer.cluster_id) == (Code.NONE, "c0ffee")
+        assert answer.controller_id == 1
+        assert [(each.broker_id, each.port) for each in answer.brokers] == [(1, server.port)]
+
+    serve(body)
+
+
+@versions_of(apis.CREATE_TOPICS)
+def test_create_topics(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        settings = [{"name": "retention.ms", "value": "1000"}]
+        values = {
+            "topics": [new_topic("orders", 3, configs=settings), new_topic("default")],
+            "timeout": SECOND,
+        }
+        answer = await client.call(apis.CREATE_TOPICS, version, values)
+        created, present = answer.topics
+        assert (created.name, created.error_code) == ("orders", Code.NONE)
+        assert server.fake.topic("orders").partition_count == 3
+        assert server.fake.topic("orders").retention.age_ms == 1000
+        assert present.error_code == Code.TOPIC_ALREADY_EXISTS
+        assert "exists" in present.error_message
+        if version >= 5:
+            assert (created.num_partitions, created.replication_factor) == (3, 1)
+
+    serve(body)
+
+
+def new_topic(name: str, count: int = -1, **values: Any) -> dict[str, Any]:
+    """Return what CreateTopics takes for one topic."""
+    fields = {"replication_factor": -1, "assignments": (), "configs": ()}
+    return {"name": name, "num_partitions": count, **fields, **values}
+
+
+@versions_of(apis.CREATE_PARTITIONS)
+def test_create_partitions(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        topics = [
+            {"name": name, "count": count, "assignments": None}
+            for name, count in (("default", 4), ("default", 2), ("missing", 2))
+        ]
+        values = {"topics": topics, "timeout": SECOND, "validate_only": False}
+        answer = await client.call(apis.CREATE_PARTITIONS, version, values)
+        assert [each.error_code for each in answer.results] == [
+            Code.NONE,
+            Code.INVALID_PARTITIONS,
+            Code.UNKNOWN_TOPIC_OR_PARTITION,
+        ]
+        assert server.fake.partition_count("default") == 4
+
+    serve(body)
+
+
+@versions_of(apis.DELETE_TOPICS)
+def test_delete_topics(version: int) -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.create_topic_by_leader("orders")
+        client = await server.connect()
+        names = ["orders", "missing"]
+        values = {
+            "topic_names": names,
+            "topics": [{"name": name, "topic_id": None} for name in names],
+            "timeout": SECOND,
+        }
+        answer = await client.call(apis.DELETE_TOPICS, version, values)
+        codes = [Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION]
+        assert [each.error_code for each in answer.responses] == codes
+        assert "orders" not in server.fake.topics
+
+    serve(body)
+
+
+@versions_of(apis.DELETE_RECORDS)
+def test_delete_records(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await client.produce("default", kafka_batch([b"a", b"b", b"c"]))
+        offsets = {0: 2, 7: 0}
+        asked = [{"partition_index": each, "offset": at} for each, at in offsets.items()]
+        topics = [{"name": "default", "partitions": asked}]
+        answer = await client.call(apis.DELETE_RECORDS, version, {"topics": topics, **TIMEOUT})
+        good, missing = answer.topics[0].partitions
+        assert (good.partition_index, good.error_code, good.low_watermark) == (0, Code.NONE, 2)
+        assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+        # -1 is the end, and one behind it is nowhere.
+        for offset, expected in ((4, (Code.OFFSET_OUT_OF_RANGE, -1)), (-1, (Code.NONE, 3))):
+            asked[:] = [{"partition_index": 0, "offset": offset}]
+            answer = await client.call(apis.DELETE_RECORDS, version, {"topics": topics, **TIMEOUT})
+            (found,) = answer.topics[0].partitions
+            assert (found.error_code, found.low_watermark) == expected
+
+    serve(body)
+
+
+def test_describe_topic_partitions() -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.create_topic("orders", SegmentLimits(), KEEP_ALL, 3)
+        client = await server.connect()
+
+        async def describe(*names: str, **values: Any) -> Any:
+            asked = {"topics": [{"name": name} for name in names], "cursor": None, **values}
+            return await client.call(apis.DESCRIBE_TOPIC_PARTITIONS, 0, asked)
+
+        answer = await describe("orders", "missing")
+        missing, orders = answer.topics
+        assert (missing.name, missing.error_code) == ("missing", Code.UNKNOWN_TOPIC_OR_PARTITION)
+        assert [each.partition_index for each in orders.partitions] == [0, 1, 2]
+        last = orders.partitions[2]
+        assert (last.leader_id, last.leader_epoch, last.isr_nodes) == (1, 3, (1,))
+        assert last.eligible_leader_replicas == last.last_known_elr == ()
+        assert answer.next_cursor is None
+        # Without names: all topics, in pages.
+        pages, cursor = [], None
+        while cursor is not None or not pages:
+            answer = await describe(response_partition_limit=2, cursor=cursor)
+            pages.append([(each.name, len(each.partitions)) for each in answer.topics])
+            following = answer.next_cursor
+            cursor = following and {
+                "topic_name": following.topic_name,
+                "partition_index": following.partition_index,
+            }
+        assert pages == [[("default", 1), ("orders", 1)], [("orders", 2)]]
+
+    serve(body)
+
+
+@versions_of(apis.DESCRIBE_LOG_DIRS)
+def test_describe_log_dirs(version: int) -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.create_topic("orders", SegmentLimits(), KEEP_ALL, 3)
+        server.fake.append(b"0123456789", topic="orders")
+        server.fake.append(b"0123456789", b"", topic="orders:2")
+        client = await server.connect()
+
+        async def sizes(topics: Any) -> dict[str, dict[int, int]]:
+            answer = await client.call(apis.DESCRIBE_LOG_DIRS, version, {"topics": topics})
+            (found,) = answer.results
+            assert (found.error_code, found.log_dir) == (Code.NONE, "/data")
+            if version >= 4:
+                assert (found.total_bytes, found.usable_bytes) == (-1, 1 << 40)
+            return {
+                topic.name: {each.partition_index: each.partition_size for each in topic.partitions}
+                for topic in found.topics
+            }
+
+        assert await sizes(None) == {"default": {0: 0}, "orders": {0: 18, 1: 0, 2: 26}}
+        wanted = [{"topic": "orders", "partitions": (2, 9)}, {"topic": "no", "partitions": (0,)}]
+        assert await sizes(wanted) == {"orders": {2: 26}}
+
+    serve(body, directory="/data", disk_free_size=lambda: 1 << 40)
+
+
+@pytest.mark.parametrize(
+    ("key", "version", "values", "empty"),
+    [
+        (apis.LIST_PARTITION_REASSIGNMENTS, 0, {"topics": None, **TIMEOUT}, "topics"),
+        (apis.DESCRIBE_CLIENT_QUOTAS, 0, {"components": (), "strict": False}, "entries"),
+        (apis.DESCRIBE_CLIENT_QUOTAS, 1, {"components": (), "strict": False}, "entries"),
+        (apis.LIST_TRANSACTIONS, 0, TRANSACTIONS, "transaction_states"),
+        (apis.LIST_TRANSACTIONS, 1, TRANSACTIONS, "transaction_states"),
+        (apis.LIST_TRANSACTIONS, 2, TRANSACTIONS, "transaction_states"),
+        (apis.LIST_CONFIG_RESOURCES, 0, {}, "config_resources"),
+        (apis.LIST_CONFIG_RESOURCES, 1, {"resource_types": (32,)}, "config_resources"),
+    ],
+)
+def test_what_distlog_does_not_have_is_answered_with_nothing(
+    key: int, version: int, values: dict[str, Any], empty: str
+) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        answer = await client.call(key, version, values)
+        assert (answer.error_code, getattr(answer, empty)) == (Code.NONE, ())
+
+    serve(body)
+
+
+def test_topics_and_nodes_have_settings() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        answer = await client.call(apis.LIST_CONFIG_RESOURCES, 1, {"resource_types": ()})
+        found = [(each.resource_name, each.resource_type) for each in answer.config_resources]
+        assert found == [("default", 2), ("1", 4)]
+
+    serve(body)

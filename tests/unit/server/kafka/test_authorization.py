@@ -1,0 +1,317 @@
+"""The Kafka port is no way around the policy: the same subjects, the same rules, the same audit log as for gRPC."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from distlog.base.runtime import SystemClock, TcpNetwork
+from distlog.security.authorizer import Authorizer
+from distlog.security.certificates import TlsPaths
+from distlog.security.files import DiskFileReader
+from distlog.security.issue import IssuedCertificate
+from distlog.security.network import KAFKA, TlsNetwork
+from distlog.security.policy import Permission, Policy
+from distlog.security.subject import subject_of
+from distlog.security.tls import Credentials
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
+from distlog.server.kafka import apis
+from distlog.server.kafka.caller import names_as_grpc_has_them
+from distlog.server.kafka.error_codes import Code
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import fetch_values, produce_values
+from tests.support.kafka_server import INCIDENT_BYTES, TIMEOUT_S, Client, Serving, serving
+from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit
+from tests.unit.server.kafka.test_answers import new_topic
+from tests.unit.server.kafka.test_groups import commit, committed, join, member
+from tests.unit.server.kafka.test_metadata import metadata
+
+BATCH = kafka_batch([b"a"])
+RULES = (
+    Permission("admin", "*", "*"),
+    Permission("writer", "orders-*", "produce"),
+    Permission("reader", "orders-1", "consume"),
+)
+
+
+@dataclass
+class Secured:
+    server: Serving
+    audit: RecordedAudit
+    directory: Path
+
+    async def client(self, subject: str | None) -> Client:
+        """Connect with a certificate for `subject`; None: without one."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(cadata=AUTHORITY.issued.certificate.decode())
+        if subject is not None:
+            paths = write(self.directory, "client", AUTHORITY.client(subject, NOW, END))
+            context.load_cert_chain(*paths)
+        streams = await asyncio.open_connection("127.0.0.1", self.server.port, ssl=context)
+        self.server.clients.append(Client(*streams))
+        return self.server.clients[-1]
+
+    def denied(self) -> list[tuple[str, str, str]]:
+        return [
+            (note["subject"], note["method"], note["topic"])
+            for note in self.audit.notes
+            if note["outcome"] == "DENIED"
+        ]
+
+
+def write(directory: Path, name: str, issued: IssuedCertificate) -> tuple[str, str]:
+    certificate, key = directory / f"{name}.pem", directory / f"{name}.key"
+    certificate.write_bytes(issued.certificate)
+    key.touch(0o600)
+    key.write_bytes(issued.key)
+    return str(certificate), str(key)
+
+
+@asynccontextmanager
+async def secured(directory: Path) -> AsyncIterator[Secured]:
+    fake, audit = FakeReplicatedLog(), RecordedAudit()
+    fake.policy.put(Policy(RULES))
+    authorizer = Authorizer()
+    await follow_policy(fake.policy, authorizer, is_strict=True)
+    gate = Gate(authorizer, audit, lambda size: INCIDENT_BYTES[:size])
+    paths = write(directory, "n1", AUTHORITY.node("n1", ["127.0.0.1"], NOW, END))
+    (directory / "ca.pem").write_bytes(AUTHORITY.issued.certificate)
+    credentials = Credentials(
+        TlsPaths(*paths, str(directory / "ca.pem")), DiskFileReader(), SystemClock()
+    )
+    network = TlsNetwork(
+        TcpNetwork(), lambda _: credentials.kafka_context(), SystemClock(), what=KAFKA
+    )
+    for topic in ("orders-1", "orders-2"):
+        await fake.create_topic_by_leader(topic)
+    async with serving(fake, gate=gate, network=network) as server:
+        yield Secured(server, audit, directory)
+
+
+def serve(directory: Path, body: Callable[[Secured], Awaitable[None]]) -> None:
+    async def run() -> None:
+        async with asyncio.timeout(60), secured(directory) as server:
+            await body(server)
+
+    asyncio.run(run())
+
+
+def test_each_request_needs_what_the_same_call_of_grpc_needs(tmp_path: Path) -> None:
+    async def body(server: Secured) -> None:
+        writer, reader = await server.client("writer"), await server.client("reader")
+        produced = [await code_of_produce(client, "orders-1") for client in (writer, reader)]
+        assert produced == [Code.NONE, Code.TOPIC_AUTHORIZATION_FAILED]
+        fetched = [await code_of_fetch(client, "orders-1") for client in (writer, reader)]
+        assert fetched == [Code.TOPIC_AUTHORIZATION_FAILED, Code.NONE]
+        # Whether there is such a topic is nobody's business who may do nothing to it.
+        assert await code_of_fetch(reader, "missing") == Code.TOPIC_AUTHORIZATION_FAILED
+        assert await code_of_produce(reader, "default") == Code.TOPIC_AUTHORIZATION_FAILED
+        assert server.denied() == [
+            ("reader", "kafka.Produce", "orders-1"),
+            ("writer", "kafka.Fetch", "orders-1"),
+            ("reader", "kafka.Fetch", "missing"),
+            ("reader", "kafka.Produce", "default"),
+        ]
+        stored = server.server.fake.topics
+        assert [len(stored[name].batches) for name in ("orders-1", "default")] == [1, 0]
+
+    serve(tmp_path, body)
+
+
+async def code_of_produce(client: Client, topic: str) -> int:
+    values = produce_values({topic: {0: BATCH}})
+    answer = await client.call(apis.PRODUCE, 9, values)
+    return int(answer.responses[0].partition_responses[0].error_code)
+
+
+async def code_of_fetch(client: Client, topic: str) -> int:
+    answer = await client.call(apis.FETCH, 12, fetch_values({topic: {0: 0}}))
+    return int(answer.responses[0].partitions[0].error_code)
+
+
+def test_metadata_names_the_topics_that_a_client_may_know_and_creates_those_it_administers(
+    tmp_path: Path,
+) -> None:
+    async def body(server: Secured) -> None:
+        reader, writer = await server.client("reader"), await server.client("writer")
+        admin = await server.client("admin")
+        values: dict[str, Any] = {"topics": None, "include_topic_authorized_operations": False}
+        seen = [
+            [topic.name for topic in (await client.call(apis.METADATA, 12, values)).topics]
+            for client in (reader, writer, admin)
+        ]
+        assert seen == [["orders-1"], ["orders-1", "orders-2"], ["default", "orders-1", "orders-2"]]
+        found = await metadata(reader, "orders-1", "orders-2")
+        codes = [found[name].error_code for name in ("orders-1", "orders-2")]
+        assert codes == [Code.NONE, Code.TOPIC_AUTHORIZATION_FAILED]
+        # Who may write to a topic that does not exist may not create it.
+        created = [(await metadata(each, "orders-3"))["orders-3"] for each in (writer, admin)]
+        assert [each.error_code for each in created] == [
+            Code.TOPIC_AUTHORIZATION_FAILED,
+            Code.NONE,
+        ]
+        assert ("admin", "kafka.Metadata", "orders-3", "DONE") in [
+            (note["subject"], note["method"], note["topic"], note["outcome"])
+            for note in server.audit.notes
+        ]
+
+    serve(tmp_path, body)
+
+
+def test_topics_are_administered_by_administrators(tmp_path: Path) -> None:
+    async def body(server: Secured) -> None:
+        writer, admin = await server.client("writer"), await server.client("admin")
+        codes = []
+        for client in (writer, admin):
+            values: dict[str, Any] = {"topics": [new_topic("new")], "timeout": timedelta(seconds=1)}
+            created = await client.call(apis.CREATE_TOPICS, 7, values)
+            values["topics"] = [{"name": "new", "count": 2, "assignments": None}]
+            grown = await client.call(apis.CREATE_PARTITIONS, 3, {**values, "validate_only": False})
+            values["topics"] = [{"name": "new", "topic_id": None}]
+            deleted = await client.call(apis.DELETE_TOPICS, 6, values)
+            answers = (created.topics, grown.results, deleted.responses)
+            codes.append([each.error_code for (each,) in answers])
+        assert codes == [[Code.TOPIC_AUTHORIZATION_FAILED] * 3, [Code.NONE] * 3]
+
+    serve(tmp_path, body)
+
+
+def test_producer_ids_are_for_those_who_may_produce_anywhere(tmp_path: Path) -> None:
+    async def body(server: Secured) -> None:
+        codes = []
+        for subject in ("writer", "reader"):
+            client = await server.client(subject)
+            values = {"transactional_id": None, "transaction_timeout": timedelta(seconds=1)}
+            codes.append((await client.call(apis.INIT_PRODUCER_ID, 4, values)).error_code)
+        assert codes == [Code.NONE, Code.CLUSTER_AUTHORIZATION_FAILED]
+
+    serve(tmp_path, body)
+
+
+def test_offsets_are_told_to_whoever_may_do_anything_to_the_topic(tmp_path: Path) -> None:
+    async def body(server: Secured) -> None:
+        reader = await server.client("reader")
+        topics = [
+            {"name": name, "partitions": [{"partition_index": 0, "timestamp": -1}]}
+            for name in ("orders-1", "orders-2")
+        ]
+        values = {"replica_id": -1, "isolation_level": 0, "topics": topics}
+        answer = await reader.call(apis.LIST_OFFSETS, 6, values)
+        codes = [topic.partitions[0].error_code for topic in answer.topics]
+        assert codes == [Code.NONE, Code.TOPIC_AUTHORIZATION_FAILED]
+
+    serve(tmp_path, body)
+
+
+def test_groups_are_for_those_who_have_a_rule_for_them(tmp_path: Path) -> None:
+    async def body(server: Secured) -> None:
+        server.server.fake.policy.put(
+            Policy(
+                (
+                    *RULES,
+                    Permission("reader", "group:work*", "consume"),
+                    Permission("writer", "group:workers", "describe"),
+                )
+            )
+        )
+        reader, writer = await server.client("reader"), await server.client("writer")
+        at = {"orders-1": {0: 0}, "orders-2": {0: 0}}
+        refused = Code.TOPIC_AUTHORIZATION_FAILED
+        assert await commit(reader, at) == [Code.NONE, refused]
+        assert await commit(writer, at) == [Code.GROUP_AUTHORIZATION_FAILED] * 2
+        assert await committed(reader) == await committed(writer)
+        admin = await server.client("admin")
+        assert await commit(admin, at) == [Code.NONE] * 2
+        assert await committed(reader) == (Code.NONE, {("orders-1", 0): 0})
+        others = {"who": member("others", "", -1)}
+        assert await commit(reader, at, **others) == [Code.GROUP_AUTHORIZATION_FAILED] * 2
+        assert await commit(admin, at, **others) == [Code.NONE] * 2
+        joined = [(await join(client)).error_code for client in (writer, reader)]
+        assert joined == [Code.GROUP_AUTHORIZATION_FAILED, Code.NONE]
+        listed = [
+            [group.group_id for group in (await client.call(apis.LIST_GROUPS, 0, {})).groups]
+            for client in (reader, writer, admin)
+        ]
+        assert listed == [["workers"], ["workers"], ["others", "workers"]]
+        deleted = [
+            (await client.call(apis.DELETE_GROUPS, 0, {"groups_names": ["others"]})).results[0]
+            for client in (reader, admin)
+        ]
+        assert [each.error_code for each in deleted] == [Code.GROUP_AUTHORIZATION_FAILED, Code.NONE]
+        assert ("reader", "kafka.DeleteGroups", "group:others") in server.denied()
+        done = [note["topic"] for note in server.audit.notes if note["outcome"] == "DONE"]
+        assert done == ["group:others"]
+
+    serve(tmp_path, body)
+
+
+def test_a_fetch_that_waited_is_not_told_what_its_client_may_not_read_any_more(
+    tmp_path: Path,
+) -> None:
+    async def body(server: Secured) -> None:
+        reader, fake = await server.client("reader"), server.server.fake
+        reader.send(apis.FETCH, 12, fetch_values({"orders-1": {0: 0}}, max_wait_s=TIMEOUT_S))
+        await fake.until(lambda: bool(fake.waiting))
+        fake.policy.put(Policy(RULES[:2]))
+        fake.append(b"a secret", topic="orders-1")
+        answer = await reader.receive(apis.FETCH, 12)
+        (found,) = answer.responses[0].partitions
+        assert (found.error_code, found.records) == (Code.TOPIC_AUTHORIZATION_FAILED, b"")
+
+    serve(tmp_path, body)
+
+
+# --- Who somebody is ---
+
+
+@pytest.mark.parametrize(
+    ("names", "subject"),
+    [
+        (["DNS:a.example", "URI:spiffe://a", "CN:c"], "a.example"),
+        (["IP:127.0.0.1", "EMAIL:a@b", "CN:c"], "a@b"),
+        (["IP:127.0.0.1", "OU:unit", "CN:c"], "c"),
+        (["CN:a name"], "a name"),
+        (["CN:a  name"], ""),
+        ([], ""),
+    ],
+)
+def test_a_certificate_has_the_same_subject_as_with_grpc(
+    names: Sequence[str], subject: str
+) -> None:
+    assert subject_of(names_as_grpc_has_them(names)) == subject
+
+
+def test_who_shows_no_certificate_or_speaks_no_tls_is_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def body(server: Secured) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.server.port)
+        client = Client(reader, writer)
+        server.server.clients.append(client)
+        client.send(apis.API_VERSIONS, 0, {})
+        assert await client.is_closed()
+
+    serve(tmp_path, body)
+    (line,) = [each.getMessage() for each in caplog.records if "not secured" in each.getMessage()]
+    assert line.startswith("Kafka client not secured address=127.0.0.1:")
+    assert "does not speak TLS" in line
+
+
+def test_a_client_without_a_certificate_is_not_let_in(tmp_path: Path) -> None:
+    async def body(server: Secured) -> None:
+        # With TLS 1.3 it finds out when it reads.
+        client = await server.client(None)
+        client.send(apis.API_VERSIONS, 0, {})
+        assert await client.is_closed()
+
+    serve(tmp_path, body)

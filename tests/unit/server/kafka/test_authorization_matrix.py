@@ -1,0 +1,142 @@
+"""Every request of Kafka's protocol, by every kind of user, with the right and without: who gets through and who does not.
+
+The table is written by hand, as that of gRPC's calls is (tests/unit/server/grpc/test_authorization_matrix.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import uuid
+from collections.abc import Iterator
+from dataclasses import fields, is_dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, get_args
+
+import pytest
+from kio.index import load_request_schema
+
+from distlog.security.policy import Permission, Policy
+from distlog.server.kafka import apis
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_protocol import _structure_in
+from tests.support.kafka_server import Client
+from tests.support.secured_server import AUTHORITY, END, NOW
+from tests.unit.server.kafka.test_authorization import write
+from tests.unit.server.kafka.test_login import PASSWORD, Guarded, run, said
+
+# Who may do everything, who may do nothing, by a certificate and by a password; and who is nobody.
+CALLERS = ("root", "guest", "alice", "bob", "")
+ALLOWED = ("root", "alice")
+RULES = (Permission("root", "*", "*"), Permission("alice", "*", "*"))
+REFUSALS = {
+    Code.TOPIC_AUTHORIZATION_FAILED,
+    Code.GROUP_AUTHORIZATION_FAILED,
+    Code.CLUSTER_AUTHORIZATION_FAILED,
+}
+# silent: the answer leaves out what the caller may not know.
+TABLE = """
+everybody  FindCoordinator ApiVersions DescribeCluster SaslHandshake SaslAuthenticate ListPartitionReassignments
+everybody  DescribeClientQuotas ListTransactions
+silent     ListGroups ListConfigResources
+denied     Produce Fetch ListOffsets Metadata InitProducerId OffsetForLeaderEpoch
+denied     CreateTopics DeleteTopics CreatePartitions DeleteRecords DescribeLogDirs DescribeTopicPartitions
+denied     DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeAcls CreateAcls DeleteAcls
+denied     DescribeUserScramCredentials AlterUserScramCredentials
+denied     JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups DeleteGroups
+"""
+WORDS = [line.split() for line in TABLE.strip().splitlines()]
+OUTCOMES = {name: outcome for outcome, *names in WORDS for name in names}
+# What a request says where any value would do.
+SAMPLES: dict[str, Any] = {
+    "transactional_id": None,
+    "key_type": 0,
+    "acks": -1,
+    "cursor": None,
+    "resource_type": 2,
+    "principal": "User:x",
+    "host": "*",
+    "max_wait": timedelta(),
+    "member_id": "",
+    "group_instance_id": None,
+    "topic_id": None,
+}
+
+
+def test_the_table_has_every_api() -> None:
+    assert OUTCOMES.keys() == {api.name for api in APIS.values()}
+
+
+def sample(schema: Any) -> dict[str, Any]:
+    """Return values for all fields of a structure: one element in each array, and the topic or group `orders`."""
+    return {
+        each.name: SAMPLES[each.name] if each.name in SAMPLES else _value(each.type)
+        for each in fields(schema)
+    }
+
+
+def _value(kind: Any) -> Any:
+    if (element := _structure_in(kind)) is not None:
+        return [sample(element)]
+    choices = [each for each in get_args(kind) if each is not type(None)]
+    if choices:
+        return [_value(choices[0])] if ... in choices else _value(choices[0])
+    if issubclass(kind, bool):
+        return False
+    for known, value in (
+        (str, "orders"),
+        (bytes, b""),
+        (uuid.UUID, None),
+        (timedelta, timedelta(seconds=9)),
+    ):
+        if issubclass(kind, known):
+            return value
+    return 0
+
+
+def codes_in(answer: Any) -> Iterator[int]:
+    """Yield every error code of an answer."""
+    if isinstance(answer, tuple):
+        for each in answer:
+            yield from codes_in(each)
+    elif is_dataclass(answer):
+        for each in fields(answer):
+            value = getattr(answer, each.name)
+            if each.name == "error_code":
+                yield int(value)
+            else:
+                yield from codes_in(value)
+
+
+async def connect(server: Guarded, directory: Path, name: str) -> Client:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(server.ca)
+    if name in ("root", "guest"):
+        context.load_cert_chain(*write(directory, name, AUTHORITY.client(name, NOW, END)))
+    client = Client(*await asyncio.open_connection("127.0.0.1", server.server.port, ssl=context))
+    server.server.clients.append(client)
+    if name in ("alice", "bob"):
+        await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+        message = f"\0{name}\0{PASSWORD}".encode()
+        assert (await said(client, message)).error_code == Code.NONE
+    return client
+
+
+@pytest.mark.parametrize("name", CALLERS)
+def test_every_request_is_allowed_or_denied_as_the_table_says(name: str, tmp_path: Path) -> None:
+    async def body(server: Guarded) -> None:
+        server.fake.users.add("bob", PASSWORD)
+        server.fake.policy.put(Policy(RULES))
+        client = await connect(server, tmp_path, name)
+        for api in APIS.values():
+            if api.key in (apis.SASL_HANDSHAKE, apis.SASL_AUTHENTICATE):
+                continue
+            values = sample(load_request_schema(api.key, api.last))
+            answer = await client.call(api.key, api.last, values)
+            is_denied = bool(REFUSALS & set(codes_in(answer)))
+            where = f"{name} {api.name}: {answer!r}"
+            assert is_denied == (OUTCOMES[api.name] == "denied" and name not in ALLOWED), where
+
+    run(body, tmp_path)

@@ -1,0 +1,103 @@
+"""Unmodified Kafka clients, each with a thread of its own, at a listener over a fake log."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import pytest
+from confluent_kafka import KafkaError, Producer
+
+from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_clients import CLIENTS, KCAT, NO_KCAT, TIMEOUT_S, KafkaClient
+from tests.support.kafka_server import Serving, serve
+
+VALUES = [b"record %d" % number for number in range(300)]
+each_client = pytest.mark.parametrize("client", CLIENTS, ids=lambda client: client.name)
+
+
+def need(client: KafkaClient) -> None:
+    if client.name == "kcat" and KCAT is None:
+        pytest.skip(NO_KCAT)
+
+
+@each_client
+def test_a_client_reads_back_what_it_has_written(client: KafkaClient) -> None:
+    need(client)
+
+    async def body(server: Serving) -> None:
+        for codec in ("none", "gzip"):
+            topic = f"topic-{codec}"
+            written = await asyncio.to_thread(client.write, server.address, topic, VALUES, codec)
+            assert list(written) == list(range(len(VALUES)))
+            read = await asyncio.to_thread(client.read, server.address, topic, len(VALUES))
+            assert list(read) == VALUES
+        assert server.listener.refusals == {}
+
+    serve(body)
+
+
+@each_client
+def test_a_client_reads_what_was_written_by_grpc(client: KafkaClient) -> None:
+    need(client)
+
+    async def body(server: Serving) -> None:
+        server.fake.append(*VALUES[:200])
+        server.fake.append(*VALUES[200:])
+        assert list(
+            await asyncio.to_thread(client.read, server.address, "default", len(VALUES))
+        ) == (VALUES)
+
+    serve(body)
+
+
+def problem_of_one_record(address: str, topic: str, **settings: object) -> KafkaError | None:
+    """Produce one record with librdkafka; return its error."""
+    problems: list[KafkaError | None] = []
+    known = {"bootstrap.servers": address, "message.timeout.ms": 2000, "log_level": 0}
+    producer = Producer({**known, **{name.replace("_", "."): v for name, v in settings.items()}})
+    producer.produce(topic, b"x", on_delivery=lambda problem, _: problems.append(problem))
+    producer.flush(TIMEOUT_S)
+    return problems[0]
+
+
+@pytest.mark.parametrize(
+    ("topic", "settings", "code"),
+    [
+        # A client of the time before record batches had their format.
+        (
+            "default",
+            {"api_version_request": False, "broker_version_fallback": "0.9.0"},
+            Code.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+        ),
+        ("a b", {}, KafkaError.TOPIC_EXCEPTION),
+        (
+            "missing",
+            {"topic_metadata_propagation_max_ms": 0},
+            Code.UNKNOWN_TOPIC_OR_PARTITION,
+        ),
+    ],
+)
+def test_librdkafka_gives_up_where_that_is_right(
+    topic: str, settings: dict[str, object], code: int
+) -> None:
+    async def body(server: Serving) -> None:
+        problem = await asyncio.to_thread(problem_of_one_record, server.address, topic, **settings)
+        assert problem is not None
+        assert problem.code() == code
+
+    serve(body, creates_topics=False)
+
+
+def test_librdkafka_that_wants_tls_says_what_is_wrong_and_so_does_the_log(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def body(server: Serving) -> None:
+        problem = await asyncio.to_thread(
+            problem_of_one_record, server.address, "default", security_protocol="ssl"
+        )
+        assert problem is not None
+
+    with caplog.at_level(logging.WARNING):
+        serve(body)
+    assert "the client speaks TLS and this port does not" in caplog.text

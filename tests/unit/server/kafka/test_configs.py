@@ -1,0 +1,263 @@
+"""Settings of topics by Kafka's names: what they are here, which values are refused, and what tools are told."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from distlog.cluster.replica.status import KEEP_ALL, Retention, SegmentLimits
+from distlog.errors import NoLeader
+from distlog.server.kafka import apis
+from distlog.server.kafka.configs import CONFIGS, IGNORED
+from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_server import Client, Serving, serve
+from tests.unit.server.kafka.test_answers import versions_of
+
+TOPIC, BROKER, GROUP = 2, 4, 32
+SET, DELETE, APPEND = 0, 1, 2
+USUAL = {
+    "cleanup.policy": "delete",
+    "compression.type": "producer",
+    "max.message.bytes": "1049600",
+    "message.timestamp.type": "CreateTime",
+    "min.insync.replicas": "1",
+    "retention.bytes": "-1",
+    "retention.ms": "-1",
+    "segment.bytes": "67108864",
+}
+
+
+async def describe(
+    client: Client, name: str = "default", kind: int = TOPIC, version: int = 4, **values: Any
+) -> Any:
+    resource = {"resource_type": kind, "resource_name": name, "configuration_keys": None, **values}
+    asked = {
+        "resources": [resource],
+        "include_synonyms": True,
+        "include_documentation": True,
+    }
+    (found,) = (await client.call(apis.DESCRIBE_CONFIGS, version, asked)).results
+    assert (found.resource_type, found.resource_name) == (kind, name)
+    return found
+
+
+async def values_of(client: Client, name: str = "default", *, are_stated: bool = False) -> Any:
+    """Return the settings of a topic; are_stated: those that somebody has set."""
+    configs = (await describe(client, name)).configs
+    return {each.name: each.value for each in configs if not are_stated or each.config_source == 1}
+
+
+async def alter(
+    client: Client, changes: dict[str, Any], name: str = "default", **values: Any
+) -> Any:
+    """Change settings; None: as they usually are."""
+    configs = [
+        {"name": key, "config_operation": DELETE if value is None else SET, "value": value}
+        for key, value in changes.items()
+    ]
+    return await alter_by(client, configs, name, **values)
+
+
+async def alter_by(
+    client: Client, configs: list[dict[str, Any]], name: str = "default", **values: Any
+) -> Any:
+    resource = {"resource_type": TOPIC, "resource_name": name, "configs": configs, **values}
+    asked = {"resources": [resource], "validate_only": values.get("validate_only", False)}
+    (found,) = (await client.call(apis.INCREMENTAL_ALTER_CONFIGS, 1, asked)).responses
+    return found
+
+
+@versions_of(apis.DESCRIBE_CONFIGS)
+def test_a_topic_has_the_usual_settings_until_somebody_sets_them(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        found = await describe(client, version=version)
+        assert (found.error_code, found.error_message) == (Code.NONE, None)
+        assert {each.name: each.value for each in found.configs} == USUAL
+        for each in found.configs:
+            assert (each.read_only, each.is_sensitive, each.config_source) == (False, False, 5)
+            assert [(one.value, one.source) for one in each.synonyms] == [(each.value, 5)]
+            assert version < 3 or each.documentation
+        some = await describe(client, version=version, configuration_keys=("retention.ms", "x"))
+        assert [each.name for each in some.configs] == ["retention.ms"]
+        missing = await describe(client, "missing", version=version)
+        assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+
+    serve(body)
+
+
+def test_what_is_set_is_shown_as_set_also_where_it_is_usual() -> None:
+    """Terraform and others compare what is set with what they want."""
+    wanted = USUAL | {"retention.ms": "604800000", "segment.bytes": "1048576"}
+
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        assert (await alter(client, wanted)).error_code == Code.NONE
+        assert await values_of(client, are_stated=True) == wanted
+        (retention,) = (await describe(client, configuration_keys=["retention.ms"])).configs
+        sources = [(each.value, each.source) for each in retention.synonyms]
+        assert sources == [("604800000", 1), ("-1", 5)]
+        topic = server.fake.topic("default")
+        assert topic.retention == Retention(0, 604800000)
+        assert topic.limits == SegmentLimits(store_size_max=1 << 20)
+        # One goes back, the others stay.
+        await alter(client, {"retention.ms": None, "cleanup.policy": None})
+        del wanted["retention.ms"], wanted["cleanup.policy"]
+        assert await values_of(client, are_stated=True) == wanted
+
+    serve(body)
+
+
+def test_settings_by_grpc_are_shown_as_set() -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.create_topic("orders", SegmentLimits(4096), Retention(5, 0))
+        client = await server.connect()
+        found = await values_of(client, "orders", are_stated=True)
+        assert found == {"segment.bytes": "4096", "retention.bytes": "5"}
+
+    serve(body)
+
+
+@versions_of(apis.ALTER_CONFIGS)
+def test_the_older_request_sets_what_it_names_and_resets_the_rest(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await alter(client, {"retention.ms": "5", "retention.bytes": "6"})
+        configs = [{"name": "retention.ms", "value": "7"}, {"name": "flush.ms", "value": "1"}]
+        resource = {"resource_type": TOPIC, "resource_name": "default", "configs": configs}
+        for validate_only, expected in ((True, Retention(6, 5)), (False, Retention(0, 7))):
+            asked = {"resources": [resource], "validate_only": validate_only}
+            (found,) = (await client.call(apis.ALTER_CONFIGS, version, asked)).responses
+            assert (found.error_code, found.resource_name) == (Code.NONE, "default")
+            assert server.fake.topic("default").retention == expected
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "problem"),
+    [
+        ("cleanup.policy", "compact", "does not compact"),
+        ("cleanup.policy", "compact,delete", "can only be delete"),
+        ("compression.type", "zstd", "as their producers have compressed them"),
+        ("message.timestamp.type", "LogAppendTime", "CreateTime"),
+        ("min.insync.replicas", "2", "when 1 of 1 members have it"),
+        ("min.insync.replicas", "0", "from 1"),
+        ("retention.ms", "a day", "is a number"),
+        ("retention.ms", "0", "say -1 to keep everything"),
+        ("retention.ms", "-2", "from -1"),
+        ("retention.bytes", "9" * 5000, "is a number"),
+        ("segment.bytes", "14", "from 4096 to 1073741824"),
+        ("max.message.bytes", "10000000", "--record-size-max"),
+        ("remote.storage.enable", "true", "is not supported"),
+        ("retention.mss", "1", "retention.bytes, retention.ms"),
+        ("retention.ms", None, "needs a value"),
+    ],
+)
+def test_a_value_that_distlog_does_not_have_is_refused_with_the_reason(
+    name: str, value: str | None, problem: str
+) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        change = {"name": name, "config_operation": SET, "value": value}
+        found = await alter_by(client, [change])
+        assert found.error_code == Code.INVALID_CONFIG
+        assert name in found.error_message
+        assert problem in found.error_message
+        assert await values_of(client) == USUAL
+
+    serve(body)
+
+
+def test_what_tools_always_send_changes_nothing_and_is_not_shown() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        found = await alter(client, dict.fromkeys(IGNORED, "1"))
+        assert found.error_code == Code.NONE
+        assert await values_of(client) == USUAL
+        assert server.fake.asked["change_settings"] == 0
+
+    serve(body)
+
+
+def test_everything_is_kept_where_a_tool_says_the_largest_number() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        found = await alter(client, {"retention.ms": str((1 << 63) - 1)})
+        assert found.error_code == Code.NONE
+        assert server.fake.topic("default").retention == KEEP_ALL
+
+    serve(body)
+
+
+def test_a_request_names_a_topic_and_a_setting_once() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        change = {"name": "retention.ms", "config_operation": SET, "value": "5"}
+        resource = {"resource_type": TOPIC, "resource_name": "default", "configs": [change]}
+        group = resource | {"resource_type": GROUP}
+        node = resource | {"resource_type": BROKER, "resource_name": "1"}
+        asked = {"resources": [resource, resource, group, node], "validate_only": False}
+        found = (await client.call(apis.INCREMENTAL_ALTER_CONFIGS, 1, asked)).responses
+        assert {each.error_code for each in found} == {Code.INVALID_REQUEST}
+        assert "distlog serve" in found[3].error_message
+        twice = await alter_by(client, [change, change])
+        assert twice.error_code == Code.INVALID_REQUEST
+        append = await alter_by(client, [change | {"config_operation": APPEND}])
+        assert append.error_code == Code.INVALID_CONFIG
+        assert server.fake.topic("default").retention == KEEP_ALL
+
+    serve(body)
+
+
+def test_a_node_shows_its_own_settings() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        found = await describe(client, "1", BROKER)
+        shown = {each.name: each.value for each in found.configs}
+        assert shown["auto.create.topics.enable"] == "false"
+        assert shown["log.retention.ms"] == "-1"
+        assert shown["offsets.retention.minutes"] == str(45 * 24 * 60)
+        assert all(each.read_only for each in found.configs)
+        # Of all nodes together there are none, and another one is asked itself.
+        assert (await describe(client, "", BROKER)).configs == ()
+        assert (await describe(client, "2", BROKER)).error_code == Code.INVALID_REQUEST
+        assert (await describe(client, "g", GROUP)).error_code == Code.INVALID_REQUEST
+
+    serve(body, creates_topics=False)
+
+
+def test_without_a_leader_nobody_tells_what_may_be_outdated() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.change_role(is_leader=False, has_leader=False)
+        assert (await describe(client)).error_code == Code.LEADER_NOT_AVAILABLE
+        refused = await alter(client, {"retention.ms": "5"})
+        assert refused.error_code == Code.NOT_CONTROLLER
+        server.fake.change_role(is_leader=False, has_leader=True)
+        # A follower has the leader do it.
+        assert (await alter(client, {"retention.ms": "5"})).error_code == Code.NONE
+        server.fake.failure = NoLeader("an election", 0.1)
+        assert (await describe(client)).error_code == Code.LEADER_NOT_AVAILABLE
+
+    serve(body)
+
+
+def test_a_topic_says_how_large_its_batches_may_be() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        large = kafka_batch([bytes(2 << 20)])
+        assert (await client.produce("default", large)).error_code == Code.MESSAGE_TOO_LARGE
+        await alter(client, {"max.message.bytes": "3000000"})
+        assert (await client.produce("default", large)).error_code == Code.NONE
+        await alter(client, {"max.message.bytes": "100"})
+        small = kafka_batch([bytes(100)])
+        assert (await client.produce("default", small)).error_code == Code.MESSAGE_TOO_LARGE
+
+    serve(body)
+
+
+def test_what_has_an_effect_is_not_ignored() -> None:
+    assert not IGNORED & set(CONFIGS)

@@ -1,0 +1,393 @@
+"""A connection: requests in pieces and in heaps, answers in order, and an end to everything that a client should not do."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from distlog.server.common.write_budget import WriteRoom
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.limits import KafkaLimits
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import fetch_values, produce_values, request
+from tests.support.kafka_server import TIMEOUT_S, Client, Serving, serve, until
+from tests.unit.server.kafka.test_groups import OUTSIDE, committing
+
+SOFTWARE = {"client_software_name": "test", "client_software_version": "1"}
+API_VERSIONS = request(apis.API_VERSIONS, 3, SOFTWARE)
+
+
+def produce(value: bytes, **values: object) -> dict[str, object]:
+    return produce_values({"default": {0: kafka_batch([value])}}, **values)
+
+
+async def base_offset(client: Client) -> int:
+    answer = await client.receive(apis.PRODUCE, 9)
+    return int(answer.responses[0].partition_responses[0].base_offset)
+
+
+# --- Order ---
+
+
+def test_a_request_may_arrive_in_pieces_and_several_in_one() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        data = API_VERSIONS * 3
+        for position in range(0, len(data), 7):
+            client.writer.write(data[position : position + 7])
+            await client.writer.drain()
+            await asyncio.sleep(0)
+        for _ in range(3):
+            await client.receive(apis.API_VERSIONS, 3)
+
+    serve(body)
+
+
+def test_a_request_that_is_larger_than_the_buffer_of_all_connections() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        values = [b"x" * 300_000, b"y" * 900_000, b"z"]
+        for value in values:
+            client.send(apis.PRODUCE, 9, produce(value))
+        assert [await base_offset(client) for _ in values] == [0, 1, 2]
+        stored = [each.frames[8:] for each in server.fake.topics["default"].batches]
+        assert stored == [kafka_batch([value]) for value in values]
+        assert server.listener.room.size == 0
+
+    serve(body)
+
+
+def test_produces_wait_together_and_are_answered_in_order() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        ids = [client.send(apis.PRODUCE, 9, produce(b"%d" % each)) for each in range(20)]
+        await server.fake.until(lambda: len(server.fake.held) == 20)
+        # The last ones are settled first.
+        for held in reversed(server.fake.held[10:]):
+            held.future.set_result(server.fake._apply(held))
+        del server.fake.held[10:]
+        server.fake.release()
+        for each in ids:
+            await client.receive(apis.PRODUCE, 9, each)
+
+    serve(body)
+
+
+def test_large_batches_keep_their_place_among_small_ones() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        values = [bytes([each]) * (200_000 if each % 2 else 10) for each in range(10)]
+        for value in values:
+            client.send(apis.PRODUCE, 9, produce(value))
+        assert [await base_offset(client) for _ in values] == list(range(10))
+        stored = [each.frames[8:] for each in server.fake.topics["default"].batches]
+        assert stored == [kafka_batch([value]) for value in values]
+
+    serve(body)
+
+
+def test_a_long_fetch_holds_up_only_what_is_behind_it() -> None:
+    async def body(server: Serving) -> None:
+        client, other = await server.connect(), await server.connect()
+        before = client.send(apis.PRODUCE, 9, produce(b"a"))
+        fetch = client.send(apis.FETCH, 12, fetch_values({"default": {0: 1}}, max_wait_s=20))
+        behind = client.send(apis.API_VERSIONS, 3, SOFTWARE)
+        await client.receive(apis.PRODUCE, 9, before)
+        await server.fake.until(lambda: len(server.fake.waiting) == 1)
+        await other.produce("default", kafka_batch([b"b"]))
+        answer = await client.receive(apis.FETCH, 12, fetch)
+        assert answer.responses[0].partitions[0].high_watermark == 2
+        await client.receive(apis.API_VERSIONS, 3, behind)
+
+    serve(body)
+
+
+def test_a_request_sees_what_those_before_it_have_done() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        client.send(apis.PRODUCE, 9, produce(b"a"))
+        client.send(apis.FETCH, 12, fetch_values({"default": {0: 0}}))
+        await server.fake.until(lambda: len(server.fake.held) == 1)
+        server.fake.release()
+        assert await base_offset(client) == 0
+        answer = await client.receive(apis.FETCH, 12)
+        assert answer.responses[0].partitions[0].high_watermark == 1
+
+    serve(body)
+
+
+def test_somebody_who_sends_no_more_is_still_answered() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        client.send(apis.PRODUCE, 9, produce(b"a"))
+        client.writer.write_eof()
+        await server.fake.until(lambda: len(server.fake.held) == 1)
+        server.fake.release()
+        assert await base_offset(client) == 0
+        assert await client.is_closed()
+
+    serve(body)
+
+
+# --- What is no request ---
+
+TLS_HELLO = bytes.fromhex("16030100c8010000c4")
+
+
+@pytest.mark.parametrize(
+    ("data", "problem"),
+    [
+        (struct.pack(">i", (1 << 31) - 1), "a request of 2147483647 bytes, and 33554432 is"),
+        (struct.pack(">i", -1), "a request of -1 bytes"),
+        (struct.pack(">i", 3), "a request of 3 bytes"),
+        (TLS_HELLO, "the client speaks TLS and this port does not"),
+        (b"GET / HTTP/1.1\r\n\r\n", "the client speaks HTTP"),
+        (struct.pack(">ihhih", 10, 999, 0, 1, -1), "API 999 is not supported"),
+        (struct.pack(">ihhih", 10, apis.FETCH, 99, 1, -1), "version 99 of Fetch is not"),
+        (struct.pack(">ihhih", 10, apis.FETCH, 3, 1, -1), "version 3 of Fetch is not"),
+        (struct.pack(">ihhih", 10, apis.METADATA, 1, 1, 50), "ends within its header"),
+        (struct.pack(">ihhih", 10, apis.METADATA, 12, 1, -1), "ends within its header"),
+        (struct.pack(">ihhih", 10, apis.METADATA, 4, 1, -1), "the request is malformed"),
+        (struct.pack(">ihhih", 10, apis.PRODUCE, 3, 1, -1), "the request is malformed"),
+        (
+            struct.pack(">ihhih", (2 << 20) + 10, apis.METADATA, 4, 1, -1) + bytes(2 << 20),
+            "a Metadata of 2097162 bytes",
+        ),
+    ],
+    ids=lambda value: value[:24].strip("a ") if isinstance(value, str) else "",
+)
+def test_what_cannot_be_answered_ends_the_connection_and_is_logged(
+    data: bytes, problem: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        client.writer.write(data)
+        assert await client.is_closed()
+        assert server.listener.refusals == {"malformed": 1}
+        assert server.listener.room.size == 0
+
+    with caplog.at_level(logging.WARNING):
+        serve(body)
+    (line,) = [each.getMessage() for each in caplog.records]
+    assert line.startswith("Kafka client disconnected address=127.0.0.1:")
+    assert problem in line
+
+
+def test_a_version_of_api_versions_that_is_too_new_is_answered_in_the_oldest() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        for _ in range(2):
+            frame = struct.pack(">hhih", apis.API_VERSIONS, 99, 5, -1) + b"\0\xff\xff"
+            client.writer.write(struct.pack(">i", len(frame)) + frame)
+            answer = await client.receive(apis.API_VERSIONS, 0, 5)
+            assert answer.error_code == Code.UNSUPPORTED_VERSION
+            assert len(answer.api_keys) == len(apis.APIS)
+
+    serve(body)
+
+
+# --- Limits ---
+
+
+def test_more_connections_than_the_limit_are_closed() -> None:
+    async def body(server: Serving) -> None:
+        first = await server.connect()
+        await first.call(apis.API_VERSIONS, 3, SOFTWARE)
+        second = await server.connect()
+        assert await second.is_closed()
+        assert server.listener.refusals == {"too_many": 1}
+        first.writer.close()
+        await first.writer.wait_closed()
+        await until(lambda: not server.listener.connection_count)
+        await (await server.connect()).call(apis.API_VERSIONS, 3, SOFTWARE)
+
+    serve(body, limits=KafkaLimits(connection_count_max=1))
+
+
+@pytest.mark.parametrize(
+    "limits",
+    [
+        KafkaLimits(in_flight_count_max=3),
+        KafkaLimits(in_flight_size_max=2 * len(request(apis.PRODUCE, 9, produce(b"0"))) - 7),
+    ],
+)
+def test_a_connection_has_only_so_many_produces_in_flight(limits: KafkaLimits) -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        for each in range(10):
+            client.send(apis.PRODUCE, 9, produce(b"%d" % each))
+        await server.fake.until(lambda: len(server.fake.held) == 3)
+        # The node was asked something else afterwards, and has not taken more.
+        await (await server.connect()).call(apis.API_VERSIONS, 3, SOFTWARE)
+        assert len(server.fake.held) == 3
+        server.fake.holding = False
+        server.fake.release()
+        assert [await base_offset(client) for _ in range(10)] == list(range(10))
+
+    serve(body, limits=limits)
+
+
+def test_large_requests_wait_for_room_and_small_ones_do_not() -> None:
+    async def body(server: Serving) -> None:
+        large = request(apis.PRODUCE, 9, produce(b"x" * 600_000))
+        first, second, third = [await server.connect() for _ in range(3)]
+        await first.call(apis.API_VERSIONS, 3, SOFTWARE)
+        first.writer.write(large[:200_000])
+        await until(lambda: server.listener.room.size)
+        second.writer.write(large)
+        await until(lambda: server.listener.room.large.is_full)
+        await third.call(apis.API_VERSIONS, 3, SOFTWARE)
+        assert len(server.fake.proposed) == 0
+        first.writer.write(large[200_000:])
+        assert [await base_offset(first), await base_offset(second)] == [0, 1]
+        await until(lambda: not server.listener.room.size)
+
+    serve(body, room=WriteRoom(1_000_000, 1_000_000))
+
+
+def test_the_room_of_a_connection_that_ends_is_free_again() -> None:
+    async def body(server: Serving) -> None:
+        large = request(apis.PRODUCE, 9, produce(b"x" * 600_000))
+        first, second = await server.connect(), await server.connect()
+        first.writer.write(large[:200_000])
+        await until(lambda: server.listener.room.size)
+        second.writer.write(large)
+        await until(lambda: server.listener.room.large.is_full)
+        first.writer.close()
+        assert await base_offset(second) == 0
+
+    serve(body, room=WriteRoom(1_000_000, 1_000_000))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_every_request_is_answered_however_little_room_there_is(seed: int) -> None:
+    random = Random(seed)
+    sizes = [[random.choice([10, 30_000, 70_000, 200_000]) for _ in range(10)] for _ in range(20)]
+
+    async def write(client: Client, sizes: list[int]) -> None:
+        for size in sizes:
+            client.send(apis.PRODUCE, 9, produce(bytes(size)))
+        for _ in sizes:
+            await base_offset(client)
+
+    async def body(server: Serving) -> None:
+        clients = [await server.connect() for _ in sizes]
+        await asyncio.gather(*map(write, clients, sizes))
+        assert server.listener.room.size == 0
+
+    serve(body, room=WriteRoom(100_000, 300_000))
+
+
+@pytest.mark.parametrize("order", ["pc", "cp", "pcp", "cpc"])
+def test_pipelined_commits_leave_no_holder_of_room(order: str) -> None:
+    requests = {
+        "p": (apis.PRODUCE, 9, produce(b"a")),
+        "c": (apis.OFFSET_COMMIT, 9, committing({"default": {0: 0}}, OUTSIDE)),
+    }
+
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        client.writer.write(b"".join(request(*requests[each]) for each in order))
+        await server.fake.until(lambda: len(server.fake.held) == order.count("p"))
+        assert server.listener.room.holder_count == 1
+        server.fake.release()
+        for each in order:
+            await client.receive(*requests[each][:2])
+        assert server.listener.room.holder_count == 0
+
+    serve(body)
+
+
+QUICK = KafkaLimits(request_timeout_s=0, idle_timeout_s=0, unread_timeout_s=0)
+
+
+@pytest.mark.parametrize(
+    ("limits", "data", "refusals"),
+    [
+        # It says nothing at all, sends half of a request, and has nothing more to ask.
+        (KafkaLimits(request_timeout_s=0), b"", {"late": 1}),
+        (KafkaLimits(request_timeout_s=0), API_VERSIONS + API_VERSIONS[:9], {"late": 1}),
+        (KafkaLimits(idle_timeout_s=0), API_VERSIONS, {}),
+    ],
+)
+def test_a_connection_that_nothing_comes_from_is_closed(
+    limits: KafkaLimits, data: bytes, refusals: dict[str, int]
+) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        client.writer.write(data)
+        if data:
+            await client.receive(apis.API_VERSIONS, 3)
+        assert await client.is_closed()
+        assert server.listener.refusals == refusals
+
+    serve(body, limits=limits)
+
+
+def test_a_client_that_does_not_read_its_answers_is_disconnected() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        for _ in range(8):
+            await client.produce("default", kafka_batch([b"x" * 1_000_000]))
+        client.writer.transport.pause_reading()  # type: ignore[attr-defined]
+        for _ in range(10):
+            client.send(
+                apis.FETCH, 12, fetch_values({"default": {0: 0}}, partition_max_bytes=8 << 20)
+            )
+        await until(lambda: not server.listener.connection_count)
+        assert server.listener.refusals == {"unread": 1}
+        assert server.listener.unread_size == 0
+
+    serve(body, limits=replace(KafkaLimits(), unread_timeout_s=0))
+
+
+# --- The end ---
+
+
+def test_a_stop_answers_what_was_taken_and_closes() -> None:
+    async def body(server: Serving) -> None:
+        # There were clients before, and then none.
+        before = await server.connect()
+        await before.call(apis.API_VERSIONS, 3, SOFTWARE)
+        before.writer.close()
+        await until(lambda: not server.listener.connection_count)
+        server.fake.holding = True
+        producer, consumer, idle = [await server.connect() for _ in range(3)]
+        await idle.call(apis.API_VERSIONS, 3, SOFTWARE)
+        producer.send(apis.PRODUCE, 9, produce(b"a"))
+        consumer.send(apis.FETCH, 12, fetch_values({"default": {0: 0}}, max_wait_s=20))
+        await server.fake.until(lambda: len(server.fake.held) == len(server.fake.waiting) == 1)
+        stopping = asyncio.create_task(server.listener.stop(TIMEOUT_S))
+        assert await idle.is_closed()
+        await consumer.receive(apis.FETCH, 12)
+        assert await consumer.is_closed()
+        server.fake.release()
+        assert await base_offset(producer) == 0
+        assert await producer.is_closed()
+        await stopping
+
+    serve(body)
+
+
+def test_a_stop_does_not_wait_for_ever() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        client.send(apis.PRODUCE, 9, produce(b"a"))
+        await server.fake.until(lambda: len(server.fake.held) == 1)
+        await server.listener.stop(0.01)
+        assert await client.is_closed()
+        server.fake.release()
+
+    serve(body)

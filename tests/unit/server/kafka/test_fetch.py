@@ -1,0 +1,306 @@
+"""Fetch: how much is returned, how long it waits, and what a consumer is told of offsets that are not there."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from distlog.errors import NotLeader
+from distlog.records.block import Block
+from distlog.records.partitions import log_name
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import fetch_values
+from tests.support.kafka_server import Client, Serving, serve, until
+
+BATCH = kafka_batch([b"a", b"b"])
+
+
+async def fetch(client: Client, offset: int = 0, **values: Any) -> Any:
+    """Fetch from partition 0 of the default topic; return what there is of it."""
+    answer = await client.call(apis.FETCH, 12, fetch_values({"default": {0: offset}}, **values))
+    assert answer.error_code == Code.NONE
+    return answer.responses[0].partitions[0]
+
+
+def filled(count: int) -> Any:
+    """Return a body that runs with `count` batches of two records in the default topic."""
+
+    def of(story: Any) -> Any:
+        async def body(server: Serving) -> None:
+            client = await server.connect()
+            for _ in range(count):
+                await client.produce("default", BATCH)
+            await story(server, client)
+
+        return body
+
+    return of
+
+
+# --- How much ---
+
+
+@pytest.mark.parametrize(
+    ("values", "batch_count"),
+    [
+        ({}, 5),
+        ({"partition_max_bytes": 3 * len(BATCH)}, 3),
+        ({"max_bytes": 3 * len(BATCH) + 1}, 3),
+        # One batch always is, so that a consumer never stops at a large one.
+        ({"partition_max_bytes": 1}, 1),
+        ({"max_bytes": 0}, 1),
+    ],
+)
+def test_an_answer_has_whole_batches_up_to_the_limits(
+    values: dict[str, Any], batch_count: int
+) -> None:
+    @filled(5)
+    async def body(server: Serving, client: Client) -> None:
+        found = await fetch(client, **values)
+        assert len(found.records or b"") == batch_count * len(BATCH)
+
+    serve(body)
+
+
+def test_the_limit_of_a_request_is_for_all_its_partitions() -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.add_partitions("default", 3)
+        client = await server.connect()
+        for partition in range(3):
+            for _ in range(3):
+                server.fake.append_block(Block.from_kafka(BATCH), log_name("default", partition))
+        values = fetch_values({"default": {0: 0, 1: 0, 2: 0}}, max_bytes=4 * len(BATCH))
+        answer = await client.call(apis.FETCH, 12, values)
+        sizes = [len(each.records or b"") for each in answer.responses[0].partitions]
+        assert sizes == [3 * len(BATCH), len(BATCH), 0]
+
+    serve(body)
+
+
+def test_a_fetch_may_begin_within_a_batch() -> None:
+    @filled(3)
+    async def body(server: Serving, client: Client) -> None:
+        found = await fetch(client, 3)
+        assert len(found.records) == 2 * len(BATCH)
+        assert found.records[:8] == (2).to_bytes(8, "big")
+
+    serve(body)
+
+
+def test_records_that_came_by_grpc_are_there_too() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        # Enough of them that they are converted in the worker.
+        server.fake.append(*[b"x" * 100] * 2000)
+        server.fake.append(b"y")
+        found = await fetch(client)
+        assert found.records[23:27] == (1999).to_bytes(4, "big")
+        assert (await fetch(client, 2000)).records.endswith(b"y\0")
+
+    serve(body)
+
+
+def test_while_clients_leave_much_unread_answers_are_small() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        for _ in range(3):
+            await client.produce("default", kafka_batch([b"x" * 50_000]))
+        assert len((await fetch(client)).records) > 150_000
+        server.listener.unread_size = server.listener.limits.unread_size_max
+        assert len((await fetch(client)).records) < 60_000
+        server.listener.unread_size = 0
+
+    serve(body)
+
+
+# --- How long ---
+
+
+def test_a_fetch_at_the_end_waits_for_more() -> None:
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        client.send(apis.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
+        await server.fake.until(lambda: len(server.fake.waiting) == 1)
+        other = await server.connect()
+        await other.produce("default", BATCH)
+        answer = await client.receive(apis.FETCH, 12)
+        assert len(answer.responses[0].partitions[0].records) == len(BATCH)
+
+    serve(body)
+
+
+def test_a_fetch_waits_for_as_many_bytes_as_it_wants_and_reads_each_once() -> None:
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        values = fetch_values({"default": {0: 0}}, max_wait_s=20, min_bytes=3 * len(BATCH))
+        client.send(apis.FETCH, 12, values)
+        other = await server.connect()
+        for count in range(1, 3):
+            await until(lambda: server.fake.asked["wait_for_any"] == count)  # noqa: B023
+            assert server.fake.asked["read"] == count
+            await other.produce("default", BATCH)
+        answer = await client.receive(apis.FETCH, 12)
+        assert len(answer.responses[0].partitions[0].records) == 3 * len(BATCH)
+
+    serve(body)
+
+
+def test_a_fetch_that_waits_in_vain_is_answered_with_what_there_is() -> None:
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        found = await fetch(client, 0, max_wait_s=0.01, min_bytes=1 << 20)
+        assert len(found.records) == len(BATCH)
+        found = await fetch(client, 2, max_wait_s=0.01)
+        assert (found.error_code, found.records, found.high_watermark) == (Code.NONE, b"", 2)
+
+    serve(body)
+
+
+def test_what_does_not_fit_is_no_reason_to_wait() -> None:
+    @filled(5)
+    async def body(server: Serving, client: Client) -> None:
+        size = 3 * len(BATCH) - 1
+        found = await fetch(client, max_wait_s=20, min_bytes=size, partition_max_bytes=size)
+        assert len(found.records) == 2 * len(BATCH)
+        assert server.fake.asked["wait_for_any"] == 0
+
+    serve(body)
+
+
+def test_a_fetch_waits_for_any_of_its_partitions() -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.add_partitions("default", 50)
+        client = await server.connect()
+        values = fetch_values({"default": dict.fromkeys(range(50), 0)}, max_wait_s=20)
+        client.send(apis.FETCH, 12, values)
+        await server.fake.until(lambda: len(server.fake.waiting) == 1)
+        server.fake.append(b"x", topic="default:49")
+        answer = await client.receive(apis.FETCH, 12)
+        found = [each.partition_index for each in answer.responses[0].partitions if each.records]
+        assert found == [49]
+
+    serve(body)
+
+
+# --- Offsets that are not there ---
+
+
+def test_out_of_range_is_said_only_after_it_was_confirmed() -> None:
+    @filled(2)
+    async def body(server: Serving, client: Client) -> None:
+        server.fake.topics["default"].start_offset = 2
+        for offset in (1, 5, 99, -1):
+            server.fake.asked.clear()
+            found = await fetch(client, offset, max_wait_s=20)
+            assert found.error_code == Code.OFFSET_OUT_OF_RANGE
+            assert server.fake.asked["confirmed_refusal"] == 1
+        # A leader that was cut off sends the client to its successor, and does not make it jump.
+        server.fake.successor = NotLeader(leader_id="n2", leader_address="h:1")
+        assert (await fetch(client, 99)).error_code == Code.NOT_LEADER_OR_FOLLOWER
+
+    serve(body)
+
+
+def test_a_follower_sends_consumers_to_the_leader_also_those_that_wait() -> None:
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        client.send(apis.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
+        await server.fake.until(lambda: len(server.fake.waiting) == 1)
+        server.fake.change_role(is_leader=False, has_leader=True)
+        answer = await client.receive(apis.FETCH, 12)
+        codes = [answer.responses[0].partitions[0].error_code]
+        # It lags: the client is ahead of what it has.
+        codes += [(await fetch(client, offset)).error_code for offset in (0, 2, 99)]
+        assert codes == [Code.NOT_LEADER_OR_FOLLOWER] * 4
+
+    serve(body)
+
+
+@pytest.mark.parametrize("turn_count", range(5))
+def test_the_role_may_change_while_a_fetch_wakes_up(turn_count: int) -> None:
+    """A deposed leader learns the new term first, and its successor a moment later.  An exception here stops the node."""
+
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        client.send(apis.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
+        await server.fake.until(lambda: len(server.fake.waiting) == 1)
+        server.fake.change_role(is_leader=False, has_leader=False)
+        for _ in range(turn_count):
+            await asyncio.sleep(0)
+        server.fake.change_role(is_leader=False, has_leader=True)
+        (found,) = (await client.receive(apis.FETCH, 12)).responses[0].partitions
+        assert found.error_code == Code.NOT_LEADER_OR_FOLLOWER
+
+    serve(body)
+
+
+def test_a_node_that_stops_to_lead_sends_no_records_with_the_error() -> None:
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        values = fetch_values({"default": {0: 0}}, max_wait_s=20, min_bytes=1 << 20)
+        client.send(apis.FETCH, 12, values)
+        await server.fake.until(lambda: len(server.fake.waiting) == 1)
+        server.fake.change_role(is_leader=False, has_leader=True)
+        (found,) = (await client.receive(apis.FETCH, 12)).responses[0].partitions
+        assert (found.error_code, found.records) == (Code.NOT_LEADER_OR_FOLLOWER, b"")
+
+    serve(body)
+
+
+def test_a_topic_that_is_deleted_while_a_fetch_waits_is_missing() -> None:
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        await server.fake.create_topic_by_leader("orders")
+        client.send(apis.FETCH, 12, fetch_values({"orders": {0: 0}}, max_wait_s=20))
+        await server.fake.until(lambda: len(server.fake.waiting) == 1)
+        topic = server.fake.topics.pop("orders")
+        for future in list(server.fake.waiting):
+            future.set_result(None)
+        answer = await client.receive(apis.FETCH, 12)
+        code = answer.responses[0].partitions[0].error_code
+        assert (topic.name, code) == ("orders", Code.UNKNOWN_TOPIC_OR_PARTITION)
+
+    serve(body)
+
+
+# --- Sessions ---
+
+
+def test_there_are_no_sessions_so_clients_send_everything_each_time() -> None:
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        answer = await client.call(
+            apis.FETCH, 12, fetch_values({"default": {0: 0}}, session_id=0, session_epoch=0)
+        )
+        assert (answer.error_code, answer.session_id) == (Code.NONE, 0)
+        values = fetch_values({}, session_id=5, session_epoch=1)
+        answer = await client.call(apis.FETCH, 12, values)
+        assert answer.error_code == Code.FETCH_SESSION_ID_NOT_FOUND
+
+    serve(body)
+
+
+def test_many_partitions_let_others_take_their_turn() -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.add_partitions("default", 3000)
+        client = await server.connect()
+        turns = 0
+
+        async def count_turns() -> None:
+            nonlocal turns
+            while True:
+                turns += 1
+                await asyncio.sleep(0)
+
+        counting = asyncio.create_task(count_turns())
+        client.send(apis.FETCH, 12, fetch_values({"default": dict.fromkeys(range(3000), 0)}))
+        answer = await client.receive(apis.FETCH, 12)
+        counting.cancel()
+        assert len(answer.responses[0].partitions) == 3000
+        assert turns > 30
+
+    serve(body)

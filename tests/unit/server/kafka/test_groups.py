@@ -1,0 +1,487 @@
+"""Consumer groups by Kafka's protocol: every version of every request, and what clients are told when something is wrong."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from distlog.errors import InvalidRequest, NoLeader
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.state.groups.consumer_protocol import Partition, encode_assignment, encode_subscription
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_server import Client, Serving, serve, until
+from tests.unit.server.kafka.test_answers import versions_of
+
+SUBSCRIPTION = encode_subscription(["default"])
+ASSIGNMENT = encode_assignment([Partition("default", 0)])
+
+
+def joining(group: str = "workers", member_id: str = "", **values: Any) -> dict[str, Any]:
+    """Return the fields of a JoinGroup."""
+    return {
+        "group_id": group,
+        "session_timeout": timedelta(seconds=values.pop("session_s", 10)),
+        "rebalance_timeout": timedelta(seconds=60),
+        "member_id": member_id,
+        "group_instance_id": None,
+        "protocol_type": "consumer",
+        "protocols": [{"name": "range", "metadata": SUBSCRIPTION}],
+        "reason": None,
+        **values,
+    }
+
+
+def member(group: str, member_id: str, generation: int, **values: Any) -> dict[str, Any]:
+    """Return what a member says of itself in all other requests."""
+    return {
+        "group_id": group,
+        "generation_id": generation,
+        "generation_id_or_member_epoch": generation,
+        "member_id": member_id,
+        "group_instance_id": None,
+        "protocol_type": "consumer",
+        "protocol_name": "range",
+        "assignments": (),
+        **values,
+    }
+
+
+async def join(client: Client, group: str = "workers", version: int = 9, **values: Any) -> Any:
+    """Join as clients do: from version 4 on they are told their id first."""
+    answer = await client.call(apis.JOIN_GROUP, version, joining(group, **values))
+    if answer.error_code == Code.MEMBER_ID_REQUIRED:
+        values["member_id"] = answer.member_id
+        answer = await client.call(apis.JOIN_GROUP, version, joining(group, **values))
+    return answer
+
+
+async def join_alone(client: Client, group: str = "workers", **values: Any) -> Any:
+    """Join a group that nobody else is in, and assign everything."""
+    joined = await join(client, group, **values)
+    assert joined.error_code == Code.NONE
+    share = [{"member_id": joined.member_id, "assignment": ASSIGNMENT}]
+    values = member(group, joined.member_id, joined.generation_id, assignments=share)
+    synced = await client.call(apis.SYNC_GROUP, 5, values)
+    assert (synced.error_code, synced.assignment) == (Code.NONE, ASSIGNMENT)
+    return joined
+
+
+def committing(
+    topics: dict[str, dict[int, int]], who: dict[str, Any], metadata: str | None = "here"
+) -> dict[str, Any]:
+    """Return the fields of an OffsetCommit.  topics: offsets by topic and partition."""
+    found = [
+        {
+            "name": name,
+            "partitions": [
+                {
+                    "partition_index": index,
+                    "committed_offset": offset,
+                    "committed_leader_epoch": 3,
+                    "committed_metadata": metadata,
+                }
+                for index, offset in partitions.items()
+            ],
+        }
+        for name, partitions in topics.items()
+    ]
+    return {**who, "retention_time": timedelta(seconds=1), "topics": found}
+
+
+OUTSIDE = member("workers", "", -1)
+
+
+async def commit(client: Client, topics: dict[str, dict[int, int]], **values: Any) -> list[int]:
+    """Commit offsets, and return the code of each partition."""
+    who = values.pop("who", OUTSIDE)
+    answer = await client.call(apis.OFFSET_COMMIT, 9, committing(topics, who, **values))
+    return [each.error_code for topic in answer.topics for each in topic.partitions]
+
+
+async def committed(client: Client, group: str = "workers") -> tuple[int, dict[Any, int]]:
+    """Return the error of a group, and all that it has committed."""
+    wanted = {"group_id": group, "member_id": None, "member_epoch": -1, "topics": None}
+    answer = await client.call(apis.OFFSET_FETCH, 9, {"groups": [wanted], "require_stable": False})
+    (found,) = answer.groups
+    offsets = {
+        (topic.name, each.partition_index): each.committed_offset
+        for topic in found.topics
+        for each in topic.partitions
+    }
+    return found.error_code, offsets
+
+
+# --- Every version ---
+
+
+@versions_of(apis.FIND_COORDINATOR)
+def test_the_leader_coordinates_every_group(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+
+        async def find(key_type: int) -> list[Any]:
+            values = {"key": "a", "key_type": key_type, "coordinator_keys": ("a", "b")}
+            answer = await client.call(apis.FIND_COORDINATOR, version, values)
+            return list(answer.coordinators) if version >= 4 else [answer]
+
+        for found in await find(0):
+            assert (found.error_code, found.node_id) == (Code.NONE, 1)
+            assert (found.host, found.port) == ("127.0.0.1", server.port)
+        if version >= 1:
+            (refused, *_) = await find(1)
+            assert refused.error_code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+            assert "transactional.id" in refused.error_message
+            assert (await find(2))[0].error_code == Code.INVALID_REQUEST
+        server.fake.leader_id = ""
+        assert (await find(0))[0].error_code == Code.COORDINATOR_NOT_AVAILABLE
+
+    serve(body)
+
+
+@versions_of(apis.JOIN_GROUP)
+def test_two_members_join_share_and_leave(version: int) -> None:
+    """The other requests have the versions of the same time."""
+
+    async def body(server: Serving) -> None:
+        clients = [await server.connect() for _ in range(2)]
+        joined = await asyncio.gather(*(join(client, version=version) for client in clients))
+        assert [each.error_code for each in joined] == [Code.NONE] * 2
+        assert {each.generation_id for each in joined} == {1}
+        assert {each.protocol_name for each in joined} == {"range"}
+        if version >= 7:
+            assert {each.protocol_type for each in joined} == {"consumer"}
+        ids = [each.member_id for each in joined]
+        (leader,) = {each.leader for each in joined}
+        known = joined[ids.index(leader)].members
+        assert {each.member_id: each.metadata for each in known} == dict.fromkeys(ids, SUBSCRIPTION)
+        assert not joined[1 - ids.index(leader)].members
+        at = {key: min(version, apis.APIS[key].last) for key in (12, 13, 14)}
+        shares = [{"member_id": each, "assignment": each.encode()} for each in ids]
+        synced = await asyncio.gather(
+            *(
+                client.call(
+                    apis.SYNC_GROUP,
+                    at[apis.SYNC_GROUP],
+                    member("workers", each, 1, assignments=shares if each == leader else ()),
+                )
+                for client, each in zip(clients, ids, strict=True)
+            )
+        )
+        assert [each.assignment for each in synced] == [each.encode() for each in ids]
+
+        async def beat(place: int) -> int:
+            values = member("workers", ids[place], 1)
+            beaten = await clients[place].call(apis.HEARTBEAT, at[apis.HEARTBEAT], values)
+            return int(beaten.error_code)
+
+        assert [await beat(0), await beat(1)] == [Code.NONE] * 2
+        who = {"member_id": ids[0], "group_instance_id": None, "reason": None}
+        values = {"group_id": "workers", "members": [who], "member_id": ids[0]}
+        left = await clients[0].call(apis.LEAVE_GROUP, at[apis.LEAVE_GROUP], values)
+        assert left.error_code == Code.NONE
+        if at[apis.LEAVE_GROUP] >= 3:
+            assert [each.error_code for each in left.members] == [Code.NONE]
+        assert [await beat(0), await beat(1)] == [
+            Code.UNKNOWN_MEMBER_ID,
+            Code.REBALANCE_IN_PROGRESS,
+        ]
+
+    serve(body)
+
+
+@versions_of(apis.OFFSET_COMMIT)
+def test_offsets_are_committed(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await client.produce("default", kafka_batch([b"a", b"b"]))
+        topics = {"default": {0: 1, 7: 0}, "missing": {0: 0}}
+        answer = await client.call(apis.OFFSET_COMMIT, version, committing(topics, OUTSIDE))
+        codes = {
+            (topic.name, each.partition_index): each.error_code
+            for topic in answer.topics
+            for each in topic.partitions
+        }
+        assert codes == {
+            ("default", 0): Code.NONE,
+            ("default", 7): Code.UNKNOWN_TOPIC_OR_PARTITION,
+            ("missing", 0): Code.UNKNOWN_TOPIC_OR_PARTITION,
+        }
+        assert await committed(client) == (Code.NONE, {("default", 0): 1})
+
+    serve(body)
+
+
+@versions_of(apis.OFFSET_FETCH)
+def test_committed_offsets_are_told(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await client.produce("default", kafka_batch([b"a", b"b"]))
+        assert await commit(client, {"default": {0: 2}}) == [Code.NONE]
+
+        async def fetch(group: str, topics: Any) -> Any:
+            wanted = {"group_id": group, "topics": topics, "member_id": None, "member_epoch": -1}
+            values = {
+                **wanted,
+                "groups": [{**wanted, "group_id": "others"}, wanted],
+                "require_stable": False,
+            }
+            answer = await client.call(apis.OFFSET_FETCH, version, values)
+            return answer.groups[1] if version >= 8 else answer
+
+        named = [{"name": "default", "partition_indexes": (0, 1)}]
+        found = await fetch("workers", named)
+        first, other = found.topics[0].partitions
+        assert (first.committed_offset, first.metadata, first.error_code) == (2, "here", 0)
+        if version >= 5:
+            assert (first.committed_leader_epoch, other.committed_leader_epoch) == (3, -1)
+        assert (other.committed_offset, other.metadata, other.error_code) == (-1, "", 0)
+        assert (await fetch("nobody", named)).topics[0].partitions[0].committed_offset == -1
+        if version >= 2:
+            everything = await fetch("workers", None)
+            assert [each.partition_index for each in everything.topics[0].partitions] == [0]
+        # A client that sees no error here would begin at the start or the end.
+        server.fake.is_leader = False
+        moved = await fetch("workers", named)
+        assert {each.error_code for each in moved.topics[0].partitions} == {Code.NOT_COORDINATOR}
+        assert version < 2 or moved.error_code == Code.NOT_COORDINATOR
+
+    serve(body)
+
+
+def test_offsets_are_deleted_unless_members_read_the_topic() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await server.fake.create_topic_by_leader("other")
+        assert await commit(client, {"default": {0: 0}, "other": {0: 0}}) == [Code.NONE] * 2
+        await join_alone(client)
+
+        async def delete(group: str) -> Any:
+            topics = [
+                {"name": name, "partitions": [{"partition_index": 0}]}
+                for name in ("default", "other", "missing")
+            ]
+            return await client.call(apis.OFFSET_DELETE, 0, {"group_id": group, "topics": topics})
+
+        answer = await delete("workers")
+        assert [topic.partitions[0].error_code for topic in answer.topics] == [
+            Code.GROUP_SUBSCRIBED_TO_TOPIC,
+            Code.NONE,
+            Code.UNKNOWN_TOPIC_OR_PARTITION,
+        ]
+        assert await committed(client) == (Code.NONE, {("default", 0): 0})
+        assert (await delete("nobody")).error_code == Code.GROUP_ID_NOT_FOUND
+
+    serve(body)
+
+
+def test_offsets_of_partitions_that_do_not_exist_are_not_deleted() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        assert await commit(client, {"default": {0: 0}}) == [Code.NONE]
+        topics = [{"name": "default", "partitions": [{"partition_index": n} for n in (-1, 1)]}]
+        answer = await client.call(apis.OFFSET_DELETE, 0, {"group_id": "workers", "topics": topics})
+        codes = [each.error_code for each in answer.topics[0].partitions]
+        assert codes == [Code.UNKNOWN_TOPIC_OR_PARTITION] * 2
+        assert await committed(client) == (Code.NONE, {("default", 0): 0})
+
+    serve(body)
+
+
+@versions_of(apis.LIST_GROUPS)
+def test_groups_are_listed(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await join_alone(client)
+        await commit(client, {"default": {0: 0}}, who=member("readers", "", -1))
+
+        async def names(states: Any = (), types: Any = ()) -> list[str]:
+            values = {"states_filter": states, "types_filter": types}
+            answer = await client.call(apis.LIST_GROUPS, version, values)
+            assert answer.error_code == Code.NONE
+            return [each.group_id for each in answer.groups]
+
+        assert await names() == ["readers", "workers"]
+        if version >= 4:
+            assert await names(["stable"]) == ["workers"]
+            assert await names(["Empty"]) == ["readers"]
+        if version >= 5:
+            assert await names(types=["Classic"]) == ["readers", "workers"]
+            assert await names(types=["share"]) == []
+        # Tools ask every node, and add up what they hear.
+        server.fake.is_leader, server.fake.leader_id = False, "n2"
+        assert await names() == []
+
+    serve(body)
+
+
+@versions_of(apis.DESCRIBE_GROUPS)
+def test_groups_are_described(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        joined = await join_alone(client, group_instance_id="one")
+        values = {"groups": ["workers", "nobody"], "include_authorized_operations": True}
+        answer = await client.call(apis.DESCRIBE_GROUPS, version, values)
+        found, missing = answer.groups
+        assert (found.error_code, found.group_state) == (Code.NONE, "Stable")
+        assert (found.protocol_type, found.protocol_data) == ("consumer", "range")
+        (one,) = found.members
+        assert (one.member_id, one.client_id) == (joined.member_id, "test")
+        assert one.client_host == "/127.0.0.1"
+        assert (one.member_metadata, one.member_assignment) == (SUBSCRIPTION, ASSIGNMENT)
+        assert version < 4 or one.group_instance_id == "one"
+        assert (missing.error_code, missing.group_state, missing.members) == (0, "Dead", ())
+
+    serve(body)
+
+
+@versions_of(apis.DELETE_GROUPS)
+def test_groups_are_deleted(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await join_alone(client)
+        await commit(client, {"default": {0: 0}}, who=member("readers", "", -1))
+        names = ("workers", "readers", "nobody")
+        answer = await client.call(apis.DELETE_GROUPS, version, {"groups_names": names})
+        assert {each.group_id: each.error_code for each in answer.results} == {
+            "workers": Code.NON_EMPTY_GROUP,
+            "readers": Code.NONE,
+            "nobody": Code.GROUP_ID_NOT_FOUND,
+        }
+
+    serve(body)
+
+
+# --- What is wrong, and what clients are told of it ---
+
+
+@pytest.mark.parametrize(
+    ("values", "code"),
+    [
+        ({"group": ""}, Code.INVALID_GROUP_ID),
+        ({"group": "x" * 256}, Code.INVALID_GROUP_ID),
+        ({"group": "a\nb"}, Code.INVALID_GROUP_ID),
+        ({"session_s": 0.5}, Code.INVALID_SESSION_TIMEOUT),
+        ({"session_s": -1}, Code.INVALID_SESSION_TIMEOUT),
+        ({"session_s": 1801}, Code.INVALID_SESSION_TIMEOUT),
+        ({"protocols": ()}, Code.INCONSISTENT_GROUP_PROTOCOL),
+        ({"protocol_type": ""}, Code.INCONSISTENT_GROUP_PROTOCOL),
+        ({"group_instance_id": "x" * 256}, Code.INCONSISTENT_GROUP_PROTOCOL),
+        ({"member_id": "stranger"}, Code.UNKNOWN_MEMBER_ID),
+    ],
+    ids=str,
+)
+def test_who_cannot_join_is_told_why(values: dict[str, Any], code: Code) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        assert (await join(client, **values)).error_code == code
+        assert server.fake.groups.list() == []
+
+    serve(body)
+
+
+def test_strange_names_are_names() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        names = ["a b", "*", "group:x", "../../etc", "'; --", "ὦ", "x" * 255]
+        for name in names:
+            assert await commit(client, {"default": {0: 0}}, who=member(name, "", -1)) == [0]
+            assert await committed(client, name) == (0, {("default", 0): 0})
+        assert [each.name for each in server.fake.groups.list()] == sorted(names)
+
+    serve(body)
+
+
+def test_members_without_a_protocol_in_common_are_not_in_one_group() -> None:
+    async def body(server: Serving) -> None:
+        first, other = await server.connect(), await server.connect()
+        await join_alone(first)
+        for values in (
+            {"protocols": [{"name": "sticky", "metadata": b""}]},
+            {"protocol_type": "connect"},
+        ):
+            joined = await join(other, **values)
+            assert joined.error_code == Code.INCONSISTENT_GROUP_PROTOCOL
+
+    serve(body)
+
+
+def test_commits_that_make_no_sense_are_refused_one_by_one() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        assert await commit(client, {"default": {0: 1}}) == [Code.OFFSET_OUT_OF_RANGE]
+        assert await commit(client, {"default": {0: -1}}) == [Code.OFFSET_OUT_OF_RANGE]
+        assert await commit(client, {"default": {-1: 0}}) == [Code.UNKNOWN_TOPIC_OR_PARTITION]
+        assert await commit(client, {"default:0": {0: 0}}) == [Code.UNKNOWN_TOPIC_OR_PARTITION]
+        long = "x" * 4097
+        assert await commit(client, {"default": {0: 0}}, metadata=long) == [
+            Code.OFFSET_METADATA_TOO_LARGE
+        ]
+        assert await committed(client) == (Code.NONE, {})
+
+    serve(body)
+
+
+def test_only_members_of_the_generation_commit() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        joined = await join_alone(client)
+        at = {"default": {0: 0}}
+        now = member("workers", joined.member_id, 1)
+        assert await commit(client, at, who=now) == [Code.NONE]
+        assert await commit(client, at, who={**now, "generation_id_or_member_epoch": 0}) == [
+            Code.ILLEGAL_GENERATION
+        ]
+        assert await commit(client, at, who=member("workers", "x", 1)) == [Code.UNKNOWN_MEMBER_ID]
+        assert await commit(client, at, who=OUTSIDE) == [Code.UNKNOWN_MEMBER_ID]
+        # This node was cut off, and the members have joined elsewhere: they must not join anew.
+        server.fake.successor = NoLeader(problem="cut off", retry_delay_s=1)
+        assert await commit(client, at, who=member("workers", "x", 1)) == [Code.NOT_COORDINATOR]
+        beaten = await client.call(apis.HEARTBEAT, 4, member("workers", "x", 1))
+        assert beaten.error_code == Code.NOT_COORDINATOR
+
+    serve(body)
+
+
+def test_a_cluster_that_cannot_store_a_commit_says_so() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.stored_groups.refusing = InvalidRequest("group", "too many")
+        assert await commit(client, {"default": {0: 0}}) == [Code.INVALID_GROUP_ID]
+
+    serve(body)
+
+
+def test_a_member_that_waits_holds_up_nobody_and_ends_with_its_connection() -> None:
+    async def body(server: Serving) -> None:
+        first, other = await server.connect(), await server.connect()
+        await join_alone(first)
+        told = await other.call(apis.JOIN_GROUP, 9, joining())
+        # The first member does not join again, so this waits.
+        other.send(apis.JOIN_GROUP, 9, joining(member_id=told.member_id, session_s=1))
+        (group,) = (running.group for running in server.fake.groups._running.values())
+        await until(lambda: len(group.members) == 2)
+        assert (await committed(first))[0] == Code.NONE
+        other.writer.close()
+        # Its session is over soon, and the group goes on without it.
+        await until(lambda: len(group.members) == 1)
+
+    serve(body)
+
+
+def test_a_node_that_stops_keeps_nobody_waiting() -> None:
+    async def body(server: Serving) -> None:
+        first, other = await server.connect(), await server.connect()
+        await join_alone(first)
+        told = await other.call(apis.JOIN_GROUP, 9, joining())
+        other.send(apis.JOIN_GROUP, 9, joining(member_id=told.member_id))
+        (group,) = (running.group for running in server.fake.groups._running.values())
+        await until(lambda: len(group.members) == 2)
+        stopping = asyncio.ensure_future(server.listener.stop())
+        assert (await other.receive(apis.JOIN_GROUP, 9)).error_code == Code.NOT_COORDINATOR
+        await stopping
+
+    serve(body)

@@ -1,0 +1,143 @@
+"""The port as a whole: the address that clients are told, a port that is taken, and what is counted."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from typing import Any
+
+import pytest
+
+from distlog.base.runtime import Network, TcpNetwork
+from distlog.base.tracing.spans import NO_TRACER
+from distlog.errors import AddressUnavailable
+from distlog.node.config import Address, ServeConfig, load
+from distlog.node.kafka_port import KafkaPort, advertised, kafka_limits
+from distlog.node.monitoring.collector import MetricSamples, _kafka
+from distlog.node.monitoring.metrics import METRICS
+from distlog.security.authorizer import Authorizer
+from distlog.server.common.gate import Gate, NoAudit
+from distlog.server.common.limits import ServerLimits
+from distlog.server.common.write_budget import WriteRoom
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_server import INCIDENT_BYTES, Serving, serve
+
+MIB = 1 << 20
+
+
+# --- Which address ---
+
+
+@pytest.mark.parametrize(
+    ("flags", "address"),
+    [
+        ({}, "127.0.0.1:9092"),
+        # The name is for other machines, and those do not reach this port.
+        ({"listen": "0.0.0.0:8400", "advertise": "n1.example:8400"}, "127.0.0.1:9092"),
+        (
+            {"kafka_listen": "0.0.0.0:9093", "advertise": "n1.example:8400"},
+            "n1.example:9093",
+        ),
+        ({"kafka_listen": "10.0.0.1:9092"}, "10.0.0.1:9092"),
+        ({"kafka_listen": "[::1]:9092"}, "[::1]:9092"),
+        ({"kafka_listen": "0.0.0.0:1", "kafka_advertise": "k.example:19092"}, "k.example:19092"),
+    ],
+)
+def test_clients_are_told_an_address_that_they_can_use(flags: dict[str, str], address: str) -> None:
+    config = load({"insecure": "true", **flags}, {})
+    assert config.kafka_listen is not None
+    assert str(advertised(config, config.kafka_listen, config.kafka_listen.port)) == address
+
+
+def test_the_largest_record_of_grpc_is_one_of_kafka_s_too() -> None:
+    assert kafka_limits(ServerLimits()).batch_size_max > 1_048_588
+    large = kafka_limits(ServerLimits(record_size_max=32 * MIB))
+    assert large.batch_size_max > 32 * MIB
+    assert large.request_size_max > large.batch_size_max
+
+
+# --- A port that is taken ---
+
+
+class Taken:
+    """A network on which every port is in use."""
+
+    async def listen(self, protocol_factory: Any, host: str, port: int) -> Any:
+        raise OSError(98, "Address already in use")
+
+
+def start(config: ServeConfig, network: Network) -> str:
+    async def run() -> str:
+        gate = Gate(Authorizer.open_to_all(), NoAudit(), lambda size: INCIDENT_BYTES[:size])
+        port = KafkaPort(
+            config,
+            FakeReplicatedLog(),
+            gate,
+            ServerLimits(),
+            WriteRoom(1, 1),
+            lambda size: INCIDENT_BYTES[:size],
+            lambda: 0,
+            NO_TRACER,
+        )
+        try:
+            return await port.start(network)
+        finally:
+            await port.stop(0)
+
+    return asyncio.run(run())
+
+
+def test_without_the_flag_a_node_runs_although_the_port_is_taken(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    assert start(load({}, {}), Taken()) == ""  # type: ignore[arg-type]
+    (line,) = [each.getMessage() for each in caplog.records]
+    assert "serves no Kafka clients" in line
+    assert "--kafka-listen" in line
+    assert "address=127.0.0.1:9092 problem=Address already in use" in line
+
+
+def test_an_address_that_somebody_has_asked_for_must_be_had() -> None:
+    with pytest.raises(AddressUnavailable, match="--kafka-listen"):
+        start(load({"kafka_listen": "127.0.0.1:9092"}, {}), Taken())  # type: ignore[arg-type]
+
+
+def test_a_node_may_have_no_such_port() -> None:
+    config = load({"kafka_listen": "none"}, {})
+    assert start(config, Taken()) == ""  # type: ignore[arg-type]
+
+
+def test_port_0_is_the_one_that_the_system_chooses() -> None:
+    config = dataclasses.replace(ServeConfig(), kafka_listen=Address("localhost", 0))
+    host, _, port = start(config, TcpNetwork()).partition(":")
+    assert host == "localhost"
+    assert int(port) > 0
+
+
+# --- Metrics ---
+
+
+def test_all_metrics_of_the_port_have_values() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await client.produce("default", kafka_batch([b"x"]))
+        await client.produce("missing", kafka_batch([b"x"]))
+        client.writer.write(b"\0\0\0\0")
+        assert await client.is_closed()
+        samples = MetricSamples()
+        _kafka(samples, server.listener)
+        values = samples.values
+        of_port = {name for name in METRICS if name.startswith("distlog_kafka_")}
+        # These are state of the cluster.
+        of_port -= {"distlog_kafka_producer_windows", "distlog_kafka_producer_windows_max"}
+        assert set(values) == of_port
+        assert values["distlog_kafka_requests_total"] == [
+            (("Produce", "NONE"), 1),
+            (("Produce", "UNKNOWN_TOPIC_OR_PARTITION"), 1),
+        ]
+        assert values["distlog_kafka_disconnections_total"] == [(("malformed",), 1)]
+        received, sent = values["distlog_kafka_bytes_total"]
+        assert received[1] > sent[1] > 50
+
+    serve(body)

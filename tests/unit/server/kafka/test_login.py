@@ -1,0 +1,350 @@
+"""Logins of Kafka clients: each mechanism by each client, over TLS and without, and everything that is no login."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiokafka import AIOKafkaProducer
+from aiokafka.errors import KafkaConnectionError
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import AdminClient
+from kafka import KafkaConsumer
+
+from distlog.base.runtime import SystemClock, TcpNetwork, ThreadWorker
+from distlog.errors import NoLeader
+from distlog.security.authorizer import Authorizer
+from distlog.security.certificates import TlsPaths
+from distlog.security.files import DiskFileReader
+from distlog.security.logins import ACCEPTED, REFUSED, UNANSWERED, Logins
+from distlog.security.network import KAFKA, TlsNetwork
+from distlog.security.policy import Permission, Policy
+from distlog.security.tls import Credentials
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.limits import KafkaLimits
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.kafka_server import INCIDENT_BYTES, TIMEOUT_S, Client, Serving, serving, until
+from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit
+from tests.unit.server.kafka.test_authorization import write
+
+MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
+PASSWORD = "a pässword, =3D"
+RULES = (Permission("admin", "*", "*"), Permission("alice", "orders", "consume"))
+
+
+@dataclass
+class Guarded:
+    server: Serving
+    audit: RecordedAudit
+    logins: Logins
+    ca: str
+
+    @property
+    def fake(self) -> FakeReplicatedLog:
+        return self.server.fake
+
+    @property
+    def address(self) -> str:
+        return self.server.address
+
+
+@asynccontextmanager
+async def guarded(
+    directory: Path | None,
+    *,
+    takes_open_passwords: bool = False,
+    limits: KafkaLimits | None = None,
+) -> AsyncIterator[Guarded]:
+    """Serve a log in which alice may read orders.  directory: for certificates; None: nothing is encrypted."""
+    fake, audit, worker = FakeReplicatedLog(), RecordedAudit(), ThreadWorker("passwords")
+    fake.users.add("alice", PASSWORD)
+    fake.policy.put(Policy(RULES))
+    await fake.create_topic_by_leader("orders")
+    await fake.create_topic_by_leader("bills")
+    authorizer = Authorizer()
+    await follow_policy(fake.policy, authorizer, is_strict=True)
+    logins = Logins(
+        fake.users,
+        worker,
+        lambda size: bytes(range(size)),
+        takes_open_passwords=takes_open_passwords,
+        refusal_delay_s=0.0,
+    )
+    gate = Gate(authorizer, audit, lambda size: INCIDENT_BYTES[:size], logins=logins)
+    network, ca = None, ""
+    if directory is not None:
+        paths = write(directory, "n1", AUTHORITY.node("n1", ["127.0.0.1"], NOW, END))
+        ca, _ = write(directory, "ca", AUTHORITY.issued)
+        credentials = Credentials(TlsPaths(*paths, ca), DiskFileReader(), SystemClock())
+        network = TlsNetwork(
+            TcpNetwork(),
+            lambda _: credentials.kafka_context(needs_certificates=False),
+            SystemClock(),
+            what=KAFKA,
+        )
+    async with serving(fake, limits, gate, network) as server:
+        yield Guarded(server, audit, logins, ca)
+    worker.close()
+
+
+def run(body: Callable[[Guarded], Awaitable[None]], *arguments: Any, **settings: Any) -> None:
+    async def main() -> None:
+        async with asyncio.timeout(60), guarded(*arguments, **settings) as server:
+            await body(server)
+
+    asyncio.run(main())
+
+
+def test_user_removed_while_the_node_lagged_changes_nothing() -> None:
+    async def body(server: Guarded) -> None:
+        fake = server.fake
+        fake.policy.put(Policy([Permission("alice", "*", "*")]))
+        client = await server.server.connect()
+        await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+        assert (await said(client, f"\0alice\0{PASSWORD}".encode())).error_code == Code.NONE
+        fake.policy.lacking.append(lambda: fake.users.add("alice", "another password"))
+        answer = await client.call(
+            apis.DELETE_TOPICS, 5, {"topic_names": ["orders"], "timeout": timedelta()}
+        )
+        assert answer.responses[0].error_code == Code.SASL_AUTHENTICATION_FAILED
+        assert "orders" in fake.topics
+
+    run(body, None, takes_open_passwords=True)
+
+
+# --- Clients that people use.  Each returns the topics that it sees ---
+
+
+def by_librdkafka(server: Guarded, mechanism: str, password: str) -> Sequence[str]:
+    admin = AdminClient(
+        {
+            "bootstrap.servers": server.address,
+            "security.protocol": "sasl_ssl",
+            "ssl.ca.location": server.ca,
+            "sasl.mechanism": mechanism,
+            "sasl.username": "alice",
+            "sasl.password": password,
+            "log_level": 0,
+        }
+    )
+    problems: list[str] = []
+    try:
+        return list(admin.list_topics(timeout=TIMEOUT_S if password == PASSWORD else 2).topics)
+    except KafkaException as error:
+        problems.append(str(error))
+    raise PermissionError(problems)
+
+
+def by_kafka_python(server: Guarded, mechanism: str, password: str) -> Sequence[str]:
+    consumer = KafkaConsumer(
+        bootstrap_servers=server.address,
+        security_protocol="SASL_SSL",
+        ssl_cafile=server.ca,
+        sasl_mechanism=mechanism,
+        sasl_plain_username="alice",
+        sasl_plain_password=password,
+    )
+    found = list(consumer.topics())
+    consumer.close()
+    return found
+
+
+def by_aiokafka(server: Guarded, mechanism: str, password: str) -> Sequence[str]:
+    async def topics() -> Sequence[str]:
+        from aiokafka.helpers import create_ssl_context
+
+        producer = AIOKafkaProducer(
+            bootstrap_servers=server.address,
+            security_protocol="SASL_SSL",
+            ssl_context=create_ssl_context(cafile=server.ca),
+            sasl_mechanism=mechanism,
+            sasl_plain_username="alice",
+            sasl_plain_password=password,
+        )
+        try:
+            await producer.start()
+            return list((await producer.client.fetch_all_metadata()).topics())
+        except KafkaConnectionError as error:
+            raise PermissionError(error) from None
+        finally:
+            await producer.stop()
+
+    return asyncio.run(asyncio.wait_for(topics(), TIMEOUT_S))
+
+
+CLIENTS = (by_librdkafka, by_kafka_python, by_aiokafka)
+
+
+def test_each_client_logs_in_with_each_mechanism(tmp_path: Path) -> None:
+    async def body(server: Guarded) -> None:
+        for client in CLIENTS:
+            for mechanism in MECHANISMS:
+                found = await asyncio.to_thread(client, server, mechanism, PASSWORD)
+                assert found == ["orders"], (client, mechanism)
+        assert server.logins.counts[REFUSED] == 0
+        # kafka-python goes on trying.
+        for client in (by_librdkafka, by_aiokafka):
+            for mechanism in MECHANISMS[:2]:
+                with pytest.raises(PermissionError):
+                    await asyncio.to_thread(client, server, mechanism, "another")
+        assert {note["subject"] for note in server.audit.notes} == {"alice"}
+
+    run(body, tmp_path)
+
+
+# --- Byte by byte ---
+
+
+async def shaken(server: Guarded, mechanism: str) -> tuple[Client, Any]:
+    client = await server.server.connect()
+    return client, await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": mechanism})
+
+
+async def said(client: Client, message: bytes, version: int = 2) -> Any:
+    return await client.call(apis.SASL_AUTHENTICATE, version, {"auth_bytes": message})
+
+
+ALL_TOPICS = {
+    "topics": None,
+    "allow_auto_topic_creation": False,
+    "include_cluster_authorized_operations": False,
+    "include_topic_authorized_operations": False,
+}
+GOOD = b"\0alice\0" + PASSWORD.encode()
+
+
+def test_plain_without_tls_needs_a_flag() -> None:
+    async def refused(server: Guarded) -> None:
+        client, answer = await shaken(server, "PLAIN")
+        assert answer.error_code == Code.UNSUPPORTED_SASL_MECHANISM
+        assert answer.mechanisms == MECHANISMS[1:]
+        assert await client.is_closed()
+
+    async def accepted(server: Guarded) -> None:
+        for version in range(3):
+            client, answer = await shaken(server, "PLAIN")
+            assert (answer.error_code, answer.mechanisms) == (Code.NONE, MECHANISMS)
+            answer = await said(client, GOOD, version)
+            assert (answer.error_code, answer.auth_bytes) == (Code.NONE, b"")
+        # Who has logged in does so once.
+        again = await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+        assert again.error_code == Code.ILLEGAL_SASL_STATE
+
+    run(refused, None)
+    run(accepted, None, takes_open_passwords=True)
+
+
+NO_LOGINS = (
+    b"\0alice\0another",
+    b"\0bob\0" + PASSWORD.encode(),
+    b"bob" + GOOD,
+    b"alice",
+    b"\0\0\0\0",
+    b"\0alice\0" + b"x" * 100_000,
+    b"\xff\0\xff\0\xff",
+    b"",
+)
+
+
+def test_who_does_not_log_in_is_told_and_disconnected() -> None:
+    async def refuse(server: Guarded, message: bytes) -> None:
+        client, _ = await shaken(server, "PLAIN")
+        answer = await said(client, message)
+        assert answer.error_code == Code.SASL_AUTHENTICATION_FAILED, message
+        assert "in the audit log" in answer.error_message
+        assert await client.is_closed()
+
+    async def body(server: Guarded) -> None:
+        await asyncio.gather(*(refuse(server, message) for message in NO_LOGINS))
+        noted = {(note["method"], note["outcome"]) for note in server.audit.notes}
+        assert noted == {("kafka.SaslAuthenticate", "DENIED")}
+        assert len(server.audit.notes) == len(NO_LOGINS)
+
+    run(body, None, takes_open_passwords=True)
+
+
+def test_a_wrong_password_holds_up_nobody_else() -> None:
+    async def body(server: Guarded) -> None:
+        server.logins.refusal_delay_s = 3600.0
+        guessing, _ = await shaken(server, "PLAIN")
+        guessing.send(apis.SASL_AUTHENTICATE, 2, {"auth_bytes": b"\0alice\0another"})
+        await until(lambda: server.audit.notes)
+        client, _ = await shaken(server, "PLAIN")
+        assert (await said(client, GOOD)).error_code == Code.NONE
+        assert server.server.listener.connection_count == 2
+
+    run(body, None, takes_open_passwords=True)
+
+
+def test_a_node_that_cannot_check_hangs_up_so_that_the_client_goes_to_another() -> None:
+    async def body(server: Guarded) -> None:
+        server.fake.users.unknown = NoLeader("an election is under way", 0.2)
+        client, _ = await shaken(server, "PLAIN")
+        client.send(apis.SASL_AUTHENTICATE, 2, {"auth_bytes": b"\0bob\0password"})
+        assert await client.is_closed()
+        assert server.logins.counts[UNANSWERED] == 1
+
+    run(body, None, takes_open_passwords=True)
+
+
+def test_nothing_else_is_taken_before_the_login_has_ended() -> None:
+    async def body(server: Guarded) -> None:
+        client, _ = await shaken(server, "SCRAM-SHA-256")
+        client.send(apis.METADATA, 9, ALL_TOPICS)
+        assert await client.is_closed()
+        client = await server.server.connect()
+        answer = await said(client, GOOD)
+        assert answer.error_code == Code.ILLEGAL_SASL_STATE
+        assert await client.is_closed()
+        for version, mechanism in ((0, "SCRAM-SHA-256"), (1, "GSSAPI")):
+            client = await server.server.connect()
+            values = {"mechanism": mechanism}
+            answer = await client.call(apis.SASL_HANDSHAKE, version, values)
+            assert answer.error_code == Code.UNSUPPORTED_SASL_MECHANISM
+
+    run(body, None)
+
+
+def test_a_thousand_half_open_logins_end_by_themselves() -> None:
+    async def body(server: Guarded) -> None:
+        clients = [await server.server.connect() for _ in range(1000)]
+        for client in clients:
+            client.send(apis.SASL_HANDSHAKE, 1, {"mechanism": "SCRAM-SHA-512"})
+            client.send(apis.SASL_AUTHENTICATE, 2, {"auth_bytes": b"n,,n=alice,r=x"})
+        for client in clients:
+            await client.receive(apis.SASL_HANDSHAKE, 1)
+            assert (await client.receive(apis.SASL_AUTHENTICATE, 2)).error_code == Code.NONE
+        listener = server.server.listener
+        await until(lambda: not listener.connection_count)
+        assert listener.refusals == {"late": 1000}
+
+    run(body, None, limits=KafkaLimits(login_timeout_s=1.0))
+
+
+def test_a_user_who_is_removed_or_gets_another_password_is_disconnected() -> None:
+    async def body(server: Guarded) -> None:
+        server.fake.users.add("bob", PASSWORD)
+        clients = []
+        for name in (b"alice", b"bob", b"alice"):
+            client, _ = await shaken(server, "PLAIN")
+            message = b"\0" + name + b"\0" + PASSWORD.encode()
+            assert (await said(client, message)).error_code == Code.NONE
+            clients.append(client)
+        server.fake.users.add("alice", "another")
+        assert [await client.is_closed() for client in clients[::2]] == [True, True]
+        versions = {"client_software_name": "test", "client_software_version": "1"}
+        assert (await clients[1].call(apis.API_VERSIONS, 3, versions)).error_code == Code.NONE
+        await server.fake.users.remove("bob")
+        assert await clients[1].is_closed()
+        assert server.logins.counts[ACCEPTED] == 3
+
+    run(body, None, takes_open_passwords=True)

@@ -1,0 +1,123 @@
+"""Metadata: topics that are there, topics that are created when somebody asks for them, and a cluster without a leader."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from distlog.errors import InvalidRequest, NoLeader, OutcomeUnknown
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.metadata import CREATED_COUNT_MAX
+from tests.support.kafka_server import Client, Serving, serve
+
+
+async def metadata(client: Client, *names: str | None, creates: bool = True) -> dict[Any, Any]:
+    """Ask for topics; return what there is of each."""
+    values = {
+        "topics": [{"name": name, "topic_id": None} for name in names],
+        "allow_auto_topic_creation": creates,
+        "include_topic_authorized_operations": False,
+    }
+    answer = await client.call(apis.METADATA, 12, values)
+    return {topic.name: topic for topic in answer.topics}
+
+
+def test_a_topic_is_created_when_a_client_first_asks_for_it() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        for _ in range(2):
+            topic = (await metadata(client, "orders"))["orders"]
+            assert (topic.error_code, len(topic.partitions)) == (Code.NONE, 1)
+        assert server.fake.asked["create_topic"] == 1
+
+    serve(body)
+
+
+@pytest.mark.parametrize(("creates_topics", "client_wants"), [(False, True), (True, False)])
+def test_unless_the_operator_or_the_client_does_not_want_it(
+    creates_topics: bool, client_wants: bool
+) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        topic = (await metadata(client, "orders", creates=client_wants))["orders"]
+        assert topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+        # This node has asked the leader before it said so.
+        assert server.fake.asked["confirm"] == 1
+        assert "orders" not in server.fake.topics
+
+    serve(body, creates_topics=creates_topics)
+
+
+def test_a_name_that_no_topic_can_have_creates_nothing() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        found = await metadata(client, "a:1", "", "good", None)
+        codes = {name: topic.error_code for name, topic in found.items()}
+        assert codes == {
+            "a:1": Code.INVALID_TOPIC,
+            "": Code.INVALID_TOPIC,
+            "good": Code.NONE,
+            None: Code.UNKNOWN_TOPIC_ID,
+        }
+        assert sorted(server.fake.topics) == ["default", "good"]
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    ("failure", "code"),
+    [
+        (InvalidRequest("name", "there are 10000 topics"), Code.INVALID_REQUEST),
+        (OutcomeUnknown("the leader changed"), Code.REQUEST_TIMED_OUT),
+        (NoLeader("an election", 0.1), Code.LEADER_NOT_AVAILABLE),
+    ],
+)
+def test_a_topic_that_cannot_be_created_has_an_error(failure: Exception, code: Code) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.creation_failure = failure
+        found = await metadata(client, "orders", "default")
+        assert {name: each.error_code for name, each in found.items()} == {
+            "orders": code,
+            "default": Code.NONE,
+        }
+
+    serve(body)
+
+
+def test_only_so_many_topics_are_created_for_one_request() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        names = [f"t{number}" for number in range(CREATED_COUNT_MAX + 1)]
+        found = await metadata(client, *names)
+        codes = [found[name].error_code for name in names]
+        assert codes == [Code.NONE] * CREATED_COUNT_MAX + [Code.LEADER_NOT_AVAILABLE]
+        assert (await metadata(client, names[-1]))[names[-1]].error_code == Code.NONE
+
+    serve(body)
+
+
+def test_without_a_leader_partitions_have_none_and_clients_ask_again() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.change_role(is_leader=False, has_leader=False)
+        found = await metadata(client, "default", "missing")
+        (partition,) = found["default"].partitions
+        assert (partition.error_code, partition.leader_id) == (Code.LEADER_NOT_AVAILABLE, -1)
+        assert found["missing"].error_code == Code.LEADER_NOT_AVAILABLE
+
+    serve(body)
+
+
+def test_a_follower_names_the_leader() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.kafka_addresses["n2"] = "127.0.0.1:1"
+        server.fake.leader_id = "n2"
+        server.fake.change_role(is_leader=False, has_leader=True)
+        (partition,) = (await metadata(client, "default"))["default"].partitions
+        assert (partition.leader_id, partition.replica_nodes) == (2, (1, 2))
+
+    serve(body)

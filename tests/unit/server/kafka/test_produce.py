@@ -1,0 +1,281 @@
+"""Produce: which batches are taken, and what a producer is told of the others."""
+
+from __future__ import annotations
+
+import pytest
+
+from distlog.base.runtime import SystemClock
+from distlog.errors import (
+    DistlogError,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    OutOfSequence,
+    ProducerUnknown,
+)
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.limits import KafkaLimits
+from tests.support.kafka_batches import GZIP, kafka_batch
+from tests.support.kafka_protocol import CLIENT_ID, SIZE, produce_values, request
+from tests.support.kafka_server import Serving, serve, until
+
+BATCH = kafka_batch([b"a", b"b"])
+HOUR_MS = 3_600_000
+
+
+def changed(position: int, value: int) -> bytes:
+    batch = bytearray(BATCH)
+    batch[position] = value
+    return bytes(batch)
+
+
+@pytest.mark.parametrize(
+    ("batch", "code", "problem"),
+    [
+        (None, Code.INVALID_RECORD, "0 bytes"),
+        (BATCH[:40], Code.INVALID_RECORD, "40 bytes"),
+        (changed(16, 0), Code.UNSUPPORTED_FOR_MESSAGE_FORMAT, "format 0"),
+        (changed(16, 1), Code.UNSUPPORTED_FOR_MESSAGE_FORMAT, "format 1"),
+        (changed(-1, 7), Code.CORRUPT_MESSAGE, "checksum"),
+        (kafka_batch([b"x" * 5000]), Code.MESSAGE_TOO_LARGE, "limit is 2000"),
+        (kafka_batch([b"x" * 9000] * 9, codec=GZIP), Code.MESSAGE_TOO_LARGE, "unpacked"),
+        (
+            kafka_batch([b"x"], SystemClock().wall_ms() + 2 * HOUR_MS),
+            Code.INVALID_TIMESTAMP,
+            "set the clock",
+        ),
+    ],
+    ids=(
+        "nothing",
+        "cut off",
+        "format 0",
+        "format 1",
+        "checksum",
+        "too large",
+        "too large when unpacked",
+        "from the future",
+    ),
+)
+def test_a_bad_batch_fails_alone(batch: bytes | None, code: Code, problem: str) -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.add_partitions("default", 3)
+        client = await server.connect()
+        values = produce_values({"default": {0: BATCH, 1: batch, 2: BATCH}})
+        answer = await client.call(apis.PRODUCE, 9, values)
+        first, bad, last = answer.responses[0].partition_responses
+        assert (first.error_code, bad.error_code, last.error_code) == (0, code, 0)
+        assert problem in bad.error_message
+        assert bad.base_offset == -1
+        assert server.fake.topics["default:1"].batches == []
+        assert server.listener.answered_by_api["Produce"].errors == {code: 1}
+
+    serve(body, limits=KafkaLimits(batch_size_max=2000, batch_unpacked_size_max=50_000))
+
+
+def test_timestamps_are_checked_against_the_later_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body(server: Serving) -> None:
+        woken_ms = SystemClock().wall_ms() + 48 * HOUR_MS
+        monkeypatch.setattr(server.fake, "latest_ms", lambda: woken_ms)
+        client = await server.connect()
+        for ahead_ms, code in ((0, 0), (2 * HOUR_MS, Code.INVALID_TIMESTAMP)):
+            values = produce_values({"default": {0: kafka_batch([b"x"], woken_ms + ahead_ms)}})
+            answer = await client.call(apis.PRODUCE, 9, values)
+            assert answer.responses[0].partition_responses[0].error_code == code
+
+    serve(body)
+
+
+@pytest.mark.parametrize("version", [0, 1, 2])
+def test_the_formats_before_kafka_0_11_are_refused_in_words_of_their_time(version: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        # Version 3 with one field less; kio knows no older one.
+        values = produce_values({"default": {0: b"an old message"}})
+        frame = bytearray(request_of_version_3(values))
+        frame[6:8] = version.to_bytes(2, "big")
+        client.writer.write(bytes(frame))
+        size = int.from_bytes(await client.reader.readexactly(4), "big")
+        answer = await client.reader.readexactly(size)
+        code = int(Code.UNSUPPORTED_FOR_MESSAGE_FORMAT).to_bytes(2, "big")
+        assert b"\0\x07default\0\0\0\1\0\0\0\0" + code in answer
+        assert size == 4 + 4 + 9 + 4 + 14 + (8 if version == 2 else 0) + (4 if version else 0)
+
+    serve(body)
+
+
+def request_of_version_3(values: dict[str, object]) -> bytes:
+    """Return a Produce 3 without the transactional id that its predecessors do not have."""
+    whole = request(apis.PRODUCE, 3, values)
+    start = 4 + 10 + len(CLIENT_ID)
+    assert whole[start : start + 2] == b"\xff\xff"
+    rest = whole[4:start] + whole[start + 2 :]
+    return SIZE.pack(len(rest)) + rest
+
+
+@pytest.mark.parametrize(
+    ("values", "code"),
+    [
+        ({"acks": 2}, Code.INVALID_REQUIRED_ACKS),
+        ({"transactional_id": "t"}, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+    ],
+)
+def test_a_whole_request_can_be_refused(values: dict[str, object], code: Code) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        assert (await client.produce("default", BATCH, **values)).error_code == code
+        assert server.fake.proposed == []
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    ("topic", "partition", "code"),
+    [
+        ("missing", 0, Code.UNKNOWN_TOPIC_OR_PARTITION),
+        ("default", 5, Code.UNKNOWN_TOPIC_OR_PARTITION),
+        ("default", -1, Code.UNKNOWN_TOPIC_OR_PARTITION),
+        # The name of a partition's log is no way to it, and that of no topic none to the default one.
+        ("default:1", 0, Code.INVALID_TOPIC),
+        (":1", 0, Code.INVALID_TOPIC),
+        ("", 0, Code.INVALID_TOPIC),
+        ("..", 0, Code.INVALID_TOPIC),
+        ("x" * 250, 0, Code.INVALID_TOPIC),
+    ],
+)
+def test_there_must_be_such_a_partition(topic: str, partition: int, code: Code) -> None:
+    async def body(server: Serving) -> None:
+        await server.fake.add_partitions("default", 2)
+        client = await server.connect()
+        values = produce_values({topic: {partition: BATCH}})
+        answer = await client.call(apis.PRODUCE, 9, values)
+        assert answer.responses[0].partition_responses[0].error_code == code
+        assert not any(log.batches for log in server.fake.topics.values())
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    ("refusal", "code"),
+    [
+        (OutOfSequence(producer_id=1, expected=2, actual=3), Code.OUT_OF_ORDER_SEQUENCE_NUMBER),
+        (ProducerUnknown(producer_id=1), Code.UNKNOWN_PRODUCER_ID),
+    ],
+)
+def test_a_deposed_leader_says_nothing_that_its_successor_may_know_better(
+    refusal: DistlogError, code: Code
+) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+
+        async def refused() -> int:
+            return int((await client.produce("default", BATCH)).error_code)
+
+        server.fake.refusing = refusal
+        assert await refused() == code
+        assert server.fake.asked["confirmed_refusal"] == 1
+        server.fake.successor = NotLeader(leader_id="n2", leader_address="h:1")
+        assert await refused() == Code.NOT_LEADER_OR_FOLLOWER
+        server.fake.successor = NoLeader(problem="an election", retry_delay_s=1)
+        assert await refused() == Code.NOT_LEADER_OR_FOLLOWER
+
+    serve(body)
+
+
+def test_a_refusal_says_where_the_log_begins() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.topics["default"].start_offset = 7
+        server.fake.refusing = ProducerUnknown(producer_id=1)
+        client = await server.connect()
+        assert (await client.produce("default", BATCH)).log_start_offset == 7
+
+    serve(body)
+
+
+def test_a_write_whose_outcome_is_unknown_is_one_that_clients_repeat() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        client.send(apis.PRODUCE, 9, produce_values({"default": {0: BATCH}}))
+        await until(lambda: server.fake.held)
+        server.fake.held.pop().future.set_exception(OutcomeUnknown(cause="a new leader"))
+        answer = await client.receive(apis.PRODUCE, 9)
+        (refused,) = answer.responses[0].partition_responses
+        assert refused.error_code == Code.REQUEST_TIMED_OUT
+        assert "a new leader" in refused.error_message
+
+    serve(body)
+
+
+def test_a_write_without_a_majority_is_given_up_in_time() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        refused = await client.produce("default", BATCH)
+        assert refused.error_code == Code.REQUEST_TIMED_OUT
+        # What becomes of it afterwards disturbs nobody.
+        server.fake.release()
+        server.fake.holding = False
+        assert (await client.produce("default", BATCH)).base_offset == 2
+
+    serve(body, limits=KafkaLimits(write_timeout_s=0))
+
+
+def test_an_internal_error_is_logged_and_not_told(caplog: pytest.LogCaptureFixture) -> None:
+    async def body(server: Serving) -> None:
+        server.fake.holding = True
+        client = await server.connect()
+        client.send(apis.PRODUCE, 9, produce_values({"default": {0: BATCH}}))
+        await until(lambda: server.fake.held)
+        server.fake.held.pop().future.set_exception(ZeroDivisionError("a secret"))
+        answer = await client.receive(apis.PRODUCE, 9)
+        (refused,) = answer.responses[0].partition_responses
+        assert refused.error_code == Code.UNKNOWN_SERVER_ERROR
+        assert "secret" not in refused.error_message
+
+    serve(body)
+    assert "incident_id=001122334455" in caplog.text
+    assert "a secret" in caplog.text
+
+
+# --- Producers that want no answer ---
+
+
+def test_acks_0_gets_no_answer_and_what_it_sends_is_committed_all_the_same() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        for _ in range(3):
+            client.send(apis.PRODUCE, 9, produce_values({"default": {0: BATCH}}, acks=0))
+        assert (await client.produce("default", BATCH)).base_offset == 6
+
+    serve(body)
+
+
+def test_acks_0_learns_from_the_end_of_the_connection_that_something_is_wrong() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        client.send(apis.PRODUCE, 9, produce_values({"missing": {0: BATCH}}, acks=0))
+        assert await client.is_closed()
+
+    serve(body)
+
+
+# --- Idempotent producers ---
+
+
+def test_a_repeated_batch_gets_the_offset_of_the_first_time() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        batches = [kafka_batch([b"x", b"y"], producer=(7, 0, sequence)) for sequence in (0, 2)]
+        offsets = [
+            (await client.produce("default", batch)).base_offset for batch in (*batches, *batches)
+        ]
+        assert offsets == [0, 2, 0, 2]
+        stamps = [held.producer for held in server.fake.proposed]
+        assert [(each.producer_id, each.epoch, each.sequence) for each in stamps if each] == [
+            (7, 0, 0),
+            (7, 0, 2),
+        ] * 2
+        assert all(each.is_kafka for each in stamps if each)
+
+    serve(body)

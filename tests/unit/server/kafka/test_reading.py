@@ -1,0 +1,122 @@
+"""Requests are read as another implementation writes them, and nothing is believed of what they claim."""
+
+from __future__ import annotations
+
+import struct
+from datetime import timedelta
+from typing import Any, cast
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from distlog.server.kafka import apis
+from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.connection import Request
+from distlog.server.kafka.encoding import MalformedRequest
+from distlog.server.kafka.limits import KafkaLimits
+from distlog.server.kafka.produce import Produce
+from distlog.server.kafka.reading import FetchedPartition, FetchRequest, read_body
+from tests.support.bounded_memory import bounded_memory
+from tests.support.kafka_protocol import fetch_values, produce_values, request
+
+ELEMENT_COUNT_MAX = 50
+PRODUCED = st.dictionaries(
+    st.text(max_size=20),
+    st.dictionaries(st.integers(-1, 1 << 30), st.none() | st.binary(max_size=200), max_size=3),
+    max_size=3,
+)
+
+
+class Service:
+    """As much of a ProduceService as reading takes."""
+
+    limits = KafkaLimits(element_count_max=ELEMENT_COUNT_MAX)
+
+
+def read(frame: bytes, *, is_kept: bool = False) -> Any:
+    view, nobody = memoryview(frame), cast(Any, None)
+    read_request = Request(view, nobody, 0.0, nobody)
+    if read_request.api.key == apis.PRODUCE:
+        return Produce(cast(Any, Service), read_request, view, is_kept=is_kept)
+    return read_body(read_request, view, ELEMENT_COUNT_MAX)
+
+
+@given(
+    version=st.integers(3, 12),
+    topics=PRODUCED,
+    acks=st.sampled_from((-1, 0, 1, 5)),
+    timeout_s=st.integers(0, 100),
+    transactional_id=st.none() | st.text(max_size=200),
+    is_kept=st.booleans(),
+)
+def test_produce(
+    version: int,
+    topics: dict[str, dict[int, bytes | None]],
+    acks: int,
+    timeout_s: int,
+    transactional_id: str | None,
+    is_kept: bool,
+) -> None:
+    values = produce_values(topics, timeout_s=timeout_s, acks=acks)
+    values["transactional_id"] = transactional_id
+    found = read(request(apis.PRODUCE, version, values)[4:], is_kept=is_kept)
+    expected = [
+        (name, [(index, batch or b"") for index, batch in partitions.items()])
+        for name, partitions in topics.items()
+    ]
+    assert (found.transactional_id, found.acks, found.timeout_s) == (
+        transactional_id,
+        acks,
+        timeout_s,
+    )
+    assert [
+        (name, [(batch.partition, batch.records) for batch in batches])
+        for name, _, batches in found.topics
+    ] == expected
+
+
+@pytest.mark.parametrize("version", range(4, 13))
+def test_fetch(version: int) -> None:
+    values = fetch_values({"a": {0: 5, 3: 1 << 40}, "b": {}}, max_wait_s=0.5, session_id=9)
+    found = read(request(apis.FETCH, version, values)[4:])
+    partitions = [FetchedPartition(0, 5, 1 << 20), FetchedPartition(3, 1 << 40, 1 << 20)]
+    session_id = 9 if version >= 7 else 0
+    topics = [("a", partitions), ("b", [])]
+    assert found == FetchRequest(0.5, 1, (1 << 31) - 1, session_id, topics)
+
+
+@pytest.mark.parametrize("version", [3, 12])
+def test_a_request_that_ends_early_is_refused(version: int) -> None:
+    frame = request(apis.PRODUCE, version, produce_values({"t": {0: b"records", 1: None}}))[4:]
+    read(frame)
+    for end in range(len(frame)):
+        with pytest.raises(MalformedRequest):
+            read(frame[:end])
+
+
+@pytest.mark.parametrize(("topic_count", "partition_count"), [(1, 50), (51, 0)])
+def test_a_request_has_only_so_many_elements(topic_count: int, partition_count: int) -> None:
+    topics = {f"t{each}": dict.fromkeys(range(partition_count)) for each in range(topic_count)}
+    with pytest.raises(MalformedRequest, match="more topics and partitions"):
+        read(request(apis.PRODUCE, 9, produce_values(topics))[4:])
+
+
+@pytest.mark.parametrize("key", [key for key, api in APIS.items() if api.first < api.flexible_from])
+def test_an_array_that_claims_to_have_billions_takes_no_memory(key: int) -> None:
+    api = APIS[key]
+    for version in range(api.first, min(api.last + 1, api.flexible_from)):
+        for zeros in range(0, 40, 2):
+            frame = struct.pack(">hhih", key, version, 1, -1) + bytes(zeros)
+            frame += struct.pack(">i", (1 << 31) - 1) * 3
+            with bounded_memory(64 << 20):
+                try:
+                    read(frame)
+                except MalformedRequest:
+                    continue
+
+
+def test_times_are_seconds() -> None:
+    values = produce_values({}, timeout_s=1.5)
+    assert values["timeout"] == timedelta(seconds=1.5)
+    assert read(request(apis.PRODUCE, 9, values)[4:]).timeout_s == 1.5

@@ -1,0 +1,49 @@
+"""Requests of Kafka clients that write or administer are traced, and what they propose is a part of that."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from distlog.base.tracing.spans import SERVED
+from distlog.server.kafka import apis
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.fake_spans import FakeTracer
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_server import Serving, serve, until
+from tests.unit.server.kafka.test_configs import alter, describe
+
+
+class Watched(FakeReplicatedLog):
+    """Notes within which span something is proposed."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.served: list[Any] = []
+
+    def _ask(self, what: str) -> None:
+        super()._ask(what)
+        if what in ("propose_append", "change_settings"):
+            self.served.append(SERVED.get())
+
+
+def test_what_writes_or_administers_has_a_span() -> None:
+    tracer, log = FakeTracer(), Watched()
+
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        await client.produce("default", kafka_batch([b"a"]))
+        # Checked by a worker, and proposed later.
+        await client.produce("default", kafka_batch([bytes(1 << 19)]))
+        await alter(client, {"retention.ms": "5"})
+        await alter(client, {"retention.ms": "never"})
+        await describe(client)
+        await client.call(
+            apis.METADATA, 12, {"topics": None, "include_topic_authorized_operations": False}
+        )
+        await until(lambda: not tracer.open)
+        names = [span.name for span in tracer.spans]
+        alters = ["kafka/IncrementalAlterConfigs"] * 2
+        assert names == ["kafka/Produce", "kafka/Produce", *alters, "kafka/DescribeConfigs"]
+        assert log.served == tracer.spans[:3]
+
+    serve(body, fake=log, tracer=tracer)

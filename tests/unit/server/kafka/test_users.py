@@ -1,0 +1,104 @@
+"""Users as Kafka's tools look after them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from distlog.errors import NotLeader
+from distlog.security.passwords import Mechanism, is_password_of, salted
+from distlog.server.kafka import apis
+from distlog.server.kafka.error_codes import Code
+from tests.support.fake_users import ITERATIONS, SALT
+from tests.support.kafka_server import Client, Serving, serve
+
+SHA_256, SHA_512 = Mechanism
+
+
+def upsertion(name: str, mechanism: int, **values: Any) -> dict[str, Any]:
+    known = mechanism if mechanism in tuple(Mechanism) else SHA_256
+    return {
+        "name": name,
+        "mechanism": mechanism,
+        "iterations": ITERATIONS,
+        "salt": SALT,
+        "salted_password": salted("secret", Mechanism(known), SALT, ITERATIONS),
+        **values,
+    }
+
+
+def deletion(name: str, mechanism: int) -> dict[str, Any]:
+    return {"name": name, "mechanism": mechanism}
+
+
+async def altered(client: Client, *changes: dict[str, Any]) -> dict[str, int]:
+    values = {
+        "deletions": [each for each in changes if "salt" not in each],
+        "upsertions": [each for each in changes if "salt" in each],
+    }
+    answer = await client.call(apis.ALTER_USER_SCRAM_CREDENTIALS, 0, values)
+    return {each.user: each.error_code for each in answer.results}
+
+
+async def described(client: Client, *names: str) -> dict[str, Any]:
+    values = {"users": [{"name": name} for name in names] or None}
+    answer = await client.call(apis.DESCRIBE_USER_SCRAM_CREDENTIALS, 0, values)
+    assert answer.error_code == Code.NONE
+    return {
+        each.user: [info.mechanism for info in each.credential_infos] or each.error_code
+        for each in answer.results
+    }
+
+
+def test_passwords_are_set_and_removed_for_each_mechanism() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        changes = upsertion("alice", SHA_512), upsertion("alice", SHA_256), upsertion("bob", 1)
+        assert await altered(client, *changes) == {"alice": 0, "bob": 0}
+        assert await described(client) == {"alice": [1, 2], "bob": [1]}
+        alice = server.fake.users.find("alice")
+        assert alice is not None
+        assert all(is_password_of("secret", each) for each in alice.credentials)
+        # One goes and the other comes, in one request.
+        assert await altered(client, deletion("bob", 1), upsertion("bob", 2)) == {"bob": 0}
+        assert await altered(client, deletion("alice", 1), deletion("alice", 2)) == {"alice": 0}
+        assert await described(client) == {"bob": [2]}
+        assert await described(client, "alice", "bob") == {
+            "alice": Code.RESOURCE_NOT_FOUND,
+            "bob": [2],
+        }
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    ("changes", "code"),
+    [
+        ([deletion("bob", 1)], Code.RESOURCE_NOT_FOUND),
+        ([upsertion("bob", 1, iterations=100)], Code.UNACCEPTABLE_CREDENTIAL),
+        ([upsertion("bob", 1, iterations=1 << 30)], Code.UNACCEPTABLE_CREDENTIAL),
+        ([upsertion("bob", 1, salt=b"")], Code.UNACCEPTABLE_CREDENTIAL),
+        ([upsertion("a\nb", 1)], Code.UNACCEPTABLE_CREDENTIAL),
+        ([upsertion("", 1)], Code.UNACCEPTABLE_CREDENTIAL),
+        ([upsertion("bob", 9)], Code.UNSUPPORTED_SASL_MECHANISM),
+        ([upsertion("bob", 1), upsertion("bob", 1)], Code.DUPLICATE_RESOURCE),
+    ],
+)
+def test_what_cannot_be_is_refused(changes: list[dict[str, Any]], code: Code) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        (found,) = (await altered(client, *changes)).values()
+        assert found == code
+        assert server.fake.users.all() == []
+
+    serve(body)
+
+
+def test_another_node_leads() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.users.refusal = NotLeader(leader_id="n2", leader_address="127.0.0.1:1")
+        client = await server.connect()
+        assert await altered(client, upsertion("bob", 1)) == {"bob": Code.NOT_CONTROLLER}
+
+    serve(body)

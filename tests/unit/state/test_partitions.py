@@ -1,0 +1,287 @@
+"""Topics with several partitions in the replicated state, on disk, and through crashes."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from distlog.cluster.replica.cluster_level import PARTITIONS, need_of
+from distlog.cluster.replica.status import describe, described_pages
+from distlog.errors import (
+    CorruptCheckpoint,
+    InvalidRequest,
+    RecordTooLarge,
+    TopicExists,
+    TopicNotFound,
+)
+from distlog.records.block import Block
+from distlog.records.partitions import log_name
+from distlog.state.checkpoint import decode_checkpoint, encode_checkpoint
+from distlog.state.commands import (
+    AddPartitions,
+    Append,
+    Command,
+    ConfigureTopic,
+    CreateTopic,
+    DeleteTopic,
+    RaiseLevel,
+    TrimTopic,
+)
+from distlog.state.machine import (
+    KAFKA_BATCH_SIZE_MAX,
+    RECORD_SIZE_MAX,
+    TOPIC_ID_SHIFT,
+)
+from distlog.state.results import PartitionsAdded, TopicCreated
+from distlog.storage.log_mark import MARK_NAME
+from distlog.storage.retention import Retention
+from distlog.storage.segment_files import SegmentLimits
+from tests.support.entries import append, comparable
+from tests.support.kafka_batches import kafka_batch
+from tests.support.states import Replica, files, logs_on_disk, topic_id
+
+SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
+SHIFT = 1 << TOPIC_ID_SHIFT
+
+
+def create(name: str = "orders", count: int = 3) -> CreateTopic:
+    return CreateTopic(name, SMALL, partition_count=count)
+
+
+def replica_with(count: int = 3) -> Replica:
+    """Return a replica at level 2 with a topic of so many partitions."""
+    replica = Replica()
+    replica.apply(RaiseLevel(2))
+    replica.apply(create(count=count))
+    return replica
+
+
+def write(replica: Replica, partition: int, *records: bytes) -> None:
+    name = log_name("orders", partition)
+    (result,) = replica.apply(append(*records, topic_id=topic_id(replica, name)))
+    assert not isinstance(result, Exception), result
+
+
+def error_of(replica: Replica, command: Command) -> Any:
+    """Return the error that refuses a command, after it was applied: nothing has changed."""
+    before = replica.machine.partitions()
+    names = [each.name for each in before]
+    (error,) = replica.apply(command)
+    assert isinstance(error, Exception)
+    assert [each.name for each in replica.machine.partitions()] == names
+    return error
+
+
+def test_every_partition_has_an_id_and_a_log_of_its_own() -> None:
+    replica = replica_with(3)
+    ids = [topic_id(replica, name) for name in ("orders", "orders:1", "orders:2")]
+    assert ids == [3, 3 + SHIFT, 3 + 2 * SHIFT]
+    for partition in range(3):
+        write(replica, partition, b"%d" % partition)
+    assert [replica.records(log_name("orders", each)) for each in range(3)] == [
+        [b"0"],
+        [b"1"],
+        [b"2"],
+    ]
+
+
+def test_ids_of_one_entry_go_on_from_command_to_command() -> None:
+    replica = Replica()
+    results = replica.apply(create("a", 2), create("b", 1), create("c", 2))
+    assert results == [TopicCreated(2), TopicCreated(2 + 2 * SHIFT), TopicCreated(2 + 3 * SHIFT)]
+    assert replica.apply(AddPartitions(2, 4), create("d", 1)) == [
+        PartitionsAdded(4),
+        TopicCreated(3 + 2 * SHIFT),
+    ]
+    assert [topic_id(replica, name) for name in ("a:1", "a:2", "a:3")] == [2 + SHIFT, 3, 3 + SHIFT]
+
+
+def test_a_partition_has_files_from_its_first_append_on() -> None:
+    replica = replica_with(1000)
+    assert logs_on_disk(replica) == [f"{each:020d}" for each in (1, 3)]
+    write(replica, 7, b"x")
+    assert f"{3 + 7 * SHIFT:020d}" in logs_on_disk(replica)
+    assert len(logs_on_disk(replica)) == 3
+
+
+def test_partitions_are_added_and_never_taken_away() -> None:
+    replica = replica_with(2)
+    assert replica.apply(AddPartitions(3, 4)) == [PartitionsAdded(4)]
+    for count in (0, 1, 4):
+        error = error_of(replica, AddPartitions(3, count))
+        assert isinstance(error, InvalidRequest)
+        assert "must be more than 4" in str(error)
+    assert [each.partition for each in replica.machine.topics() if each.name == "orders"] == [0]
+    (orders,) = [each for each in replica.machine.topics() if each.name == "orders"]
+    assert [each.name for each in orders.partitions] == [
+        "orders",
+        "orders:1",
+        "orders:2",
+        "orders:3",
+    ]
+
+
+def test_only_a_topic_is_deleted_configured_or_extended_and_not_one_partition() -> None:
+    replica = replica_with(2)
+    other = topic_id(replica, "orders:1")
+    for command in (DeleteTopic(other), ConfigureTopic(other, 1, None), AddPartitions(other, 5)):
+        assert isinstance(error_of(replica, command), TopicNotFound)
+
+
+def test_a_name_with_a_partition_in_it_is_no_topic() -> None:
+    replica = replica_with(2)
+    assert isinstance(error_of(replica, create("orders:2", 1)), InvalidRequest)
+    assert isinstance(error_of(replica, create("orders", 2)), TopicExists)
+    assert isinstance(error_of(replica, create("new", 0)), InvalidRequest)
+
+
+def test_the_limit_counts_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("distlog.state.machine.PARTITION_COUNT_MAX", 5)
+    replica = replica_with(3)
+    for command in (create("new", 2), AddPartitions(3, 5), create("new", 1 << 31)):
+        error = error_of(replica, command)
+        assert isinstance(error, InvalidRequest)
+        assert "at most 5 partitions across all topics" in str(error)
+    assert replica.apply(AddPartitions(3, 4)) == [PartitionsAdded(4)]
+
+
+def test_retention_belongs_to_the_topic_and_a_trim_to_one_partition() -> None:
+    replica = replica_with(2)
+    for partition in range(2):
+        write(replica, partition, *[b"x"] * 5)
+    replica.apply(ConfigureTopic(3, 100, None), AddPartitions(3, 3))
+    kept = {each.retention for each in replica.machine.topics() if each.name == "orders"}
+    assert kept == {Retention(100, 0)}
+    names = ["orders", "orders:1", "orders:2"]
+    logs = [replica.machine.topic_by_name(name) for name in names]
+    assert {each.retention for each in logs if each} == {Retention(100, 0)}
+    replica.apply(
+        TrimTopic(topic_id(replica, "orders:1"), 3), TrimTopic(topic_id(replica, "orders:2"), 0)
+    )
+    assert [each.log.start_offset for each in logs if each] == [0, 3, 0]
+
+
+def test_a_description_has_all_partitions_and_the_size_of_all() -> None:
+    replica = replica_with(3)
+    write(replica, 0, b"a")
+    write(replica, 2, b"b", b"c")
+    (orders,) = [each for each in replica.machine.topics() if each.name == "orders"]
+    described = describe(orders)
+    assert (described.high_watermark, described.size) == (1, 9 + 18)
+    found = [(each.partition, each.high_watermark, each.size) for each in described.partitions]
+    assert found == [(1, 0, 0), (2, 2, 18)]
+
+
+def test_pages_of_descriptions_count_partitions() -> None:
+    replica = replica_with(3)
+    for name in "abc":
+        replica.apply(create(name, 1))
+    pages = [[each.name for each in page] for page in described_pages(replica.machine, 2)]
+    assert pages == [["a", "b"], ["c", "default"], ["orders"]]
+
+
+def test_the_files_of_all_partitions_go_with_the_topic() -> None:
+    replica = replica_with(3)
+    write(replica, 1, b"x")
+    replica.checkpoint()
+    replica.apply(DeleteTopic(3))
+    assert [each.name for each in replica.machine.partitions()] == ["default"]
+    assert len(logs_on_disk(replica)) == 3
+    replica.checkpoint()
+    assert logs_on_disk(replica) == [f"{1:020d}"]
+
+
+@pytest.mark.parametrize(
+    "names",
+    [["orders:1"], ["orders", "orders:2"], ["orders", "orders"], ["orders", "orders:x"]],
+    ids=str,
+)
+def test_a_checkpoint_with_partitions_that_do_not_follow_each_other_is_corrupt(
+    names: list[str],
+) -> None:
+    image = replica_with(3).capture()
+    wrong = [image.topics[0]._replace(name=name) for name in names]
+    data = b"".join(encode_checkpoint(type(image)(**_fields(image) | {"topics": tuple(wrong)})))
+    with pytest.raises(CorruptCheckpoint):
+        decode_checkpoint(data, "checkpoint")
+
+
+def _fields(image: Any) -> dict[str, Any]:
+    return {name: getattr(image, name) for name in image.__dataclass_fields__}
+
+
+def test_commands_about_partitions_need_a_level_that_the_first_release_lacks() -> None:
+    assert need_of(create(count=2)) == need_of(AddPartitions(1, 2)) == PARTITIONS
+    assert need_of(create(count=1)).level == 1
+
+
+def test_a_kafka_batch_has_a_size_limit_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert KAFKA_BATCH_SIZE_MAX > RECORD_SIZE_MAX, "one record of that size fits a batch"
+    monkeypatch.setattr("distlog.state.machine.KAFKA_BATCH_SIZE_MAX", 1000)
+    replica = replica_with(1)
+    for size, is_refused in ((900, False), (1000, True)):
+        block = Block.from_kafka(kafka_batch([bytes(size)]))
+        (result,) = replica.apply(Append(3, block))
+        assert isinstance(result, RecordTooLarge) == is_refused
+
+
+# --- Crashes --------------------------------------------------------------------------------------
+
+STEPS = st.lists(
+    st.one_of(
+        st.tuples(st.just("write"), st.integers(0, 5), st.integers(1, 20)),
+        st.tuples(st.just("trim"), st.integers(0, 5), st.integers(0, 30)),
+        st.tuples(st.just("add"), st.integers(1, 3), st.just(0)),
+        st.tuples(
+            st.sampled_from(["delete", "checkpoint", "crash", "kill"]), st.just(0), st.just(0)
+        ),
+    ),
+    max_size=25,
+)
+
+
+@settings(max_examples=60)
+@given(STEPS, st.integers(0, 1 << 32))
+def test_a_node_that_crashed_has_the_same_partitions_with_the_same_bytes(
+    steps: list[tuple[str, int, int]], seed: int
+) -> None:
+    """Hold a node that crashes now and then against one that never does."""
+    crashing, steady, random = replica_with(2), replica_with(2), Random(seed)
+    for step, one, other in steps:
+        if step == "checkpoint":
+            crashing.checkpoint()
+        elif step == "crash":
+            crashing = crashing.after_crash(random)
+        elif step == "kill":
+            crashing = crashing.after_kill()
+        else:
+            commands = _commands(steady, step, one, other)
+            results = [comparable(each.apply(*commands)) for each in (crashing, steady)]
+            assert results[0] == results[1]
+    crashing = crashing.after_crash(random)
+    assert crashing.state() == steady.state()
+    for each in (crashing, steady):
+        each.checkpoint()
+        each.machine.close()
+    # Marks tell how often a log was synced.
+    same = [
+        {path: data for path, data in files(each).items() if not path.endswith(MARK_NAME)}
+        for each in (crashing, steady)
+    ]
+    assert same[0] == same[1]
+
+
+def _commands(replica: Replica, step: str, one: int, other: int) -> list[Command]:
+    topic = replica.machine.topic_by_name("orders")
+    if step == "delete" or topic is None:
+        return [DeleteTopic(topic.topic_id)] if topic else [create(count=2)]
+    if step == "add":
+        return [AddPartitions(topic.topic_id, topic.partition_count + one)]
+    partition = topic.partitions[one % topic.partition_count]
+    if step == "trim":
+        return [TrimTopic(partition.topic_id, min(other, partition.log.next_offset))]
+    return [append(*[b"%d" % number for number in range(other)], topic_id=partition.topic_id)]

@@ -1,0 +1,132 @@
+"""Settings of a topic change together, outlive restarts, and have every node end its segments at the same records."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from distlog.errors import EntryUnknown, InvalidRequest, TopicNotFound
+from distlog.state.commands import (
+    AddPartitions,
+    Command,
+    CreateTopic,
+    RaiseLevel,
+    SetTopicSettings,
+)
+from distlog.state.settings import (
+    ALL_STATED,
+    CHANGE_HEAD,
+    NO_CHANGE,
+    SETTINGS,
+    SettingsChange,
+    Stated,
+    TopicConfiguration,
+    TopicSettings,
+    decode_settings,
+    decode_settings_change,
+)
+from distlog.storage.retention import Retention
+from distlog.storage.segment_files import SegmentLimits
+from tests.support.entries import append
+from tests.support.states import Replica
+
+RECORD = bytes(3000)
+
+
+def configuration_of(replica: Replica, name: str = "default") -> TopicConfiguration:
+    topic = replica.machine.topic_by_name(name)
+    assert topic is not None
+    return topic.configuration
+
+
+def segment_count(replica: Replica) -> int:
+    topic = replica.machine.topic_by_name("default")
+    assert topic is not None
+    return len(topic.log.describe())
+
+
+def test_a_change_changes_what_it_names_in_all_partitions() -> None:
+    replica = Replica()
+    settings = TopicSettings(5000, 2, Stated.RETENTION_MS | Stated.MAX_MESSAGE_BYTES)
+    replica.apply(CreateTopic("orders", SegmentLimits(4096, 16), Retention(7, 8), 2, settings))
+    (topic_id,) = (topic.topic_id for topic in replica.machine.topics() if topic.name == "orders")
+    change = SettingsChange(
+        retention_age_ms=9,
+        segment_size_max=1 << 20,
+        record_size_max=0,
+        stated=Stated.SEGMENT_BYTES,
+        unstated=Stated.MAX_MESSAGE_BYTES,
+    )
+    replica.apply(SetTopicSettings(topic_id, change), AddPartitions(topic_id, 3))
+    expected = TopicConfiguration(
+        SegmentLimits(1 << 20, 16),
+        Retention(7, 9),
+        TopicSettings(0, 2, Stated.RETENTION_MS | Stated.SEGMENT_BYTES),
+    )
+    for name in ("orders", "orders:1", "orders:2"):
+        assert configuration_of(replica, name) == expected
+
+
+def test_settings_outlive_a_checkpoint_and_a_restart() -> None:
+    replica = Replica()
+    # The leader sees to that.
+    replica.apply(RaiseLevel(3))
+    replica.apply(SetTopicSettings(1, SettingsChange(record_size_max=5000, copy_count_min=2)))
+    replica.checkpoint()
+    replica.apply(SetTopicSettings(1, SettingsChange(copy_count_min=1, stated=Stated.RETENTION_MS)))
+    expected = TopicSettings(5000, 1, Stated.RETENTION_MS)
+    for restarted in (replica.after_kill(), replica.after_crash(Random(1))):
+        assert configuration_of(restarted).settings == expected
+        assert restarted.state() == replica.state()
+
+
+@pytest.mark.parametrize("is_checkpointed", [False, True])
+def test_segments_end_at_the_new_size_also_after_a_restart(is_checkpointed: bool) -> None:
+    replica = Replica()
+    for _ in range(4):
+        replica.apply(append(RECORD))
+    assert segment_count(replica) == 1
+    for size, expected in ((4096, 4), (1 << 20, 4)):
+        replica.apply(SetTopicSettings(1, SettingsChange(segment_size_max=size)))
+        if is_checkpointed:
+            replica.checkpoint()
+        # The segment that is there is full already, or has more room than before.
+        for _ in range(3):
+            replica.apply(append(RECORD))
+        assert segment_count(replica) == expected
+    for restarted in (replica.after_kill(), replica.after_crash(Random(1))):
+        assert restarted.state() == replica.state()
+        assert segment_count(restarted) == expected
+
+
+@pytest.mark.parametrize(
+    ("command", "problem"),
+    [
+        (SetTopicSettings(1, NO_CHANGE), "the request changes nothing"),
+        (SetTopicSettings(1, SettingsChange(segment_size_max=4095)), "segment_size_max"),
+        (SetTopicSettings(1, SettingsChange(record_size_max=1 << 40)), "record_size_max"),
+        (
+            CreateTopic("orders", SegmentLimits(), settings=TopicSettings(1 << 40)),
+            "record_size_max",
+        ),
+    ],
+)
+def test_what_no_topic_can_have_is_refused(command: Command, problem: str) -> None:
+    (refused,) = Replica().apply(command)
+    assert isinstance(refused, InvalidRequest)
+    assert problem in str(refused)
+
+
+def test_a_topic_that_is_not_there_has_no_settings() -> None:
+    (refused,) = Replica().apply(SetTopicSettings(9, SettingsChange(retention_size=1)))
+    assert isinstance(refused, TopicNotFound)
+
+
+def test_flags_of_a_newer_version_are_refused() -> None:
+    newer = ALL_STATED + 1
+    with pytest.raises(EntryUnknown):
+        decode_settings(SETTINGS.pack(0, 0, newer))
+    for stated, unstated in ((newer, 0), (0, newer)):
+        with pytest.raises(EntryUnknown):
+            decode_settings_change(CHANGE_HEAD.pack(0, stated, unstated, 0))
