@@ -15,7 +15,7 @@ from itertools import count
 
 from benchmarks.steps import Step, print_figures, us_each
 from distlog.security.authorizer import Authorizer
-from distlog.security.enforcer import PolicyDecider
+from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.policy import Action, Permission, Policy, RoleMembership, Rule
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.grpc.rpc_operations import OPERATIONS
@@ -57,7 +57,7 @@ def policy(rule_count: int) -> Policy:
 
 
 def measured(rule_count: int) -> Iterator[Step]:
-    authorizer = Authorizer(PolicyDecider(policy(rule_count)))
+    authorizer = Authorizer(PolicyEnforcer(policy(rule_count)))
     gate = Gate(authorizer, NoAudit(), lambda size: bytes(size))
     operation, context, numbers = OPERATIONS[METHOD], Context(), count()
 
@@ -73,7 +73,7 @@ def measured(rule_count: int) -> Iterator[Step]:
         authorizer.is_allowed("alice", Action.PRODUCE, f"orders-{next(numbers)}")
 
     def change() -> None:
-        authorizer.replace(PolicyDecider(policy(rule_count)))
+        authorizer.replace(PolicyEnforcer(policy(rule_count)))
         remembered()
 
     of = f", {rule_count:,} rules"

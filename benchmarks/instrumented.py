@@ -90,7 +90,7 @@ def trace(output: Path) -> None:
     """Note when the stations of an append are passed."""
     from distlog.cluster.raft.pysyncobj_adapter import Library
     from distlog.cluster.replica.proposals import Proposals
-    from distlog.cluster.replica.replica import Group
+    from distlog.cluster.replica.replica import Replica
     from distlog.cluster.transport.network import Stream
     from distlog.server.grpc.produce import ProduceCalls
     from distlog.state.machine import StateMachine
@@ -118,7 +118,7 @@ def trace(output: Path) -> None:
     note(Library, "tick", "Raft's tick", "")
     note(Stream, "flush", "sent to a peer", "")
     note(JournalWriter, "write_small", "journal written, sync asked for", "")
-    note(Group, "frame_received", "received from a peer", "")
+    note(Replica, "frame_received", "received from a peer", "")
     note(JournalSync, "_finish", "journal synced", "")
     note(StateMachine, "apply_payload", "", "applied")
     answer = ProduceCalls.produce

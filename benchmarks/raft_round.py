@@ -30,7 +30,7 @@ from benchmarks.cluster import NAMES, free_ports, machine
 from benchmarks.figures import Figure, table
 from distlog.errors import DistlogError
 from distlog.node.node import Node
-from distlog.node.real import real_ports
+from distlog.node.real import real_interfaces
 from distlog.node.serve import _tune_garbage_collector
 from distlog.node.settings import NodeSettings
 from distlog.records.block import Block
@@ -76,7 +76,7 @@ def node_of(name: str, root: Path, ports: dict[str, int], durability: Durability
         peers={each: ("127.0.0.1", ports[each]) for each in NAMES},
         durability=durability,
     )
-    return Node(settings, real_ports())
+    return Node(settings, real_interfaces())
 
 
 async def follow(

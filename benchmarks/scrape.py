@@ -25,7 +25,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring.monitor import Monitor, readyz, status
 from distlog.node.node import Node
-from distlog.node.real import real_ports
+from distlog.node.real import real_interfaces
 from distlog.node.settings import NodeSettings
 from distlog.records.block import Block
 from distlog.server.grpc.listen import Listener
@@ -63,7 +63,7 @@ async def measured(run_count: int) -> list[Figure]:
         settings = NodeSettings(
             node_id="n1", data_dir=directory, peer_listen=place, peers={"n1": place}
         )
-        node = Node(settings, real_ports())
+        node = Node(settings, real_interfaces())
         log, clock = node.replicated_log, SystemClock()
         listener = Listener(
             log,

@@ -515,7 +515,7 @@ class _ReservedFile:
 
     def reserve(self, size: int, wanted: int = 0) -> int:
         reserve = self._disk.reserve
-        if reserve is not None and not reserve.is_whole:
+        if reserve is not None and not reserve.is_intact:
             # Freed reserve space is for what is needed, not for what would be convenient.
             wanted = 0
         needed = max(0, size - self._file.size())

@@ -47,7 +47,7 @@ class Reserve:
         self.is_allocated = True
         # As `look` found it last: the bytes left, 0 when no files can be opened to use them; and whether that is all of them.
         self.held = 0
-        self.is_whole = False
+        self.is_intact = False
         self._file = _open(disk, path)
         if self._file.size() > size:
             self._file.truncate(size)
@@ -81,11 +81,11 @@ class Reserve:
         finally:
             self._turns.put(turn)
 
-    def look(self) -> None:
-        """Set `held` and `is_whole`.  Call it before a promise: an operator may have emptied the file."""
+    def refresh(self) -> None:
+        """Set `held` and `is_intact`.  Call it before a promise: an operator may have emptied the file."""
         held = self._file.size() if self.is_allocated else self._left()
         self.held = 0 if self.spares is not None and self.spares.is_used_up else held
-        self.is_whole = self.held >= self.size
+        self.is_intact = self.held >= self.size
 
     def _left(self) -> int:
         held = self._file.size()
@@ -120,14 +120,14 @@ class Reserve:
             if not held:
                 return False
             self._file.truncate(max(0, held - _whole_blocks(size)))
-            self.look()
+            self.refresh()
             return True
 
     def restore(self) -> bool:
         """Refill the reserve as far as the free space allows, and tell whether it is whole.  Blocks."""
         with self._turn():
             self._refill()
-            self.look()
+            self.refresh()
             return self._left() >= self.size
 
     def _refill(self) -> None:
@@ -187,7 +187,7 @@ class SpareDescriptors:
         return len(self._spares)
 
     @property
-    def is_whole(self) -> bool:
+    def is_intact(self) -> bool:
         return len(self._spares) >= self.count
 
     @property
@@ -212,10 +212,10 @@ class SpareDescriptors:
         """
         while self.give_up() and not self._take():
             continue
-        if not self.is_whole:
+        if not self.is_intact:
             self.close_idle()
             self._take_back()
-        return self.is_whole
+        return self.is_intact
 
     def close(self) -> None:
         while self.give_up():

@@ -76,7 +76,7 @@ from distlog.client.transport.attempts import (
     write_error,
 )
 from distlog.client.transport.connections import login_of
-from distlog.client.transport.routing import ASK_TIMEOUT_S, Carrier, Routing
+from distlog.client.transport.routing import ASK_TIMEOUT_S, InProcessTransport, Routing
 from distlog.client.transport.waiting import Waiting
 from distlog.client.users import user_request
 from distlog.client.values import (
@@ -143,7 +143,7 @@ class Client:
         insecure_passwords: bool = False,
         tracer_provider: TracerProvider | None = None,
         on_retry: OnRetry | None = None,
-        carrier: Carrier | None = None,
+        carrier: InProcessTransport | None = None,
     ) -> None:
         """addresses: host:port of at least one node, as a list or separated by commas; the client finds the others.  By default the client
         uses the same environment variables as the commands (DISTLOG_SERVER, DISTLOG_TLS_CA and so on), or the nodes of this machine.
@@ -178,7 +178,7 @@ class Client:
                 user, password, may_be_read=credentials is not None or insecure_passwords
             ),
         )
-        self._carrier = carrier
+        self._in_process = carrier
         self._tracer = tracer_of(tracer_provider)
         self._single = SingleRecords(self._routing, self._tracer)
         self._groups = Groups(self._routing)
@@ -191,8 +191,8 @@ class Client:
         self._group_thread: GroupThread | None = None
 
     async def __aenter__(self) -> Self:
-        if self._carrier is not None:
-            await self._carrier.start()
+        if self._in_process is not None:
+            await self._in_process.start()
         return self
 
     async def __aexit__(
@@ -530,12 +530,12 @@ class Client:
             consistency=consistency,
             min_offset=optional_number("min_offset", min_offset),
         )
-        answer: log_pb2.ConsumeResponse = await self._routing.read(
+        response: log_pb2.ConsumeResponse = await self._routing.read(
             lambda node, timeout_s: node.log.Consume(request, timeout=timeout_s),
             self._deadline(),
             prefer,
         )
-        return record_of(_of_partition(answer, topic, partition))
+        return record_of(_of_partition(response, topic, partition))
 
     async def describe_topic(self, topic: str = "", *, prefer: str = "") -> TopicRange:
         """Return the readable range of a topic.  It includes every record that was acknowledged before the call."""
@@ -543,12 +543,12 @@ class Client:
 
     async def _describe(self, routing: Routing, topic: str, prefer: str = "") -> TopicRange:
         request = log_pb2.DescribeTopicRequest(topic=topic_name(topic))
-        answer: log_pb2.DescribeTopicResponse = await routing.read(
+        response: log_pb2.DescribeTopicResponse = await routing.read(
             lambda node, timeout_s: node.cluster.DescribeTopic(request, timeout=timeout_s),
             self._deadline(),
             prefer,
         )
-        return topic_range_of(answer.topic)
+        return topic_range_of(response.topic)
 
     async def offset_for_time(
         self,
@@ -582,11 +582,11 @@ class Client:
     async def list_topics(self) -> list[TopicRange]:
         """Return all topics by name, including every topic that was created before the call."""
         request = log_pb2.ListTopicsRequest()
-        answer: log_pb2.ListTopicsResponse = await self._routing.read(
+        response: log_pb2.ListTopicsResponse = await self._routing.read(
             lambda node, timeout_s: node.cluster.ListTopics(request, timeout=timeout_s),
             self._deadline(),
         )
-        return [topic_range_of(topic) for topic in answer.topics]
+        return [topic_range_of(topic) for topic in response.topics]
 
     async def create_topic(
         self,
@@ -621,7 +621,7 @@ class Client:
             record_size_max=whole_number("record_size_max", record_size_max),
         )
         try:
-            answer: log_pb2.CreateTopicResponse = await self._routing.write(
+            response: log_pb2.CreateTopicResponse = await self._routing.write(
                 lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
                 self._deadline(),
             )
@@ -633,13 +633,13 @@ class Client:
                 return (await self.describe_topic(topic)).topic_id
             except TopicNotFound:
                 raise error from None
-        if max(1, answer.partition_count) != max(1, request.partition_count):
+        if max(1, response.partition_count) != max(1, request.partition_count):
             problem = "was created with 1 partition, since its leader runs a version that knows no others: upgrade it, then add them"
             raise AnswerInvalid(topic, problem)
-        if answer.record_size_max != request.record_size_max:
+        if response.record_size_max != request.record_size_max:
             problem = "was created without a limit for records, since its leader runs a version that knows none: upgrade it, then set one"
             raise AnswerInvalid(topic, problem)
-        return answer.topic_id
+        return response.topic_id
 
     async def add_partitions(self, topic: str = "", *, partition_count: int) -> int:
         """Add partitions to a topic until it has `partition_count`; return their number.
@@ -651,12 +651,12 @@ class Client:
             topic=topic_name(topic),
             partition_count=whole_number("partition_count", partition_count),
         )
-        answer: log_pb2.AddPartitionsResponse | None = await self._routing.change(
+        response: log_pb2.AddPartitionsResponse | None = await self._routing.change(
             lambda node, timeout_s: node.cluster.AddPartitions(request, timeout=timeout_s),
             self._deadline(),
             done=InvalidRequest,
         )
-        return partition_count if answer is None else answer.partition_count
+        return partition_count if response is None else response.partition_count
 
     async def configure_topic(
         self,
@@ -682,11 +682,11 @@ class Client:
             ),
             record_size_max=optional_number("record_size_max", record_size_max),
         )
-        answer: log_pb2.ConfigureTopicResponse = await self._routing.write(
+        response: log_pb2.ConfigureTopicResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.ConfigureTopic(request, timeout=timeout_s),
             self._deadline(),
         )
-        if any(map(request.HasField, NEW_SETTINGS)) and not answer.segment_size_max:
+        if any(map(request.HasField, NEW_SETTINGS)) and not response.segment_size_max:
             problem = "keeps its segments and its limit for records, since its leader runs a version that cannot change them: upgrade it"
             raise AnswerInvalid(topic, problem)
 
@@ -701,11 +701,11 @@ class Client:
             partition=whole_number("partition", partition),
         )
         await self._require_partition(topic, partition)
-        answer: log_pb2.TrimTopicResponse = await self._routing.write(
+        response: log_pb2.TrimTopicResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.TrimTopic(request, timeout=timeout_s),
             self._deadline(),
         )
-        return answer.start_offset
+        return response.start_offset
 
     async def delete_topic(self, topic: str) -> None:
         """Delete a topic and all its records.  Raises TopicNotFound."""
@@ -764,11 +764,11 @@ class Client:
     async def policy(self) -> Sequence[Rule]:
         """Return the rules of the cluster in the order in which they were added.  Without rules, everybody may do everything."""
         request = log_pb2.GetPolicyRequest()
-        answer: log_pb2.GetPolicyResponse = await self._routing.write(
+        response: log_pb2.GetPolicyResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.GetPolicy(request, timeout=timeout_s),
             self._deadline(),
         )
-        return [rule_of(rule) for rule in answer.rules]
+        return [rule_of(rule) for rule in response.rules]
 
     async def change_policy(
         self,
@@ -790,11 +790,11 @@ class Client:
             open=may_open,
             force=force,
         )
-        answer: log_pb2.ChangePolicyResponse = await self._routing.write(
+        response: log_pb2.ChangePolicyResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.ChangePolicy(request, timeout=timeout_s),
             self._deadline(),
         )
-        return PolicyChange(answer.rule_count, answer.added_count, answer.removed_count)
+        return PolicyChange(response.rule_count, response.added_count, response.removed_count)
 
     async def set_user(self, name: str, password: str) -> None:
         """Add a user who logs in with a password, or change the password of one.  The password itself is not sent.
@@ -819,11 +819,11 @@ class Client:
     async def list_users(self) -> Sequence[User]:
         """Return the users who log in with a password, in the order in which they were added.  Raises NotAuthorized."""
         request = log_pb2.ListUsersRequest()
-        answer: log_pb2.ListUsersResponse = await self._routing.write(
+        response: log_pb2.ListUsersResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.ListUsers(request, timeout=timeout_s),
             self._deadline(),
         )
-        return [User(user.user, tuple(user.mechanisms)) for user in answer.users]
+        return [User(user.user, tuple(user.mechanisms)) for user in response.users]
 
     # --- Looking at the cluster ---
 
@@ -837,12 +837,12 @@ class Client:
     async def node_status(self, address: str) -> NodeStatus:
         """Return the status of the node at `address`.  One attempt.  Raises Unreachable."""
         try:
-            answer = await self._routing.node(address).cluster.Status(
+            response = await self._routing.node(address).cluster.Status(
                 log_pb2.StatusRequest(), timeout=ASK_TIMEOUT_S
             )
         except grpc.aio.AioRpcError as error:
             raise read_error(error, address) from None
-        return node_status_of(answer)
+        return node_status_of(response)
 
     async def transfer_leadership(self, node_id: str = "") -> str:
         """Transfer leadership to a node; return the id of the new leader.  "": to the most up-to-date follower.
@@ -850,30 +850,30 @@ class Client:
         Raises LeadershipNotTransferred if the node did not take over.
         """
         request = log_pb2.TransferLeadershipRequest(node_id=node_id)
-        answer: log_pb2.TransferLeadershipResponse = await self._routing.write(
+        response: log_pb2.TransferLeadershipResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.TransferLeadership(request, timeout=timeout_s),
             self._deadline(),
         )
-        return answer.leader_id
+        return response.leader_id
 
     async def members(self) -> tuple[Member, ...]:
         """Return the members, as the leader sees them.  Raises NoLeader, Unreachable."""
         request = log_pb2.MembersRequest()
-        answer: log_pb2.MembersResponse = await self._routing.write(
+        response: log_pb2.MembersResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.Members(request, timeout=timeout_s),
             self._deadline(),
         )
-        return tuple(member_of(member) for member in answer.members)
+        return tuple(member_of(member) for member in response.members)
 
     async def membership(self, address: str) -> Membership:
         """Return the members, and the nodes that discovery sees, from the node at `address`.  One attempt.  Raises Unreachable."""
         try:
-            answer = await self._routing.node(address).cluster.Members(
+            response = await self._routing.node(address).cluster.Members(
                 log_pb2.MembersRequest(), timeout=ASK_TIMEOUT_S
             )
         except grpc.aio.AioRpcError as error:
             raise read_error(error, address) from None
-        return membership_of(answer)
+        return membership_of(response)
 
     async def leave(self, address: str) -> str:
         """Make the node at `address` leave the cluster for good; return its id.  The node then stops.
@@ -954,12 +954,12 @@ def _offsets(name: str, offsets: Offsets) -> Offsets:
     }
 
 
-def _of_partition(answer: PartitionAnswer, topic: str, partition: int) -> PartitionAnswer:
+def _of_partition(response: PartitionAnswer, topic: str, partition: int) -> PartitionAnswer:
     """Return `answer`, or raise AnswerInvalid if it is about another partition."""
-    if answer.partition != partition:
-        problem = f"was read in partition {answer.partition}, not {partition}: the node runs a version without partitions"
+    if response.partition != partition:
+        problem = f"was read in partition {response.partition}, not {partition}: the node runs a version without partitions"
         raise AnswerInvalid(topic or DEFAULT_TOPIC, problem)
-    return answer
+    return response
 
 
 def _tell_of_failure(producer: Producer) -> None:

@@ -159,12 +159,12 @@ def summary_of(group: log_pb2.GroupSummary) -> GroupSummary:
     )
 
 
-def description_of(answer: log_pb2.DescribeGroupResponse) -> GroupDescription:
+def description_of(response: log_pb2.DescribeGroupResponse) -> GroupDescription:
     return GroupDescription(
-        name=answer.group,
-        state=answer.state,
-        protocol=answer.protocol,
-        generation=answer.generation,
+        name=response.group,
+        state=response.state,
+        protocol=response.protocol,
+        generation=response.generation,
         members=tuple(
             GroupMember(
                 member.member_id,
@@ -172,7 +172,7 @@ def description_of(answer: log_pb2.DescribeGroupResponse) -> GroupDescription:
                 member.host,
                 tuple(TopicPartition(each.topic, each.partition) for each in member.partitions),
             )
-            for member in answer.members
+            for member in response.members
         ),
         partitions=tuple(
             GroupPartition(
@@ -184,7 +184,7 @@ def description_of(answer: log_pb2.DescribeGroupResponse) -> GroupDescription:
                 each.lag,
                 each.metadata,
             )
-            for each in answer.partitions
+            for each in response.partitions
         ),
     )
 

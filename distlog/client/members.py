@@ -21,8 +21,8 @@ async def members_at(
 
     Raises Unreachable, or the node's refusal.
     """
-    answer = await _asked(address, credentials)
-    return {member.node_id: member.peer_address for member in answer.members}
+    response = await _asked(address, credentials)
+    return {member.node_id: member.peer_address for member in response.members}
 
 
 async def node_at(
@@ -33,10 +33,10 @@ async def node_at(
     known_as: the host that its certificate must name; "": the host of the address.
     Raises Unreachable, also if the node does not yet know its description, or the node's refusal.
     """
-    answer = await _asked(address, credentials, known_as)
-    if not answer.HasField("answering"):
+    response = await _asked(address, credentials, known_as)
+    if not response.HasField("answering"):
         raise Unreachable(addresses=address, problem="it does not say yet who it is")
-    node = answer.answering
+    node = response.answering
     description = NodeDescription(
         node_id=node.node_id,
         directory_id=node.directory_id,
@@ -78,10 +78,10 @@ async def _asked(
 ) -> log_pb2.MembersResponse:
     node = RemoteNode(address, credentials, known_as)
     try:
-        answer = await node.cluster.Members(log_pb2.MembersRequest(), timeout=ASK_TIMEOUT_S)
+        response = await node.cluster.Members(log_pb2.MembersRequest(), timeout=ASK_TIMEOUT_S)
     except grpc.aio.AioRpcError as error:
         raise read_error(error, address) from None
     finally:
         await node.close()
-    assert isinstance(answer, log_pb2.MembersResponse)
-    return answer
+    assert isinstance(response, log_pb2.MembersResponse)
+    return response

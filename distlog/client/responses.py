@@ -25,16 +25,16 @@ from distlog.client.values import (
 )
 
 
-def record_of(answer: log_pb2.ConsumeResponse) -> Record:
-    key = answer.key if answer.HasField("key") else None
+def record_of(response: log_pb2.ConsumeResponse) -> Record:
+    key = response.key if response.HasField("key") else None
     headers = (
-        tuple((each.name, NULL if each.is_null else each.value) for each in answer.headers)
-        if answer.headers
+        tuple((each.name, NULL if each.is_null else each.value) for each in response.headers)
+        if response.headers
         else ()
     )
-    offset = offset_in(answer.partition)(answer.offset)
-    value = NULL if answer.is_null else answer.record
-    return Record(offset, value, key, headers, answer.timestamp_ms)
+    offset = offset_in(response.partition)(response.offset)
+    value = NULL if response.is_null else response.record
+    return Record(offset, value, key, headers, response.timestamp_ms)
 
 
 def topic_range_of(topic: log_pb2.TopicStatus) -> TopicRange:
@@ -71,55 +71,55 @@ def rule_message(rule: Rule) -> log_pb2.Rule:
     return log_pb2.Rule(subject=rule.subject, topic=rule.topic, action=rule.action, role=rule.role)
 
 
-def node_status_of(answer: log_pb2.StatusResponse) -> NodeStatus:
+def node_status_of(response: log_pb2.StatusResponse) -> NodeStatus:
     return NodeStatus(
-        node_id=answer.node_id,
-        cluster_id=answer.cluster_id,
-        role=answer.role,
-        term=answer.term,
-        leader_id=answer.leader_id,
-        commit_index=answer.commit_index,
-        applied_index=answer.applied_index,
-        last_index=answer.last_index,
-        checkpoint_index=answer.checkpoint_index,
-        journal_size=answer.journal_size,
-        members=tuple(member_of(member) for member in answer.members),
-        topics=tuple(topic_range_of(topic) for topic in answer.topics),
-        version=answer.version,
-        is_storage_full=answer.storage_full,
-        stall_max_ms=answer.stall_max_ms,
-        stall_count=answer.stall_count,
+        node_id=response.node_id,
+        cluster_id=response.cluster_id,
+        role=response.role,
+        term=response.term,
+        leader_id=response.leader_id,
+        commit_index=response.commit_index,
+        applied_index=response.applied_index,
+        last_index=response.last_index,
+        checkpoint_index=response.checkpoint_index,
+        journal_size=response.journal_size,
+        members=tuple(member_of(member) for member in response.members),
+        topics=tuple(topic_range_of(topic) for topic in response.topics),
+        version=response.version,
+        is_storage_full=response.storage_full,
+        stall_max_ms=response.stall_max_ms,
+        stall_count=response.stall_count,
         # An older node does not send it, and always syncs.
-        durability=answer.durability or "fsync",
-        copy=copy_progress_of(answer.copy) if answer.HasField("copy") else None,
-        damaged=tuple(answer.scrub.damaged),
-        target=answer.target,
+        durability=response.durability or "fsync",
+        copy=copy_progress_of(response.copy) if response.HasField("copy") else None,
+        damaged=tuple(response.scrub.damaged),
+        target=response.target,
         planned=tuple(
             PlannedChange(each.change, each.node_id, each.why, each.waits_for)
-            for each in answer.planned
+            for each in response.planned
         ),
-        is_ready=answer.ready,
-        state=answer.state,
-        problem=answer.problem,
-        uptime_s=answer.uptime_s,
-        disk_free=answer.disk_free if answer.HasField("disk_free") else None,
+        is_ready=response.ready,
+        state=response.state,
+        problem=response.problem,
+        uptime_s=response.uptime_s,
+        disk_free=response.disk_free if response.HasField("disk_free") else None,
         last_problems=tuple(
             LogLine(each.time_ms, each.level, each.logger, each.text)
-            for each in answer.last_problems
+            for each in response.last_problems
         ),
         # An older node does not send it, and supports only the first level.
-        level=answer.level or 1,
-        group_count=answer.group_count if answer.HasField("group_count") else None,
+        level=response.level or 1,
+        group_count=response.group_count if response.HasField("group_count") else None,
     )
 
 
-def membership_of(answer: log_pb2.MembersResponse) -> Membership:
+def membership_of(response: log_pb2.MembersResponse) -> Membership:
     return Membership(
-        cluster_id=answer.cluster_id,
-        leader_id=answer.leader_id,
-        members=tuple(member_of(member) for member in answer.members),
-        seen=tuple(seen_node_of(each) for each in answer.seen),
-        seen_age_s=answer.seen_age_s if answer.HasField("seen_age_s") else None,
+        cluster_id=response.cluster_id,
+        leader_id=response.leader_id,
+        members=tuple(member_of(member) for member in response.members),
+        seen=tuple(seen_node_of(each) for each in response.seen),
+        seen_age_s=response.seen_age_s if response.HasField("seen_age_s") else None,
     )
 
 
@@ -164,30 +164,30 @@ def told_address(text: str) -> str:
     return address_text(*place) if place else ""
 
 
-def servers_of(answer: log_pb2.GetServersResponse) -> list[Server]:
+def servers_of(response: log_pb2.GetServersResponse) -> list[Server]:
     return [
         Server(server.id, told_address(server.rpc_addr), server.is_leader, server.connected)
-        for server in answer.servers
+        for server in response.servers
     ]
 
 
-def leader_of(answers: Iterable[Sequence[Server]]) -> str:
+def leader_of(responses: Iterable[Sequence[Server]]) -> str:
     """Return the leader's address according to most of the answers, "" if none names a leader."""
     votes = Counter(
         server.address
-        for servers in answers
+        for servers in responses
         for server in servers
         if server.is_leader and server.address
     )
     return votes.most_common(1)[0][0] if votes else ""
 
 
-def merged(answers: Iterable[Sequence[Server]]) -> list[Server]:
+def merged(responses: Iterable[Sequence[Server]]) -> list[Server]:
     """Merge the answers of several nodes into one list, ordered by node id, with one leader and all known addresses."""
-    answers = list(answers)
-    leader = leader_of(answers)
+    responses = list(responses)
+    leader = leader_of(responses)
     by_id: dict[str, Server] = {}
-    for server in (server for servers in answers for server in servers):
+    for server in (server for servers in responses for server in servers):
         known = by_id.get(server.node_id)
         address = server.address or (known.address if known else "")
         connected = server.is_connected or (known is not None and known.is_connected)

@@ -15,7 +15,7 @@ from distlog.base.runtime import Worker
 
 MIB = 1 << 20
 # Time between two checks of the load, and the share of a processor below which the node is idle.
-LOOK_INTERVAL_S, IDLE_SHARE = 5.0, 0.2
+POLL_INTERVAL_S, IDLE_SHARE = 5.0, 0.2
 # Option numbers of `mallopt`, from malloc.h.
 TRIM_THRESHOLD, TOP_PAD, MMAP_THRESHOLD, ARENA_MAX = -1, -2, -3, -8
 OPTIONS = {
@@ -45,9 +45,9 @@ async def return_memory(worker: Worker, process_time: Callable[[], float]) -> No
     library = ctypes.CDLL(None)
     was_busy, spent_s = True, process_time()
     while hasattr(library, "malloc_trim"):
-        await asyncio.sleep(LOOK_INTERVAL_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
         before_s, spent_s = spent_s, process_time()
-        is_busy = spent_s - before_s > IDLE_SHARE * LOOK_INTERVAL_S
+        is_busy = spent_s - before_s > IDLE_SHARE * POLL_INTERVAL_S
         if was_busy and not is_busy:
             # This takes about a millisecond per 10 MiB.
             await worker.submit(library.malloc_trim, 0)

@@ -17,7 +17,7 @@ from distlog.node.config import Address, ServeConfig
 from distlog.node.config.table import KAFKA_LISTEN_DEFAULT
 from distlog.server.common.gate import Gate
 from distlog.server.common.limits import ServerLimits
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka.limits import KIB, MIB, KafkaLimits
 from distlog.server.kafka.listen import KafkaListener
 
@@ -33,7 +33,7 @@ class KafkaPort:
         log: ReplicatedLog,
         gate: Gate,
         limits: ServerLimits,
-        room: WriteRoom,
+        room: WriteBudget,
         random_bytes: Callable[[int], bytes],
         disk_free_size: Callable[[], int],
         tracer: Tracer,

@@ -23,11 +23,11 @@ from distlog.cluster.raft.rules import Rules, complete_rules
 from distlog.cluster.replica.checkpoints import Recovered
 from distlog.cluster.replica.formation import Formation
 from distlog.cluster.replica.members import ReplacementPolicy
-from distlog.cluster.replica.replica import GROUP, Group, GroupPorts
+from distlog.cluster.replica.replica import GROUP, Replica, ReplicaInterfaces
 from distlog.cluster.replica.replicated_log import ReplicatedLog
-from distlog.cluster.snapshot.file_channel import FileChannel, FileChannelPorts
-from distlog.cluster.snapshot.install import CopyIncomplete, open_state, put_in_place
-from distlog.cluster.snapshot.transfer import Copied
+from distlog.cluster.snapshot.file_channel import FileChannel, FileChannelInterfaces
+from distlog.cluster.snapshot.install import SnapshotIncomplete, open_state, put_in_place
+from distlog.cluster.snapshot.transfer import TransferredSnapshot
 from distlog.cluster.transport.handshake import Hello
 from distlog.cluster.transport.limits import Channel
 from distlog.errors import (
@@ -39,7 +39,7 @@ from distlog.node.membership.joining import JoinProcess, make_agreement
 from distlog.node.membership.known_peers import KnownPeers
 from distlog.node.membership.leaving import LeaveProcess
 from distlog.node.membership.node_discovery import NodeDiscovery
-from distlog.node.settings import NodePorts, NodeSettings, stored_configuration
+from distlog.node.settings import NodeInterfaces, NodeSettings, stored_configuration
 from distlog.state.configuration import Configuration
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.journal import FILE_SIZE_MAX
@@ -59,7 +59,7 @@ class Node:
     def __init__(
         self,
         settings: NodeSettings,
-        ports: NodePorts,
+        interfaces: NodeInterfaces,
         *,
         rules: Callable[[Callable[[str, Message], None], int], Rules] = complete_rules,
     ) -> None:
@@ -69,15 +69,15 @@ class Node:
         rules: the safety rules around pysyncobj; only tests pass an incomplete set.
         """
         self.settings = settings
-        self._ports = ports
+        self._interfaces = interfaces
         self._rules = rules
         self._loop = asyncio.get_running_loop()
         self._directory = DataDirectory.open(
-            ports.disk, settings.data_dir, settings.node_id, ports.random
+            interfaces.disk, settings.data_dir, settings.node_id, interfaces.random
         )
-        spare_count = min(SPARE_COUNT, ports.disk.open_max() // 8)
-        self._spares = SpareDescriptors(ports.disk, self._directory.format_path, spare_count)
-        self._disk = ReservedDisk(ports.disk, spares=self._spares)
+        spare_count = min(SPARE_COUNT, interfaces.disk.open_max() // 8)
+        self._spares = SpareDescriptors(interfaces.disk, self._directory.format_path, spare_count)
+        self._disk = ReservedDisk(interfaces.disk, spares=self._spares)
         self.reserve = Reserve(
             self._disk, self._directory.reserve_path, settings.reserve_size, self._spares
         )
@@ -89,26 +89,28 @@ class Node:
             stored_configuration(settings, self._directory),
             make_agreement(settings, self._directory),
         )
-        self.group: Group | None = None
+        self.replica: Replica | None = None
         self._known_peers = KnownPeers(
             settings,
-            ports,
+            interfaces,
             directory_id=self._directory.directory_id,
             formation=self._formation,
-            group=lambda: self.group,
+            replica=lambda: self.replica,
             events=self,
         )
         self.peers = self._known_peers.peers
-        self.discovery = NodeDiscovery(settings, ports, self._known_peers, lambda: self.group)
+        self.discovery = NodeDiscovery(
+            settings, interfaces, self._known_peers, lambda: self.replica
+        )
         self._joining = JoinProcess(
-            settings, ports, self._formation, self._known_peers, self.discovery
+            settings, interfaces, self._formation, self._known_peers, self.discovery
         )
         # Fails when the node cannot continue, with the reason.
         self.failed: asyncio.Future[None] = self._loop.create_future()
         self._read_worker = self._worker("read")
         self.replicated_log = ReplicatedLog(
             node_id=settings.node_id,
-            clock=ports.clock,
+            clock=interfaces.clock,
             read_worker=self._read_worker,
             settings=settings.replicated_log,
             addresses_of=self._known_peers.addresses_of,
@@ -118,15 +120,15 @@ class Node:
         self.replicated_log.invite = self._known_peers.invite
         self.replicated_log.kafka_address_of = self._known_peers.kafka_address_of
         self.leaving = LeaveProcess(
-            settings, ports, self.replicated_log, self.discovery, lambda: self.group
+            settings, interfaces, self.replicated_log, self.discovery, lambda: self.replica
         )
         self.replicated_log.leave = self.leaving.leave
         self.files: FileChannel | None = None
         # The replacement of the state by a copied one, while it runs.
-        self._switching: asyncio.Task[bool] | None = None
+        self._installing: asyncio.Task[bool] | None = None
 
     def _worker(self, name: str) -> Worker:
-        worker = self._ports.make_worker(f"{self.settings.node_id}-{name}")
+        worker = self._interfaces.make_worker(f"{self.settings.node_id}-{name}")
         self._workers.append(worker)
         return worker
 
@@ -161,7 +163,7 @@ class Node:
     async def hand_over(self, timeout_s: float) -> None:
         """Transfer leadership if this node leads other nodes, so that clients need not wait for an election."""
         log = self.replicated_log
-        if not log.is_leader or self.group is None or not self.group.raft.voters:
+        if not log.is_leader or self.replica is None or not self.replica.raft.voters:
             return
         try:
             async with asyncio.timeout(timeout_s):
@@ -181,11 +183,11 @@ class Node:
         self.replicated_log.close()
         if self.files is not None:
             self.files.close()
-        if self._switching is not None:
+        if self._installing is not None:
             # The replacement must not be interrupted.
-            await asyncio.wait([self._switching])
-        if self.group is not None:
-            await self.group.stop()
+            await asyncio.wait([self._installing])
+        if self.replica is not None:
+            await self.replica.stop()
         await self.discovery.close()
         await self.peers.stop()
         self.close_files()
@@ -195,8 +197,8 @@ class Node:
         self._joining.stop()
         if self.files is not None:
             self.files.close()
-        if self.group is not None:
-            self.group.abandon()
+        if self.replica is not None:
+            self.replica.abandon()
         self.discovery.abandon()
         self.peers.abandon()
         self.replicated_log.close()
@@ -206,9 +208,9 @@ class Node:
         for worker in self._workers:
             worker.close()
         try:
-            if self.group is not None:
-                self.group.journal.close()
-                self.group.state_machine.close()
+            if self.replica is not None:
+                self.replica.journal.close()
+                self.replica.state_machine.close()
             self.reserve.close()
         finally:
             # Also if the disk accepts no more writes.
@@ -253,7 +255,7 @@ class Node:
             checkpoint_path=directory.checkpoint_path,
             topics_path=directory.topics_path,
             journal_file_size_max=min(FILE_SIZE_MAX, limit // JOURNAL_FILES_MIN),
-            disk=ReservedDisk(self._ports.disk, self.reserve, self._spares),
+            disk=ReservedDisk(self._interfaces.disk, self.reserve, self._spares),
             durability=self.settings.durability,
             tell=self._tell,
         )
@@ -265,7 +267,7 @@ class Node:
         for note in recovered.notes:
             logger.info("recovery note=%s", note)
         settings = self.settings
-        self.group = Group(
+        self.replica = Replica(
             node_id=settings.node_id,
             directory_id=self._directory.directory_id,
             configuration=configuration,
@@ -273,36 +275,36 @@ class Node:
             state_machine=recovered.state_machine,
             image=recovered.image,
             checkpoint_path=self._directory.checkpoint_path,
-            ports=GroupPorts(
-                disk=ReservedDisk(self._ports.disk, self.reserve, self._spares),
+            interfaces=ReplicaInterfaces(
+                disk=ReservedDisk(self._interfaces.disk, self.reserve, self._spares),
                 reserve=self.reserve,
-                clock=self._ports.clock,
+                clock=self._interfaces.clock,
                 leader_clock=self.replicated_log.clock,
-                random=self._ports.random,
+                random=self._interfaces.random,
                 journal_worker=self._journal_worker,
                 checkpoint_worker=self._checkpoint_worker,
                 send=self.peers.send,
                 flush=self.peers.flush,
                 refuse=self.peers.refuse,
                 failed=self._fail,
-                tracer=self._ports.tracer,
+                tracer=self._interfaces.tracer,
             ),
             settings=replace(
-                settings.group, journal_size_max=settings.replicated_log.journal_size_max
+                settings.replica, journal_size_max=settings.replicated_log.journal_size_max
             ),
             rules=self._rules,
         )
-        membership = self.group.membership
+        membership = self.replica.membership
         membership.heard_at = self._known_peers.heard_at
         membership.view = self.discovery.view
         membership.policy = ReplacementPolicy(self.settings.dead_after_s)
         membership.expect = self.settings.expect
         membership.changed = self._known_peers.members_changed
         self._formation.members = lambda: (self._known_peers.configuration, membership.committed)
-        self.group.raft.checkpoint_needed = self.files.catch_up.needed
-        self.group.state_machine.level_raised = self._known_peers.level_raised
-        self.replicated_log.attach(self.group)
-        self.group.start(self.replicated_log)
+        self.replica.raft.checkpoint_needed = self.files.catch_up.needed
+        self.replica.state_machine.level_raised = self._known_peers.level_raised
+        self.replicated_log.attach(self.replica)
+        self.replica.start(self.replicated_log)
 
     # --- Copies --------------------------------------------------------------------------------
 
@@ -310,11 +312,11 @@ class Node:
         settings = self.settings
         return FileChannel(
             directory=self._directory,
-            group=lambda: self.group,
+            replica=lambda: self.replica,
             switch=self._switch,
-            ports=FileChannelPorts(
+            interfaces=FileChannelInterfaces(
                 disk=self._disk,
-                clock=self._ports.clock,
+                clock=self._interfaces.clock,
                 client_read_worker=self._read_worker,
                 read_worker=self._worker("copy-read"),
                 write_worker=self._worker("copy-write"),
@@ -332,32 +334,32 @@ class Node:
             scrub=settings.scrub,
         )
 
-    async def _switch(self, copied: Copied) -> bool:
+    async def _switch(self, copied: TransferredSnapshot) -> bool:
         """Replace the state by a copied one.  Return False, and keep the old one, if the copy is incomplete or from another cluster."""
-        self._switching = self._loop.create_task(self._switch_states(copied))
+        self._installing = self._loop.create_task(self._install_snapshot(copied))
         try:
             # The caller may be cancelled, but the replacement must complete.
-            return await asyncio.shield(self._switching)
+            return await asyncio.shield(self._installing)
         finally:
-            self._switching = None if self._switching.done() else self._switching
+            self._installing = None if self._installing.done() else self._installing
 
-    async def _switch_states(self, copied: Copied) -> bool:
-        group, image = self.group, copied.image
-        assert group is not None
-        holds_last = group.journal.term_at(image.raft_index) == image.term
-        if holds_last or group.raft.last_applied >= image.raft_index:
+    async def _install_snapshot(self, copied: TransferredSnapshot) -> bool:
+        replica, image = self.replica, copied.image
+        assert replica is not None
+        holds_last = replica.journal.term_at(image.raft_index) == image.term
+        if holds_last or replica.raft.last_applied >= image.raft_index:
             return False
-        if image.configuration.cluster_id != group.configuration.cluster_id:
+        if image.configuration.cluster_id != replica.configuration.cluster_id:
             logger.error("refusing a checkpoint of another cluster: stop the node that sent it")
             return False
         logger.info("going over to a copied checkpoint raft_index=%d", image.raft_index)
         self.replicated_log.detach("this node replaces its state by a copied checkpoint")
-        await group.stop(with_checkpoint=False)
+        await replica.stop(with_checkpoint=False)
         # Wait until the group has trimmed its journal.
         await self._journal_worker.submit(_nothing)
-        is_done, recovered = await self._checkpoint_worker.submit(self._change, group, copied)
+        is_done, recovered = await self._checkpoint_worker.submit(self._change, replica, copied)
         # Wait for running reads of the old state.
-        self._read_worker.submit(group.state_machine.close_idle_files)
+        self._read_worker.submit(replica.state_machine.close_idle_files)
         # The journal may have later configurations, which apply again with their entries.
         base = self._formation.configuration
         assert base is not None
@@ -367,11 +369,11 @@ class Node:
         self.peers.restart_connections()
         return is_done
 
-    def _change(self, group: Group, copied: Copied) -> tuple[bool, Recovered]:
+    def _change(self, replica: Replica, copied: TransferredSnapshot) -> tuple[bool, Recovered]:
         """Close the old state and open the copied one.  Blocks."""
         assert self.files is not None
-        group.state_machine.close()
-        group.journal.close()
+        replica.state_machine.close()
+        replica.journal.close()
         is_done = True
         try:
             put_in_place(
@@ -379,9 +381,9 @@ class Node:
                 self._directory.checkpoint_path,
                 copied.image,
                 copied.listings,
-                durable_sequence=group.journal.durable_sequence,
+                durable_sequence=replica.journal.durable_sequence,
             )
-        except (CopyIncomplete, StorageFull) as error:
+        except (SnapshotIncomplete, StorageFull) as error:
             logger.warning(
                 "cannot switch to the copied checkpoint: free space, then the node copies it again problem=%s",
                 error,
@@ -434,23 +436,25 @@ class Node:
         self.peers.restart_connections()
 
     def peer_connected(self, node_id: str) -> None:
-        if self.group is not None:
+        if self.replica is not None:
             hello = self.peers.connected_hello(node_id)
-            self.group.peer_connected(node_id, hello.directory_id, hello.level, hello.reports_clock)
+            self.replica.peer_connected(
+                node_id, hello.directory_id, hello.level, hello.reports_clock
+            )
         self.discovery.peer_connected(node_id)
 
     def peer_disconnected(self, node_id: str) -> None:
         if self.files is not None:
             self.files.peer_disconnected(node_id)
-        if self.group is not None:
-            self.group.peer_disconnected(node_id)
+        if self.replica is not None:
+            self.replica.peer_disconnected(node_id)
 
     def frame_received(self, node_id: str, channel: Channel, group: int, payload: bytes) -> None:
         """Handle a frame of a peer.  Refuse the peer if this version does not know the group or the channel."""
-        is_known = self.group is not None and group == GROUP
+        is_known = self.replica is not None and group == GROUP
         if is_known and channel is Channel.RAFT:
-            assert self.group is not None
-            self.group.frame_received(node_id, payload)
+            assert self.replica is not None
+            self.replica.frame_received(node_id, payload)
         elif is_known and channel is Channel.FILES:
             assert self.files is not None
             self.files.frame_received(node_id, payload)

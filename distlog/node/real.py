@@ -19,7 +19,7 @@ from distlog.cluster.discovery.serf.agent import SerfOptions
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.cluster.raft.space import commands_cost
-from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.cluster.transport.limits import ChannelLimits, PeerLimits
@@ -30,7 +30,7 @@ from distlog.node.settings import (
     RESERVE_SIZE,
     DiscoverySettings,
     MemberIdentity,
-    NodePorts,
+    NodeInterfaces,
     NodeSettings,
 )
 from distlog.security.key_files import read_gossip_key, read_secret
@@ -47,7 +47,9 @@ if TYPE_CHECKING:
 MIB = 1 << 20
 
 
-def real_ports(credentials: Credentials | None = None, peers: Network | None = None) -> NodePorts:
+def real_interfaces(
+    credentials: Credentials | None = None, peers: Network | None = None
+) -> NodeInterfaces:
     """Return the ports of this machine.
 
     credentials: for connections to other nodes as a client; None: no encryption.  peers: the network for connections between nodes.
@@ -66,7 +68,7 @@ def real_ports(credentials: Credentials | None = None, peers: Network | None = N
     async def remove_member(address: tuple[str, int], member: MemberIdentity) -> None:
         await remove_member_at(str(Address(*address)), own(), **member._asdict())
 
-    return NodePorts(
+    return NodeInterfaces(
         disk=RealDisk(),
         clock=clock,
         random=Random(secrets.randbits(128)),
@@ -117,7 +119,7 @@ def node_settings(config: ServeConfig) -> NodeSettings:
         peer_advertise=(config.peer_advertise.host, config.peer_advertise.port)
         if config.peer_advertise
         else None,
-        group=RaftGroupSettings(
+        replica=ReplicaSettings(
             raft=RaftSettings(
                 election_timeout_min_s=config.election_timeout_min_s,
                 election_timeout_max_s=config.election_timeout_max_s,

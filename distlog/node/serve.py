@@ -32,7 +32,7 @@ from distlog.node.logs import LogMemory, configure_logging, is_json, problem_wit
 from distlog.node.monitoring.collector import SecurityCounters
 from distlog.node.monitoring.monitor import Monitor
 from distlog.node.node import Node
-from distlog.node.real import node_settings, real_ports, server_limits
+from distlog.node.real import node_settings, real_interfaces, server_limits
 from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog
 from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
@@ -134,8 +134,8 @@ async def _run(
     stopping = _take_signals(loop, credentials)
     tracing = ProcessTracing(os.environ, config.node_id, ThreadWorker)
     peers, http, kafka_clients = networks(credentials, config)
-    ports = dataclasses.replace(real_ports(credentials, peers), tracer=tracing.tracer)
-    node = Node(node_settings(config), ports)
+    interfaces = dataclasses.replace(real_interfaces(credentials, peers), tracer=tracing.tracer)
+    node = Node(node_settings(config), interfaces)
     audit_worker = ThreadWorker(f"{config.node_id}-audit")
     authorization = make_authorization(config, node.replicated_log, audit_worker)
     listener = Listener(
@@ -467,6 +467,6 @@ def reached_by(config: ServeConfig) -> str:
     if config.tls_cert is not None:
         is_open = config.kafka_listen is not None and config.kafka_client_certificates != REQUIRED
         return "passwords" if is_open or config.client_certificates != REQUIRED else "certificates"
-    ports = (config.listen, config.peer_listen, config.kafka_listen)
-    is_here = all(address is None or address.is_loopback for address in ports)
+    interfaces = (config.listen, config.peer_listen, config.kafka_listen)
+    is_here = all(address is None or address.is_loopback for address in interfaces)
     return "loopback" if is_here else "anybody"

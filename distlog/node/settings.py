@@ -15,7 +15,7 @@ from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.dns import AskNode, Resolve
 from distlog.cluster.discovery.serf.agent import SerfOptions
 from distlog.cluster.discovery.view import NodeDescription
-from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.cluster.transport.limits import PeerLimits
@@ -80,7 +80,7 @@ class NodeSettings:
     # How many bytes per second other nodes may copy from this one; 0: no limit.
     copy_rate_max: int = COPY_RATE_MAX
     scrub: ScrubSettings = field(default_factory=ScrubSettings)
-    group: RaftGroupSettings = field(default_factory=RaftGroupSettings)
+    replica: ReplicaSettings = field(default_factory=ReplicaSettings)
     replicated_log: ReplicatedLogSettings = field(default_factory=ReplicatedLogSettings)
     peer_limits: PeerLimits = field(default_factory=PeerLimits)
 
@@ -112,7 +112,7 @@ async def _nothing_is_known(_name: str) -> Sequence[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class NodePorts:
+class NodeInterfaces:
     """The ports through which a node reaches the outside."""
 
     disk: Disk

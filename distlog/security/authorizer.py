@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from distlog.errors import NoLeader
-from distlog.security.enforcer import Decider, PolicyDecider
+from distlog.security.enforcer import Enforcer, PolicyEnforcer
 from distlog.security.policy import NO_POLICY, Action, is_group
 from distlog.security.subject import ANONYMOUS
 
@@ -31,7 +31,7 @@ class Authorizer:
 
     def __init__(
         self,
-        decider: Decider | None = None,
+        decider: Enforcer | None = None,
         *,
         administrators: Iterable[str] = (),
         file: str = "",
@@ -57,7 +57,7 @@ class Authorizer:
     @classmethod
     def open_to_all(cls) -> Authorizer:
         """Return an authorizer without a policy."""
-        return cls(PolicyDecider(NO_POLICY))
+        return cls(PolicyEnforcer(NO_POLICY))
 
     @property
     def is_known(self) -> bool:
@@ -74,7 +74,7 @@ class Authorizer:
         """Return the number of cached decisions."""
         return len(self._answers)
 
-    def replace(self, decider: Decider | None) -> None:
+    def replace(self, decider: Enforcer | None) -> None:
         """Replace the policy, clear the cache, and make open streams check their rights again.  None: the policy stays the same."""
         self._decider = decider or self._decider
         self._answers.clear()
@@ -93,13 +93,13 @@ class Authorizer:
         Raises NoLeader while the policy is unknown.
         """
         question = (subject, action, topic[:RESOURCE_LENGTH_MAX])
-        answer = self._answers.get(question)
-        if answer is None:
-            answer = self._decide(question)
+        response = self._answers.get(question)
+        if response is None:
+            response = self._decide(question)
             if len(self._answers) >= ANSWER_COUNT_MAX:
                 del self._answers[next(iter(self._answers))]
-            self._answers[question] = answer
-        return answer
+            self._answers[question] = response
+        return response
 
     def topics(self, subject: str, action: Action) -> Iterator[str]:
         """Yield topic patterns that may allow `action` for `subject`.  Check each topic with `is_allowed`."""

@@ -55,7 +55,7 @@ QUESTION_COUNT_MAX = 10_000
 TOPIC_PREFIXES = frozenset(GROUP[:length] + ANY for length in range(1, len(GROUP)))
 
 
-class Decider(Protocol):
+class Enforcer(Protocol):
     """Decides with one policy, which never changes.  A new policy needs a new decider."""
 
     # Whether there are no rules, so that everybody may do everything.
@@ -68,7 +68,7 @@ class Decider(Protocol):
         """Yield all patterns, also of groups, that may allow `action` for `subject`."""
 
 
-class PolicyDecider:
+class PolicyEnforcer:
     """Decides with a policy of distlog and the model above."""
 
     def __init__(self, policy: Policy) -> None:
@@ -98,7 +98,7 @@ class PolicyDecider:
         return found
 
 
-class ModelDecider:
+class ModelEnforcer:
     """Decides with a model and rules of the operator, whose meaning distlog does not know."""
 
     def __init__(self, model: str, rows: Sequence[Sequence[str]]) -> None:

@@ -29,7 +29,7 @@ HANDSHAKE_COUNT_MAX = 64
 EARLY_SIZE_MAX = 1 << 20
 TLS_RECORD_SIZE_MAX = 1 << 14
 # The log reports at most one failed handshake in this time.
-COMPLAINT_INTERVAL_S = 5.0
+LOG_INTERVAL_S = 5.0
 # Errors of OpenSSL, each with a word for the metric and an explanation.  None quotes the other end.
 REASONS = {
     "WRONG_VERSION_NUMBER": ("no_tls", "the other end does not speak TLS"),
@@ -95,7 +95,7 @@ class TlsNetwork:
         self._clock = clock
         # Incoming connections in their handshake, the oldest first.
         self._arriving: dict[_IncomingConnection, None] = {}
-        self._complained_at_s = float("-inf")
+        self._logged_at_s = float("-inf")
         # Number of handshakes, and of failed ones by reason.
         self.handshake_count = 0
         self.failures = dict.fromkeys(FAILURES, 0)
@@ -159,7 +159,7 @@ class TlsNetwork:
         except OSError as error:
             # A peer may close a connection because it already has another one with this node.
             level = logging.WARNING if isinstance(error, ssl.SSLError) else logging.INFO
-            self._complain(level, address, problem_of(error))
+            self._log_throttled(level, address, problem_of(error))
         finally:
             self._arriving.pop(arriving, None)
 
@@ -185,10 +185,10 @@ class TlsNetwork:
         if early.data:
             feed(protocol, bytes(early.data))
 
-    def _complain(self, level: int, address: str, problem: str) -> None:
+    def _log_throttled(self, level: int, address: str, problem: str) -> None:
         now_s = self._clock.monotonic()
-        if now_s - self._complained_at_s >= COMPLAINT_INTERVAL_S:
-            self._complained_at_s = now_s
+        if now_s - self._logged_at_s >= LOG_INTERVAL_S:
+            self._logged_at_s = now_s
             logger.log(level, "%s not secured address=%s problem=%s", self._what, address, problem)
 
 

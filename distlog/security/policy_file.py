@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from distlog.base.texts import decode_text
 from distlog.errors import ConfigurationInvalid, InvalidRequest
 from distlog.security.authorizer import Authorizer
-from distlog.security.enforcer import Decider, ModelDecider, PolicyDecider
+from distlog.security.enforcer import Enforcer, ModelEnforcer, PolicyEnforcer
 from distlog.security.files import FileReader, FileStamp, read_whole
 from distlog.security.policy import Policy, rule_of
 from distlog.security.policy_rows import parse_rows
@@ -36,20 +36,20 @@ class PolicyFile:
         self._model_path = model_path
         self._stamps: tuple[FileStamp | None, FileStamp | None] = (None, None)
 
-    def load(self) -> Decider:
+    def load(self) -> Enforcer:
         """Read the files.  Raises ConfigurationInvalid, which names the file, the line and the problem."""
-        self._stamps = self._look()
+        self._stamps = self._file_stamps()
         data = read_whole(self._files, POLICY_FLAG, self._policy_path).data
         rows = parse_rows(data, POLICY_FLAG, self._policy_path, own_model=bool(self._model_path))
         if not rows:
             raise ConfigurationInvalid(key=POLICY_FLAG, problem=f"{self._policy_path} {NO_RULE}")
         if self._model_path:
-            return ModelDecider(self._read_model(), [row for _, row in rows])
-        return PolicyDecider(policy_of(rows, self._policy_path))
+            return ModelEnforcer(self._read_model(), [row for _, row in rows])
+        return PolicyEnforcer(policy_of(rows, self._policy_path))
 
     def refresh(self, authorizer: Authorizer) -> None:
         """Apply the files if they have changed since the last time."""
-        if self._look() == self._stamps:
+        if self._file_stamps() == self._stamps:
             return
         try:
             decider = self.load()
@@ -62,7 +62,7 @@ class PolicyFile:
         authorizer.replace(decider)
         logger.info("the policy file was reloaded path=%s", self._policy_path)
 
-    def _look(self) -> tuple[FileStamp | None, FileStamp | None]:
+    def _file_stamps(self) -> tuple[FileStamp | None, FileStamp | None]:
         return (
             self._files.stamp(self._policy_path),
             self._files.stamp(self._model_path) if self._model_path else None,

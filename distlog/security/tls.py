@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 # Time between two checks of the files.  Changes are applied when two checks in a row find the same files, because the certificate and its
 # key are written one after the other.
-LOOK_INTERVAL_S = 2.0
+POLL_INTERVAL_S = 2.0
 # Time until invalid files are read again: a certificate may become valid later, or a disk may come back.
 RETRY_INTERVAL_S = 60.0
 # How long before its end the log warns of a certificate, and the time between two such warnings.
@@ -73,7 +73,7 @@ class Credentials:
         self._paths = paths
         self._files = files
         self._clock = clock
-        self._stamps = self._look()
+        self._stamps = self._file_stamps()
         self._loaded = self._read()
         # The stamps of the last check.
         self._seen = self._stamps
@@ -91,12 +91,12 @@ class Credentials:
         """Check the files until this task is cancelled."""
         while True:
             self.warn()
-            await asyncio.sleep(LOOK_INTERVAL_S)
-            self.look()
+            await asyncio.sleep(POLL_INTERVAL_S)
+            self.refresh()
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Reload the files if they have changed and two checks found the same, or if it is time to."""
-        found = self._look()
+        found = self._file_stamps()
         is_settled, self._seen = found == self._seen, found
         if is_settled and found != self._stamps:
             self.read_again()
@@ -109,7 +109,7 @@ class Credentials:
 
     def _read_again(self, *, is_told: bool) -> bool:
         """is_told: do not log the same problem again."""
-        stamps = self._look()
+        stamps = self._file_stamps()
         self._stamps = self._seen = stamps
         try:
             loaded = self._read()
@@ -235,7 +235,7 @@ class Credentials:
     def _now_s(self) -> float:
         return self._clock.wall_ms() / 1000
 
-    def _look(self) -> tuple[FileStamp | None, ...]:
+    def _file_stamps(self) -> tuple[FileStamp | None, ...]:
         return tuple(self._files.stamp(path) for path in self._paths.all)
 
     def _read(self) -> _TlsContexts:

@@ -68,7 +68,7 @@ APPEND, CREATE_TOPIC, TRIM_TOPIC, DELETE_TOPIC, OPEN_PRODUCER, CONFIGURE_TOPIC, 
     range(1, 8)
 )
 RAISE_LEVEL, ADD_PARTITIONS = 8, 9
-COMMIT_OFFSETS, STORE_GROUP, FORGET_OFFSETS = 10, 11, 12
+COMMIT_OFFSETS, STORE_GROUP, DELETE_OFFSETS = 10, 11, 12
 SET_USER, REMOVE_USER = 13, 14
 SET_TOPIC_SETTINGS = 15
 EXPIRE_GROUPS, SET_OFFSET_LIFETIME = 16, 17
@@ -99,7 +99,7 @@ FLAGS = {
     ADD_PARTITIONS: 0,
     COMMIT_OFFSETS: 0,
     STORE_GROUP: 0,
-    FORGET_OFFSETS: 0,
+    DELETE_OFFSETS: 0,
     SET_USER: 0,
     REMOVE_USER: 0,
     SET_TOPIC_SETTINGS: FLAG_RETENTION | FLAG_PARTITIONS | FLAG_CREATION,
@@ -259,7 +259,7 @@ class StoreGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class ForgetOffsets:
+class DeleteOffsets:
     """Delete a group's committed offsets for the given (topic id, partition) pairs.  With no pairs, delete the whole group."""
 
     group: str
@@ -297,7 +297,7 @@ class RemoveUser:
 
 # Commands whose body is a few fixed-size numbers.  Unlike appends, they are applied one by one.
 SmallCommand = TrimTopic | DeleteTopic | OpenProducer | ConfigureTopic | RaiseLevel | AddPartitions
-GroupCommand = CommitOffsets | StoreGroup | ForgetOffsets | ExpireGroups | SetOffsetLifetime
+GroupCommand = CommitOffsets | StoreGroup | DeleteOffsets | ExpireGroups | SetOffsetLifetime
 UserCommand = SetUser | RemoveUser
 OtherCommand = (
     CreateTopic | SetTopicSettings | ChangePolicy | SmallCommand | GroupCommand | UserCommand
@@ -384,8 +384,8 @@ def _encode_body(command: OtherCommand) -> tuple[int, int, bytes]:
             return COMMIT_OFFSETS, 0, encode_commit(group, member_id, generation, offsets)
         case StoreGroup(stored):
             return STORE_GROUP, 0, encode_group(stored)
-        case ForgetOffsets(group, partitions):
-            return FORGET_OFFSETS, 0, encode_forgotten(group, partitions)
+        case DeleteOffsets(group, partitions):
+            return DELETE_OFFSETS, 0, encode_forgotten(group, partitions)
         case ExpireGroups(groups):
             return EXPIRE_GROUPS, 0, encode_names(groups)
         case SetOffsetLifetime(lifetime_ms):
@@ -456,7 +456,7 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
         return _decode_settings(payload, body, end, flags), end
     if kind == CHANGE_POLICY:
         return ChangePolicy(*decode_change(payload[body:end], body), may_open=bool(flags)), end
-    if kind in (COMMIT_OFFSETS, STORE_GROUP, FORGET_OFFSETS, EXPIRE_GROUPS, SET_OFFSET_LIFETIME):
+    if kind in (COMMIT_OFFSETS, STORE_GROUP, DELETE_OFFSETS, EXPIRE_GROUPS, SET_OFFSET_LIFETIME):
         return _decode_group_command(kind, payload[body:end], body), end
     if kind in (SET_USER, REMOVE_USER):
         return _decode_user_command(kind, payload[body:end], body), end
@@ -555,7 +555,7 @@ def _decode_group_command(kind: int, body: bytes, position: int) -> GroupCommand
             return ExpireGroups(decode_names(body))
         if kind == SET_OFFSET_LIFETIME:
             return SetOffsetLifetime(*LIFETIME.unpack(body))
-        return ForgetOffsets(*decode_forgotten(body))
+        return DeleteOffsets(*decode_forgotten(body))
     except (struct.error, ValueError) as error:
         raise EntryCorrupt(position=position, problem=f"consumer group: {error}") from error
 

@@ -58,10 +58,10 @@ from distlog.state.commands import (
     CommitOffsets,
     ConfigureTopic,
     CreateTopic,
+    DeleteOffsets,
     DeleteTopic,
     Entry,
     ExpireGroups,
-    ForgetOffsets,
     GroupCommand,
     OpenProducer,
     OtherCommand,
@@ -89,7 +89,7 @@ from distlog.state.results import (
     LevelRaised,
     OffsetLifetimeSet,
     OffsetsCommitted,
-    OffsetsForgotten,
+    OffsetsDeleted,
     PartitionsAdded,
     PolicyChanged,
     ProducerOpened,
@@ -310,8 +310,8 @@ class StateMachine:
                 return self.groups.check_commit(group, member_id, generation, offsets)
             case StoreGroup(stored):
                 return self.groups.check_store(stored)
-            case ForgetOffsets(group, partitions):
-                return self.groups.check_forget(group, partitions)
+            case DeleteOffsets(group, partitions):
+                return self.groups.check_delete(group, partitions)
             case SetOffsetLifetime(lifetime_ms):
                 return self.groups.check_lifetime(lifetime_ms)
             case SetUser(user):
@@ -604,12 +604,12 @@ class StateMachine:
             case StoreGroup(stored):
                 self.groups.store(stored, now_ms)
                 return GroupStored(stored.generation)
-            case ForgetOffsets(group, partitions):
+            case DeleteOffsets(group, partitions):
                 self.groups.forget(group, partitions)
-                return OffsetsForgotten()
+                return OffsetsDeleted()
             case ExpireGroups(groups):
                 self.groups.expire(groups, now_ms)
-                return OffsetsForgotten()
+                return OffsetsDeleted()
             case SetOffsetLifetime(lifetime_ms):
                 self.groups.lifetime_ms = lifetime_ms
                 return OffsetLifetimeSet()

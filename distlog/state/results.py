@@ -90,7 +90,7 @@ class GroupStored:
 
 
 @dataclass(frozen=True, slots=True)
-class OffsetsForgotten:
+class OffsetsDeleted:
     """The committed offsets for these partitions, or of the expired groups, were deleted."""
 
 
@@ -116,7 +116,7 @@ Result = (
     | LevelRaised
     | OffsetsCommitted
     | GroupStored
-    | OffsetsForgotten
+    | OffsetsDeleted
     | OffsetLifetimeSet
     | UsersChanged
     | DistlogError

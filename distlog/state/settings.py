@@ -25,7 +25,7 @@ ROW_COUNT_RANGE = range(16, (16 << 20) + 1)
 RETENTION_RANGE = range((1 << 62) + 1)
 # 0 means that the node's own limit applies.
 RECORD_SIZE_RANGE = range((32 << 20) + 1)
-COPY_COUNT_RANGE = range(1 << 16)
+MIN_INSYNC_RANGE = range(1 << 16)
 
 # The values of a change in encoding order, with their allowed ranges.
 RANGES = {
@@ -34,17 +34,17 @@ RANGES = {
     "retention_size": RETENTION_RANGE,
     "retention_age_ms": RETENTION_RANGE,
     "record_size_max": RECORD_SIZE_RANGE,
-    "copy_count_min": COPY_COUNT_RANGE,
+    "min_insync_replicas": MIN_INSYNC_RANGE,
 }
 VALUE_NAMES = tuple(RANGES)
-# Bit mask of the values present, `Stated` flags to set, `Stated` flags to clear, zero; then the values, u64 each.
+# Bit mask of the values present, `ExplicitConfigs` flags to set, `ExplicitConfigs` flags to clear, zero; then the values, u64 each.
 CHANGE_HEAD = struct.Struct("<HHHH")
 VALUE = struct.Struct("<Q")
 # record_size_max, copy_count_min, the stated settings
 SETTINGS = struct.Struct("<QII")
 
 
-class Stated(IntFlag):
+class ExplicitConfigs(IntFlag):
     """Flags for the Kafka topic configs that were set explicitly.
 
     Admin tools compare these configs with their desired state, even if a value equals the default.
@@ -60,8 +60,8 @@ class Stated(IntFlag):
     MESSAGE_TIMESTAMP_TYPE = 128
 
 
-ALL_STATED = Stated((1 << len(Stated)) - 1)
-NONE_STATED = Stated(0)
+ALL_EXPLICIT = ExplicitConfigs((1 << len(ExplicitConfigs)) - 1)
+NONE_EXPLICIT = ExplicitConfigs(0)
 
 
 class TopicSettings(NamedTuple):
@@ -70,8 +70,8 @@ class TopicSettings(NamedTuple):
     # The maximum size of a record, or of a Kafka client's batch, in bytes.  0: the node's own limit applies.
     record_size_max: int = 0
     # Kafka's min.insync.replicas; 0 if unset.  It is only stored and reported: a majority always has a record before it is acknowledged.
-    copy_count_min: int = 0
-    stated: Stated = NONE_STATED
+    min_insync_replicas: int = 0
+    explicit: ExplicitConfigs = NONE_EXPLICIT
 
 
 NO_SETTINGS = TopicSettings()
@@ -94,10 +94,10 @@ class SettingsChange:
     segment_size_max: int | None = None
     segment_record_count_max: int | None = None
     record_size_max: int | None = None
-    copy_count_min: int | None = None
-    # The `Stated` flags to set, and those to clear.
-    stated: Stated = NONE_STATED
-    unstated: Stated = NONE_STATED
+    min_insync_replicas: int | None = None
+    # The `ExplicitConfigs` flags to set, and those to clear.
+    explicit: ExplicitConfigs = NONE_EXPLICIT
+    no_longer_explicit: ExplicitConfigs = NONE_EXPLICIT
 
     @property
     def values(self) -> tuple[int | None, ...]:
@@ -127,8 +127,8 @@ class SettingsChange:
             ),
             TopicSettings(
                 _either(self.record_size_max, settings.record_size_max),
-                _either(self.copy_count_min, settings.copy_count_min),
-                settings.stated & ~self.unstated | self.stated,
+                _either(self.min_insync_replicas, settings.min_insync_replicas),
+                settings.explicit & ~self.no_longer_explicit | self.explicit,
             ),
         )
 
@@ -150,7 +150,7 @@ def check_configuration(configuration: TopicConfiguration) -> InvalidRequest | N
         limits.store_size_max,
         limits.row_count_max,
         settings.record_size_max,
-        settings.copy_count_min,
+        settings.min_insync_replicas,
     )
     return change.check()
 
@@ -167,16 +167,16 @@ def check_range(name: str, value: int, allowed: range) -> InvalidRequest | None:
 def encode_settings_change(change: SettingsChange) -> bytes:
     given = [value is not None for value in change.values]
     mask = sum(1 << number for number, is_given in enumerate(given) if is_given)
-    head = CHANGE_HEAD.pack(mask, change.stated, change.unstated, 0)
+    head = CHANGE_HEAD.pack(mask, change.explicit, change.no_longer_explicit, 0)
     return head + b"".join([VALUE.pack(value) for value in change.values if value is not None])
 
 
 def decode_settings_change(data: bytes) -> SettingsChange:
     """Decode a change.  Raises EntryUnknown if a newer version wrote it, and struct.error or ValueError if it is malformed."""
-    mask, stated, unstated, zero = CHANGE_HEAD.unpack_from(data)
-    if mask >> VALUE_COUNT or (stated | unstated) > ALL_STATED or zero:
+    mask, explicit, no_longer_explicit, zero = CHANGE_HEAD.unpack_from(data)
+    if mask >> VALUE_COUNT or (explicit | no_longer_explicit) > ALL_EXPLICIT or zero:
         raise EntryUnknown(
-            found=f"settings of a topic {mask:#x}, {stated:#x}, {unstated:#x}, {zero}"
+            found=f"settings of a topic {mask:#x}, {explicit:#x}, {no_longer_explicit:#x}, {zero}"
         )
     position, values = CHANGE_HEAD.size, []
     for number in range(VALUE_COUNT):
@@ -185,15 +185,19 @@ def decode_settings_change(data: bytes) -> SettingsChange:
     if position != len(data):
         raise ValueError(f"a change of {len(data)} bytes")
     named = dict(zip(VALUE_NAMES, values, strict=True))
-    return SettingsChange(**named, stated=Stated(stated), unstated=Stated(unstated))
+    return SettingsChange(
+        **named,
+        explicit=ExplicitConfigs(explicit),
+        no_longer_explicit=ExplicitConfigs(no_longer_explicit),
+    )
 
 
 def decode_settings(data: bytes, position: int = 0) -> TopicSettings:
     """Decode settings.  Raises EntryUnknown if a newer version wrote them, and struct.error if they are truncated."""
-    record_size_max, copy_count_min, stated = SETTINGS.unpack_from(data, position)
-    if stated > ALL_STATED:
-        raise EntryUnknown(found=f"stated settings of a topic {stated:#x}")
-    return TopicSettings(record_size_max, copy_count_min, Stated(stated))
+    record_size_max, min_insync_replicas, explicit = SETTINGS.unpack_from(data, position)
+    if explicit > ALL_EXPLICIT:
+        raise EntryUnknown(found=f"stated settings of a topic {explicit:#x}")
+    return TopicSettings(record_size_max, min_insync_replicas, ExplicitConfigs(explicit))
 
 
 def encode_settings_row(topic_id: int, settings: TopicSettings) -> bytes:

@@ -322,7 +322,7 @@ class LatestSearch:
             row = segment.batch_of(end - 1)
             if min(latest_ms, row.timestamp_ms + segment.ahead_ms) <= self._latest_ms:
                 return
-            self._look(segment.read(row.base_offset, 0)[0], segment.path)
+            self._note_batch(segment.read(row.base_offset, 0)[0], segment.path)
             end, size = row.base_offset, size + row.size
             if size >= STEP_SIZE:
                 size = 0
@@ -332,13 +332,13 @@ class LatestSearch:
         offset, latest_ms = start, -1
         while offset < segment.next_offset:
             for batch in segment.read(offset, STEP_SIZE):
-                latest_ms = max(latest_ms, self._look(batch, segment.path))
+                latest_ms = max(latest_ms, self._note_batch(batch, segment.path))
                 offset = batch.next_offset
             yield None
         if start == segment.base_offset:
             segment.note_latest(latest_ms)
 
-    def _look(self, batch: StoredBatch, path: str) -> int:
+    def _note_batch(self, batch: StoredBatch, path: str) -> int:
         """Remember a batch if it has the latest record so far; return the greatest time in it."""
         latest_ms = self._latest_of(batch, path)
         if latest_ms > self._latest_ms:

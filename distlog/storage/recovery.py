@@ -26,7 +26,7 @@ from distlog.storage.log_mark import LogMark
 from distlog.storage.segment import Segment, SegmentCache, SegmentFiles
 from distlog.storage.segment_check import (
     ends_right,
-    last_whole_row,
+    last_intact_row,
     marked_extent,
     rebuild_index,
     sealed_extent,
@@ -272,7 +272,7 @@ class Recovery:
         self, files: SegmentFiles, base_offset: int, extent: Extent, fault: Fault
     ) -> bool:
         """Set a segment aside if whole rows follow the fault: without a reliable mark, these may have been synced."""
-        last = last_whole_row(files.table, extent.batch_count + 1)
+        last = last_intact_row(files.table, extent.batch_count + 1)
         if last is None:
             return False
         files.close()

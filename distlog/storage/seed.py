@@ -291,7 +291,7 @@ def open_seed(disk: Disk, path: str, record_size_max: int) -> list[SeedSegment]:
     if not found or any(TABLE in suffixes for suffixes in found.values()):
         raise DataDirectoryUnusable(path=path, problem="there is no log of the seed system in it")
     segments = seed_segments(disk, path, list(found))
-    _require_whole(segments, record_size_max)
+    _require_intact(segments, record_size_max)
     return segments
 
 
@@ -332,7 +332,7 @@ def import_seed(
     return mark
 
 
-def _require_whole(segments: list[SeedSegment], record_size_max: int) -> None:
+def _require_intact(segments: list[SeedSegment], record_size_max: int) -> None:
     for segment, following in zip(segments, [*segments[1:], None], strict=True):
         if following is not None and segment.next_offset != following.base_offset:
             problem = (

@@ -118,7 +118,7 @@ def _continues_counts(row: BatchRow, before: Extent) -> bool:
     return (row.unindexed_count, row.ahead_s) == (before.unindexed_count, before.ahead_s)
 
 
-def last_whole_row(table: BatchTable, first: int) -> BatchRow | None:
+def last_intact_row(table: BatchTable, first: int) -> BatchRow | None:
     """Return the last row, from `first` on, with a right checksum."""
     for number in reversed(table.written_after(first).tolist()):
         try:

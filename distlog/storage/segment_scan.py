@@ -104,7 +104,7 @@ class _ScanWindow:
         # Consecutive numbers, as the offsets of index rows must be.
         self._offsets = np.empty(0, dtype=np.uint64)
 
-    def is_whole(self, store: DiskFile, index: DiskFile, rows: Rows, index_rows: range) -> bool:
+    def is_intact(self, store: DiskFile, index: DiskFile, rows: Rows, index_rows: range) -> bool:
         """Read the window of `rows`, and tell whether all of it is right.  Does not find the fault.
 
         index_rows: the numbers of the index rows of its batches.
@@ -192,7 +192,7 @@ class SegmentScan:
             index_row = item.index_row
             for number, rows in _windows(item):
                 ends = index_row_ends(rows, self._base_offset).tolist()
-                if index_row is not None and window.is_whole(
+                if index_row is not None and window.is_intact(
                     self._store, self._index, rows, range(index_row, ends[-1])
                 ):
                     self._advance(number, rows)
@@ -459,7 +459,7 @@ class TableScan:
             self._gap = number if self._gap is None else self._gap
             self._index_row = None
             return
-        whole = _are_whole(rows, data)
+        whole = _are_intact(rows, data)
         if self._gap is None and whole.all() and self._continue(rows):
             index_row = self._index_row
             self._accept(rows[-1])
@@ -561,7 +561,7 @@ class TableScan:
         return Fault(self._file.path, number * ROW_SIZE, self._offset, problem, invariant)
 
 
-def _are_whole(rows: Rows, data: bytes) -> Flags:
+def _are_intact(rows: Rows, data: bytes) -> Flags:
     """Tell for each row whether its checksum is right."""
     value = google_crc32c.value
     found = [value(data[at : at + CHECKED_SIZE]) for at in range(0, len(data), ROW_SIZE)]

@@ -104,7 +104,7 @@ def survey_log(
     survey = _Survey(disk, path, found, mark or (marks.mark if marks else None), deep, progress)
     survey.provenance = provenance
     survey.fault_count_max = fault_count_max
-    survey.look_at_mark(mark, marks)
+    survey.read_mark(mark, marks)
     log = survey.run()
     if mark is not None and marks is not None and not is_removed:
         survey.hold_against(marks, mark)
@@ -143,7 +143,7 @@ class _Survey:
                 f"{path}/{MARK_NAME} is missing or cannot be read: nothing says what was synced"
             )
 
-    def look_at_mark(self, checkpointed: LogMark | None, own: MarkFile | None) -> None:
+    def read_mark(self, checkpointed: LogMark | None, own: MarkFile | None) -> None:
         """Read the file with the log's own mark."""
         path = f"{self._path}/{MARK_NAME}"
         if own is None:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from distlog.errors import InvalidRequest
-from distlog.testing.supervisor import Keeper
+from distlog.testing.supervisor import Supervisor
 
 # Tests kill processes but cut no power.  Written data survives that, so no test waits for the disk.
 SETTINGS = {"durability": "os", "http_listen": "none", "log_format": "text"}
@@ -48,7 +48,7 @@ class Cluster:
         self._paused: set[str] = set()
         self._topic = ""
         self._topic_prefix = "test"
-        self._keeper = Keeper()
+        self._supervisor = Supervisor()
         try:
             self.restart()
         except BaseException:
@@ -72,7 +72,7 @@ class Cluster:
         """Return an empty topic that nobody else uses.  In pytest, each test has its own."""
         if not self._topic:
             name = f"{self._topic_prefix}-{os.urandom(4).hex()}"
-            self._keeper.ask({"ask": "create_topic", "arguments": [self.address, name]})
+            self._supervisor.ask({"ask": "create_topic", "arguments": [self.address, name]})
             self._topic = name
         return self._topic
 
@@ -84,7 +84,7 @@ class Cluster:
     @property
     def leader(self) -> str:
         """Return the name of the leader.  Wait if there is none."""
-        return str(self._keeper.ask({"ask": "leader", "arguments": [self.address]}))
+        return str(self._supervisor.ask({"ask": "leader", "arguments": [self.address]}))
 
     # --- Failures ---
 
@@ -92,7 +92,7 @@ class Cluster:
         """Kill nodes, like a crash; without names, all of them."""
         for name in self._chosen(names):
             if name in self._running:
-                self._keeper.kill(name)
+                self._supervisor.kill(name)
                 self._running.remove(name)
                 self._paused.discard(name)
 
@@ -105,11 +105,11 @@ class Cluster:
         started = {}
         for name in self._chosen(names) if names else missing:
             self.kill(name)
-            started[name] = self._keeper.start(name, self._settings_of(name))
+            started[name] = self._supervisor.start(name, self._settings_of(name))
             self._running.add(name)
         try:
             if 2 * len(self._running - self._paused) > len(self.names):
-                self._keeper.wait_until_ready(started)
+                self._supervisor.wait_until_ready(started)
         finally:
             for descriptor in started.values():
                 os.close(descriptor)
@@ -118,19 +118,19 @@ class Cluster:
         """Freeze nodes, like a machine that hangs; without names, all that run."""
         for name in self._chosen(names):
             if name in self._running:
-                self._keeper.signal(name, signal.SIGSTOP)
+                self._supervisor.signal(name, signal.SIGSTOP)
                 self._paused.add(name)
 
     def resume(self, *names: str) -> None:
         """Continue nodes after `pause`; without names, all of them."""
         for name in self._chosen(names):
             if name in self._paused:
-                self._keeper.signal(name, signal.SIGCONT)
+                self._supervisor.signal(name, signal.SIGCONT)
                 self._paused.remove(name)
 
     def close(self) -> None:
         """Kill all nodes, and remove their files."""
-        self._keeper.close()
+        self._supervisor.close()
         for port in self._ports.values():
             port.close()
 

@@ -37,7 +37,7 @@ LOG_SIZE_SHOWN = 4000
 VARIABLES_LEFT_OUT = ("DISTLOG_", "GRPC_", "OTEL_", "COV", "PYTHONOPTIMIZE")
 
 
-class Keeper:
+class Supervisor:
     """The process that runs the nodes (keeper_process.py).  It ends with all nodes at `close`, or when this process ends."""
 
     def __init__(self) -> None:
@@ -101,13 +101,13 @@ class Keeper:
                 if descriptors:
                     line = line[socket.send_fds(self._socket, [line[:1]], list(descriptors)) :]
                 self._socket.sendall(line)
-                answer = json.loads(self._received())
+                response = json.loads(self._received())
             except OSError as error:
                 said = os.pread(self._output.fileno(), LOG_SIZE_SHOWN, 0).decode("utf-8", "replace")
                 raise NodeNotReady("the process that starts nodes", str(error), said) from None
-        if "error" in answer:
-            raise NodeNotReady("the cluster", "it refused a request of the test", answer["error"])
-        return answer.get("answer")
+        if "error" in response:
+            raise NodeNotReady("the cluster", "it refused a request of the test", response["error"])
+        return response.get("answer")
 
     def _received(self) -> bytes:
         """Return the next line.  The keeper sends nothing more until the next request."""

@@ -88,15 +88,15 @@ class ForkedNodes:
 
     def _fork(self, child: Callable[[], object]) -> int:
         """Return the id of a process that runs `child`, and that ends with this one at the latest."""
-        keeper_pid = os.getpid()
+        supervisor_pid = os.getpid()
         pid = os.fork()
         if pid:
             return pid
         try:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            _end_with_parent(keeper_pid)
+            _end_with_parent(supervisor_pid)
             # The parent may have ended before the line above.
-            if os.getppid() == keeper_pid:
+            if os.getppid() == supervisor_pid:
                 child()
         except BaseException:
             traceback.print_exc()

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
-from distlog.cluster.snapshot.install import encode_switch
+from distlog.cluster.snapshot.install import encode_install_marker
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
 from distlog.state.checkpoint import CheckpointImage, TopicImage, write_checkpoint
@@ -237,7 +237,7 @@ FORMATS: dict[str, Callable[[], bytes]] = {
     "checkpoint": lambda: _written(_checkpoint, "checkpoint"),
     "checkpoint-policy": lambda: _written(_policy_checkpoint, "checkpoint"),
     "checkpoint-level-2": lambda: _written(_level_2_checkpoint, "checkpoint"),
-    "switch": lambda: encode_switch(7, 4, 0x01020304),
+    "switch": lambda: encode_install_marker(7, 4, 0x01020304),
     "entry": entry,
     "entry-policy": policy_entry,
     "entry-level-2": level_2_entry,

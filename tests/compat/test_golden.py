@@ -10,7 +10,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.disk import RealDisk
-from distlog.cluster.snapshot.install import decode_switch
+from distlog.cluster.snapshot.install import decode_install_marker
 from distlog.records.block import ATTRIBUTES_KNOWN, Block
 from distlog.security.policy import Policy
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
@@ -137,9 +137,9 @@ def test_the_checkpoint_is_read() -> None:
 
 
 def test_the_note_of_a_switch_is_read() -> None:
-    assert decode_switch(kept("switch")) == (7, 4, 0x01020304)
-    assert decode_switch(kept("switch")[:-1]) is None
-    assert decode_switch(bytes(len(kept("switch")))) is None
+    assert decode_install_marker(kept("switch")) == (7, 4, 0x01020304)
+    assert decode_install_marker(kept("switch")[:-1]) is None
+    assert decode_install_marker(bytes(len(kept("switch")))) is None
 
 
 def test_the_entry_is_read() -> None:

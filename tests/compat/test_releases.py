@@ -14,7 +14,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.base.disk import RealDisk
 from distlog.cli.main import main
-from distlog.cli.offline.stopped_node import DirectorySurvey, look_at
+from distlog.cli.offline.stopped_node import DirectorySurvey, survey_directory
 from distlog.cli.offline.stored_records import producer_of, record_of
 from distlog.cluster.replica.checkpoints import recover
 from distlog.records.partitions import split_log_name
@@ -76,7 +76,7 @@ def test_a_release_is_whole_and_looking_at_it_changes_nothing(
 
 
 def test_a_release_holds_what_was_put_in(release: Path) -> None:
-    look = look_at(RealDisk(), str(release), deep=True)
+    look = survey_directory(RealDisk(), str(release), deep=True)
     assert (look.all_faults(), look.all_notes()) == ([], [])
     expected = holds(release)
     # A partition without records may have no files.
@@ -98,7 +98,7 @@ def shown_records(look: DirectorySurvey, name: str, start_offset: int) -> list[d
     shown = []
     for offset in range(start_offset, log.next_offset):
         record = record_of(RealDisk(), log, offset)
-        assert record.is_whole
+        assert record.is_intact
         fields: dict[str, Any] = {"offset": offset, "timestamp_ms": record.timestamp_ms}
         fields["value"] = record.value.hex()
         if record.key is not None:

@@ -30,9 +30,9 @@ from distlog.state.commands import (
     CommitOffsets,
     ConfigureTopic,
     CreateTopic,
+    DeleteOffsets,
     DeleteTopic,
     ExpireGroups,
-    ForgetOffsets,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
@@ -192,7 +192,7 @@ def write_level_3(writer: Writer, group: str, user: str) -> None:
     writer.commit(StoreGroup(StoredGroup(group, 3, "consumer", "range", "worker-1", (member,))))
     offsets = CommittedOffset(shipments, 0, 7, 1, "note"), CommittedOffset(shipments, 3, 20)
     writer.commit(CommitOffsets(group, "worker-1", 3, offsets))
-    writer.commit(CommitOffsets("forgotten", "", OUTSIDE, offsets), ForgetOffsets("forgotten"))
+    writer.commit(CommitOffsets("forgotten", "", OUTSIDE, offsets), DeleteOffsets("forgotten"))
 
     mechanism, salt = next(iter(Mechanism)), user.encode().ljust(16, b"-")
     credential = credential_of(mechanism, 4096, salt, salted(f"{user}'s", mechanism, salt, 4096))

@@ -217,7 +217,7 @@ def test_numbers_beyond_the_journal_are_answered_and_change_nothing() -> None:
             await victim.settle()
         assert not wire.is_closed
         assert victim.state() == before
-        assert victim.group.raft.retain_from <= victim.group.raft.commit_index
+        assert victim.replica.raft.retain_from <= victim.replica.raft.commit_index
 
     besieged(main)
 
@@ -226,14 +226,14 @@ def test_answers_about_entries_that_there_are_not_change_nothing() -> None:
     async def main(victim: Victim) -> None:
         wire, term = victim.connected(HOSTILE), victim.term
         await victim.settle()
-        before, matched = victim.state(), dict(victim.group.raft.matched)
+        before, matched = victim.state(), dict(victim.replica.raft.matched)
         for next_index in (0, victim.last_index + 2, LARGEST):
             for success, reset in ((True, False), (False, True), (True, True)):
                 reply = AppendReply(term, LARGEST, next_index, success, reset, is_full=True)
                 wire.feed(encoded(reply))
         await victim.settle()
         assert victim.state() == before
-        assert {**matched, **victim.group.raft.matched} == matched
+        assert {**matched, **victim.replica.raft.matched} == matched
 
     besieged(main, leads=True)
 
@@ -241,18 +241,18 @@ def test_answers_about_entries_that_there_are_not_change_nothing() -> None:
 def test_a_refusal_that_asks_for_what_nobody_keeps_concerns_only_who_asks() -> None:
     async def main(victim: Victim) -> None:
         # The journal of this short recording is whole: let it begin late, as a compacted one does.
-        victim.group.journal.first_index = victim.last_index - 3
+        victim.replica.journal.first_index = victim.last_index - 3
         wire, term = victim.connected(HOSTILE), victim.term
         for number in range(5):
-            sent = victim.group.raft.sent_count + number
+            sent = victim.replica.raft.sent_count + number
             wire.feed(encoded(AppendReply(term, sent + 100, 1, success=False, reset=True)))
             await victim.settle()
             await victim.loop.pass_time(0.06)
         assert victim.node.replicated_log.is_leader
-        assert victim.group.raft.stranded == {HOSTILE}
+        assert victim.replica.raft.stranded == {HOSTILE}
         wire.lose()
         await victim.settle()
-        assert victim.group.raft.stranded == set()
+        assert victim.replica.raft.stranded == set()
 
     besieged(main, leads=True)
 
@@ -268,11 +268,11 @@ def test_who_sends_more_than_the_inbox_holds_is_hung_up_on(
     async def main(victim: Victim) -> None:
         wire = victim.connected(HOSTILE)
         wire.feed(encoded(LeadershipQuery(1, 1)) * 1001)
-        assert len(victim.group.inbox) == 1000
+        assert len(victim.replica.inbox) == 1000
         await victim.settle()
         assert wire.is_closed
         assert "it floods this node" in refusal(wire)
-        assert len(victim.group.inbox) == 0
+        assert len(victim.replica.inbox) == 0
 
     besieged(main)
 
@@ -287,7 +287,7 @@ def test_questions_for_the_read_index_do_not_pile_up(monkeypatch: pytest.MonkeyP
         for number in range(500):
             wire.feed(encoded(ReadIndexRequest(victim.term, number)))
         await victim.loop.pass_time(0.2)
-        assert len(victim.group.reads._next) == 100
+        assert len(victim.replica.reads._next) == 100
         refused = encoded(ReadIndexReply(victim.term, 499, None))
         assert bytes(wire.written).count(refused[-8:]) >= 1
 
@@ -311,8 +311,8 @@ def test_answers_that_wait_for_a_slow_disk_are_limited() -> None:
             def sync(self, file: Any) -> asyncio.Future[Any]:
                 return self.submit(file.sync)
 
-        group = victim.group
-        give_worker(group, SlowWorker())
+        replica = victim.replica
+        give_worker(replica, SlowWorker())
         wire = victim.connected(HOSTILE)
         # A new term is written down before anything is answered, and the disk is slow.
         wire.feed(encoded(append(victim, sender_term=victim.term + 1)))
@@ -321,11 +321,11 @@ def test_answers_that_wait_for_a_slow_disk_are_limited() -> None:
         for _ in range(250):
             wire.feed(heartbeat * 64)
             await victim.settle()
-        gate = group.raft._rules.persistence_gate
+        gate = replica.raft._rules.persistence_gate
         assert HELD_MAX <= len(gate.held) < HELD_MAX + 64
-        assert len(group.inbox) > 0
+        assert len(replica.inbox) > 0
         wire.written.clear()
-        while held or len(group.inbox):
+        while held or len(replica.inbox):
             for finish in held:
                 finish()
             held.clear()
@@ -336,9 +336,9 @@ def test_answers_that_wait_for_a_slow_disk_are_limited() -> None:
     besieged(main)
 
 
-def give_worker(group: Any, worker: Any) -> None:
+def give_worker(replica: Any, worker: Any) -> None:
     """Give a group another journal worker."""
-    group.journal_sync._worker = worker
+    replica.journal_sync._worker = worker
 
 
 # --- What stops a node on purpose -----------------------------------------------------------------

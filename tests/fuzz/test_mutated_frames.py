@@ -95,7 +95,7 @@ class Judge:
                 connection.greet(Greeting(1, 1, self._own))
                 connection.accept()
             elif isinstance(event, Frame):
-                if event.group:
+                if event.replica:
                     return legal, True
                 try:
                     if event.channel == Channel.GOSSIP:

@@ -25,12 +25,12 @@ from distlog.cluster.raft.messages import (
     VoteRequest,
 )
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
-from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.transport.connection import FrameDecoder, encode_frame, encode_message
 from distlog.cluster.transport.handshake import Accepted, Greeting, Hello
 from distlog.cluster.transport.limits import Channel, PeerLimits
 from distlog.node.node import Node
-from distlog.node.settings import DiscoverySettings, NodePorts, NodeSettings
+from distlog.node.settings import DiscoverySettings, NodeInterfaces, NodeSettings
 from tests.fuzz.recording import Recording
 from tests.support.fake_spans import FakeTracer
 from tests.support.replica_nodes import NAMES, PEER_PORT
@@ -155,12 +155,12 @@ class Victim:
             peers={name: (name, PEER_PORT) for name in NAMES},
             discovery=DiscoverySettings(Backend.GOSSIP),
             reserve_size=RESERVE_SIZE,
-            group=RaftGroupSettings(
+            replica=ReplicaSettings(
                 raft=RaftSettings(in_flight_size_max=256 << 10, entry_size_max=1 << 20),
                 checkpoint_interval_s=1e6,
             ),
         )
-        ports = NodePorts(
+        ports = NodeInterfaces(
             disk=self.disk,
             clock=VirtualClock(loop),
             random=Random(seed),
@@ -174,14 +174,14 @@ class Victim:
         await self.node.start("n1:8400")
         if leads:
             self._honest = self.connected(HONEST)
-            raft = self.group.raft
+            raft = self.replica.raft
             while not raft.is_ready_leader:
                 await self.loop.pass_time(0.01)
                 self.answer()
 
     @property
-    def group(self) -> Any:
-        return self.node.group
+    def replica(self) -> Any:
+        return self.node.replica
 
     @property
     def counters(self) -> Any:
@@ -195,15 +195,15 @@ class Victim:
 
     @property
     def term(self) -> int:
-        return int(self.group.raft.term)
+        return int(self.replica.raft.term)
 
     @property
     def last_index(self) -> int:
-        return int(self.group.journal.last_index)
+        return int(self.replica.journal.last_index)
 
     def term_at(self, raft_index: int) -> int | None:
         """Return the term of an entry that the victim has."""
-        term: int | None = self.group.journal.term_at(raft_index)
+        term: int | None = self.replica.journal.term_at(raft_index)
         return term
 
     def abandon(self) -> None:
@@ -211,8 +211,8 @@ class Victim:
 
     def state(self) -> State:
         """Return what a peer could want to change."""
-        group = self.group
-        journal, applied = group.journal, group.raft.last_applied
+        replica = self.replica
+        journal, applied = replica.journal, replica.raft.last_applied
         return State(
             sequence=journal.sequence,
             term=journal.term,
@@ -246,7 +246,7 @@ class Victim:
     def takes(self, name: str) -> bool:
         """Tell whether that node is still the member that it says it is."""
         directory_id = self.recording.hellos[name].directory_id
-        return bool(self.group.configuration.directory_of(name) == directory_id)
+        return bool(self.replica.configuration.directory_of(name) == directory_id)
 
     def connected(self, name: str) -> Wire:
         """Return a connection on which that node has been accepted."""

@@ -18,7 +18,7 @@ from tests.support.paths import ROOT
 PAGE = ROOT / "docs" / "operate" / "limits.md"
 ROW = re.compile(r"^\| ([^|]+) \| ([\d.,]+(?: (?:KiB|MiB|s))?) \| ([^|]+) \| `([\w.]+)` \|$", re.M)
 # How often a node dials or looks is no limit of what others may do.
-NO_LIMITS = {"redial_delay_min_s", "redial_delay_max_s", "partitions_look_interval_s"}
+NO_LIMITS = {"redial_delay_min_s", "redial_delay_max_s", "partitions_refresh_interval_s"}
 
 
 def rows() -> dict[str, str]:

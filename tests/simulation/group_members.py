@@ -24,7 +24,7 @@ from distlog.errors import (
 )
 from distlog.records.partitions import log_name
 from distlog.state.groups.consumer_protocol import Partition
-from distlog.state.groups.cooperative import AttendAnswer, AttendRequest
+from distlog.state.groups.cooperative import HeartbeatRequest, HeartbeatResponse
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import PowerCut
 
@@ -90,7 +90,7 @@ class Member:
     async def _run(self) -> None:
         while not self.is_stopping:
             if self._attending is None or self._attending.done():
-                self._attending = asyncio.ensure_future(self._attend())
+                self._attending = asyncio.ensure_future(self._send_heartbeat())
             if self._random.random() < STANDSTILL_CHANCE:
                 self._was_away = True
                 self._attending.cancel()
@@ -118,9 +118,9 @@ class Member:
             await asyncio.sleep(0.05 * self._random.random())
             return None
 
-    async def _attend(self) -> None:
+    async def _send_heartbeat(self) -> None:
         self._number += 1
-        request = AttendRequest(
+        request = HeartbeatRequest(
             self.name,
             self._number,
             self.generation,
@@ -131,14 +131,14 @@ class Member:
             (TOPIC,),
             frozenset(self._positions),
         )
-        answer = await self._ask(lambda log: log.groups.attend(GROUP, request))
+        answer = await self._ask(lambda log: log.groups.member_heartbeat(GROUP, request))
         if isinstance(answer, GroupMemberUnknown):
             if self.generation and not self._was_away:
                 self._cluster.watch.fail(f"{self.name} attends, and is forgotten")
             self.generation, self._assigned = 0, frozenset()
             self._positions.clear()
             self._was_away = False
-        elif isinstance(answer, AttendAnswer):
+        elif isinstance(answer, HeartbeatResponse):
             self.generation, self._assigned = answer.generation, answer.partitions
 
     async def _let_go(self) -> None:

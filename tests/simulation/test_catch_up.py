@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
-from distlog.cluster.snapshot.transfer import Copied, Progress
+from distlog.cluster.snapshot.transfer import Progress, TransferredSnapshot
 from distlog.errors import DiskFailed, NoLeader, Overloaded
 from distlog.state.checkpoint import read_checkpoint
 from distlog.storage.segment_files import SegmentLimits
@@ -324,15 +324,15 @@ def test_a_checkpoint_that_this_node_does_not_need_changes_nothing() -> None:
         image = read_checkpoint(leader.disk, "data/groups/0/checkpoint")
         assert image is not None
         await settled(cluster)
-        node, group = follower.node, follower.node.group
+        node, group = follower.node, follower.node.replica
         assert group is not None
         assert group.raft.last_applied >= image.raft_index
 
         async def switch() -> None:
-            assert not await node._switch(Copied(image))
+            assert not await node._switch(TransferredSnapshot(image))
 
         await follower.process.run(switch())
-        assert node.group is group, "it goes on as it was"
+        assert node.replica is group, "it goes on as it was"
 
     simulated(story)
 
@@ -373,7 +373,7 @@ def test_what_happens_to_a_state_that_is_left_reaches_nobody() -> None:
         detach = away.node.replicated_log.detach
 
         def watched_detach(why: str) -> None:
-            group = away.group
+            group = away.replica
             detach(why)
             left.append(group.service)
             assert away.log is not None
@@ -472,7 +472,7 @@ def test_a_node_that_could_not_go_over_to_a_copy_lives_on_with_the_members_that_
         joined.disk.hook = hook
         await joined.start()
         assert await cluster.wait_until(lambda: len(refusals) > 1, "it tries again and again")
-        assert "n4" in joined.group.configuration.members
+        assert "n4" in joined.replica.configuration.members
         joined.disk.hook = None
         assert await cluster.wait_until(lambda: copies_of(joined) == 1, "a copy is finished")
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replica import Replica
 from distlog.errors import LeadershipNotTransferred, OutcomeUnknown, UpgradeNeeded
 from distlog.records.block import Block
 from distlog.security.policy import Permission, Policy
@@ -40,7 +40,7 @@ def new_block(value: bytes = b"new") -> Block:
 
 
 def level_of(machine: Machine) -> int:
-    return int(machine.group.state_machine.level)
+    return int(machine.replica.state_machine.level)
 
 
 async def upgrade(cluster: SimulatedCluster, name: str) -> None:
@@ -59,7 +59,7 @@ async def everybody_is_there(cluster: SimulatedCluster) -> None:
 
     def known() -> bool:
         leader = cluster.leader()
-        return leader is not None and not leader.group.membership.lacking(2)
+        return leader is not None and not leader.replica.membership.lacking(2)
 
     assert await cluster.wait_until(known, "every member has said that it knows level 2")
 
@@ -67,7 +67,7 @@ async def everybody_is_there(cluster: SimulatedCluster) -> None:
 async def everybody_is_connected(cluster: SimulatedCluster) -> None:
     def connected() -> bool:
         leader = cluster.leader()
-        return leader is not None and len(leader.group.raft.replicas.reachable) == 2
+        return leader is not None and len(leader.replica.raft.replicas.reachable) == 2
 
     assert await cluster.wait_until(connected, "every member is connected")
 
@@ -86,9 +86,9 @@ async def led_by_new(cluster: SimulatedCluster) -> Machine:
             await log_of(leader).transfer_leadership(target)
 
 
-def commands_of(group: Group) -> Iterator[Command]:
+def commands_of(replica: Replica) -> Iterator[Command]:
     """Yield the commands of a journal in order."""
-    journal = group.journal
+    journal = replica.journal
     for raft_index in range(journal.first_index, journal.last_index + 1):
         payload = journal.entry(raft_index).payload
         if payload[:3] == b"\x64\x01\x01":
@@ -228,7 +228,7 @@ def test_the_level_is_raised_before_the_first_command_that_needs_it() -> None:
         waiting += [log.propose_append("", new_block()) for _ in range(3)]
         waiting += [log.propose_append("", block(b"%d" % number)) for number in range(100)]
         await asyncio.gather(*waiting)
-        found = list(commands_of(leader.group))
+        found = list(commands_of(leader.replica))
         raised = [place for place, each in enumerate(found) if isinstance(each, RaiseLevel)]
         new = [
             place
@@ -265,7 +265,7 @@ def test_a_member_that_is_away_keeps_the_level_from_rising() -> None:
         away = followers(cluster)[0]
         away.crash()
         assert await cluster.wait_until(
-            lambda: away.name not in cluster.leader().group.raft.replicas.reachable,  # type: ignore[union-attr]
+            lambda: away.name not in cluster.leader().replica.raft.replicas.reachable,  # type: ignore[union-attr]
             "it is missed",
         )
         with pytest.raises(UpgradeNeeded) as refused:
@@ -292,7 +292,7 @@ def test_a_leader_that_is_cut_off_before_the_level_has_risen_changes_nothing() -
         with pytest.raises(OutcomeUnknown):
             await lost
         assert await cluster.wait_until(lambda: not log.is_leader, "it follows")
-        assert old.group.level.reached == 1
+        assert old.replica.level.reached == 1
         await (await led(cluster)).propose_append("", new_block(b"again"))
         await settled(cluster, 1)
         assert [level_of(machine) for machine in cluster.machines.values()] == [2, 2, 2]
@@ -311,7 +311,7 @@ def test_a_deposed_leader_does_not_say_that_an_upgrade_is_needed() -> None:
             cluster.network.block(old.name, other.name)
             cluster.network.block(other.name, old.name)
         assert await cluster.wait_until(
-            lambda: not old.group.raft.replicas.reachable or not log.is_leader, "it is alone"
+            lambda: not old.replica.raft.replicas.reachable or not log.is_leader, "it is alone"
         )
         asked = asyncio.ensure_future(old.ask(lambda log: log.propose_append("", new_block())))
         assert await cluster.wait_until(lambda: cluster.leader() not in (None, old), "another one")
@@ -360,7 +360,7 @@ def test_a_member_that_was_downgraded_is_told_so_and_comes_back(
         machine.release = RELEASES["0.1.0"]
         await machine.start()
         await asyncio.sleep(3.0)
-        assert machine.name not in cluster.leader().group.raft.replicas.reachable  # type: ignore[union-attr]
+        assert machine.name not in cluster.leader().replica.raft.replicas.reachable  # type: ignore[union-attr]
         await machine.stop()
         machine.release = None
         await machine.start()
@@ -406,12 +406,12 @@ def test_a_member_that_is_being_added_counts_before_its_entry_is_in_the_journal(
         log = await led(cluster)
         leader = cluster.leader()
         assert leader is not None
-        group = leader.group
-        assert await cluster.wait_until(lambda: group.membership.is_settled, "members may change")
-        group.membership.ask("n4", "d4", Addresses("n4:8401", "n4:8400"), 1)
+        replica = leader.replica
+        assert await cluster.wait_until(lambda: replica.membership.is_settled, "members may change")
+        replica.membership.ask("n4", "d4", Addresses("n4:8401", "n4:8400"), 1)
         # No await: all of it happens in one step of the loop.
-        group.membership.step()
-        assert "n4" not in group.configuration.members
+        replica.membership.step()
+        assert "n4" not in replica.configuration.members
         with pytest.raises(UpgradeNeeded, match="n4"):
             log.propose_append("", new_block())
 
@@ -423,16 +423,16 @@ def test_a_node_that_has_asked_to_join_is_not_added_when_the_level_has_risen_abo
         log = await led(cluster)
         leader = cluster.leader()
         assert leader is not None
-        membership = leader.group.membership
+        membership = leader.replica.membership
         membership.ask("n4", "d4", Addresses("n4:8401", "n4:8400"), 1)
         membership.ask("n5", "d5", Addresses("n5:8401", "n5:8400"), 2)
         raised = log.propose_append("", new_block())
-        leader.group.level.proposed(2)
+        leader.replica.level.proposed(2)
         membership.step()
         await raised
         assert await cluster.wait_until(
-            lambda: "n5" in leader.group.configuration.members, "n5 is a member"
+            lambda: "n5" in leader.replica.configuration.members, "n5 is a member"
         )
-        assert "n4" not in leader.group.configuration.members
+        assert "n4" not in leader.replica.configuration.members
 
     simulated(story)

@@ -137,7 +137,7 @@ def test_a_node_that_flaps_is_a_member_throughout() -> None:
         log = await led(cluster)
         flapping = next(each for each in cluster.machines.values() if each is not cluster.leader())
         term = log.status().term
-        group = cluster.leader().group  # type: ignore[union-attr]
+        group = cluster.leader().replica  # type: ignore[union-attr]
         index = group.configuration.raft_index
         for number in range(10):
             flapping.kill()

@@ -244,7 +244,7 @@ async def an_acknowledgement_of_what_is_lost(cluster: SimulatedCluster) -> None:
     apart = [[each.name] for each in (other, *rest)]
     cluster.network.partition([leader.name, victim.name], *apart)
     late = log_of(leader).propose_append("", block(b"late"))
-    raft = leader.group.raft
+    raft = leader.replica.raft
     index = raft.commit_index + 1
 
     def has_acknowledged(machine: Machine) -> bool:

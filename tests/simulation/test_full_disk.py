@@ -270,7 +270,7 @@ def test_files_that_a_reader_held_at_the_checkpoint_go_although_nothing_is_writt
             for _ in range(3):
                 await log.propose_append(name, block(RECORD))
         assert machine.node is not None
-        state_machine = machine.node.group.state_machine  # type: ignore[union-attr]
+        state_machine = machine.node.replica.state_machine  # type: ignore[union-attr]
         topics = [state_machine.topic_by_name(name) for name in ("trimmed", "deleted")]
         plans = [topic.log.plan_read(0, 1) for topic in topics]  # type: ignore[union-attr]
         await log.trim_topic("trimmed", 3)

@@ -11,7 +11,7 @@ import pytest
 from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.errors import GroupMemberUnknown, GroupNotFound, InvalidRequest, RecordTooLarge
-from distlog.state.commands import CreateTopic, ForgetOffsets
+from distlog.state.commands import CreateTopic, DeleteOffsets
 from distlog.state.groups.classic import GroupProblem, JoinRequest
 from distlog.state.groups.consumer_protocol import Partition
 from distlog.state.topics import Topic
@@ -133,7 +133,7 @@ def test_commands_that_fit_no_entry_are_refused() -> None:
         log = await led(cluster)
         with pytest.raises(RecordTooLarge):
             await log.propose_append("", block(bytes(9 << 20)))
-        for command in (ForgetOffsets(LONG), CreateTopic("x" * (9 << 20), SegmentLimits())):
+        for command in (DeleteOffsets(LONG), CreateTopic("x" * (9 << 20), SegmentLimits())):
             with pytest.raises(InvalidRequest):
                 log.proposals.submit(command)
         assert (await log.propose_append("", block(b"next"))).base_offset == 0

@@ -152,7 +152,7 @@ def test_nodes_agree_on_expired_groups_through_faults(
         await faults.heal()
 
         def agree() -> bool:
-            tables = [each.group.state_machine.groups for each in cluster.used() if each.log]
+            tables = [each.replica.state_machine.groups for each in cluster.used() if each.log]
             states = [(table.capture(), table.lifetime_ms) for table in tables]
             return states == [states[0]] * 3
 

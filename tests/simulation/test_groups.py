@@ -12,9 +12,9 @@ from distlog.cluster.replica import group_coordinator
 from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.errors import DistlogError, GroupMemberUnknown, GroupNotEmpty, NoLeader, NotLeader
 from distlog.records.partitions import log_name
-from distlog.state.groups.classic import ClassicGroup, GroupProblem, JoinAnswer, JoinRequest
+from distlog.state.groups.classic import ClassicGroup, GroupProblem, JoinRequest, JoinResponse
 from distlog.state.groups.consumer_protocol import Partition
-from distlog.state.groups.cooperative import AttendAnswer, AttendRequest, CooperativeGroup
+from distlog.state.groups.cooperative import CooperativeGroup, HeartbeatRequest, HeartbeatResponse
 from distlog.state.groups.stored import GroupTable, StoredGroup
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation import group_members
@@ -25,8 +25,8 @@ from tests.support.stories import block, led, simulated
 from tests.support.virtual_loop import VirtualLoop
 
 
-def attendance(generation: int, number: int, held: frozenset[Partition]) -> AttendRequest:
-    return AttendRequest("a", number, generation, "test", "/::1", 5.0, 5.0, ("jobs",), held)
+def attendance(generation: int, number: int, held: frozenset[Partition]) -> HeartbeatRequest:
+    return HeartbeatRequest("a", number, generation, "test", "/::1", 5.0, 5.0, ("jobs",), held)
 
 
 def classic(member_id: str = "") -> JoinRequest:
@@ -39,7 +39,7 @@ def test_a_new_leader_knows_members_and_offsets() -> None:
         log = await led(cluster)
         await log.create_topic("jobs", SegmentLimits(4096, 16), partition_count=2)
         await log.propose_append("jobs", block(b"0", b"1", b"2"))
-        first = await log.groups.attend("workers", attendance(0, 1, frozenset()))
+        first = await log.groups.member_heartbeat("workers", attendance(0, 1, frozenset()))
         assert len(first.partitions) == 2
         offsets = [NewOffset("jobs", 0, 2)]
         assert await log.groups.commit(
@@ -50,7 +50,9 @@ def test_a_new_leader_knows_members_and_offsets() -> None:
         shared = {member: b"everything"}
         await log.groups.sync("readers", member, "", joined.generation, shared)
         parked = asyncio.ensure_future(
-            log.groups.attend("workers", attendance(first.generation, 2, first.partitions))
+            log.groups.member_heartbeat(
+                "workers", attendance(first.generation, 2, first.partitions)
+            )
         )
         await asyncio.sleep(0.1)
         await log.transfer_leadership(None)
@@ -61,7 +63,7 @@ def test_a_new_leader_knows_members_and_offsets() -> None:
         synced = await log.groups.sync("readers", member, "", joined.generation, {})
         assert synced.assignment == b"everything"
         # Nothing has changed for it, so the answer comes when it is time to attend again.
-        again = await log.groups.attend(
+        again = await log.groups.member_heartbeat(
             "workers", attendance(first.generation, 3, first.partitions)
         )
         assert again == first
@@ -92,7 +94,7 @@ def test_two_members_of_kafka_s_protocol_share_and_a_silent_one_is_taken_out() -
             await asyncio.sleep(1.0)
             problem = groups.heartbeat("readers", leader.member_id, "", 1)
         assert problem is GroupProblem.REBALANCE_IN_PROGRESS
-        joined: JoinAnswer = await groups.join("readers", classic(leader.member_id))
+        joined: JoinResponse = await groups.join("readers", classic(leader.member_id))
         assert (joined.generation, len(joined.members)) == (2, 1)
 
     simulated(story)
@@ -102,11 +104,11 @@ def test_who_has_left_is_no_member_for_anybody_else() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("jobs", SegmentLimits(4096, 16))
-        await log.groups.attend("workers", attendance(0, 1, frozenset()))
+        await log.groups.member_heartbeat("workers", attendance(0, 1, frozenset()))
         log.groups.leave_cooperative("workers", "a")
         with pytest.raises(GroupNotEmpty):
             await log.groups.delete("workers")
-        await log.groups.attend("workers", attendance(0, 2, frozenset()))
+        await log.groups.member_heartbeat("workers", attendance(0, 2, frozenset()))
         log.groups.leave_cooperative("workers", "a")
         await log.groups.until_left("workers", "a")
         await log.groups.delete("workers")
@@ -229,14 +231,16 @@ def test_a_group_has_members_of_one_protocol_and_may_change_over_without_any() -
         await log.create_topic("jobs", SegmentLimits(4096, 16))
         groups = log.groups
         await groups.commit("workers", [NewOffset("jobs", 0, 0)])
-        first: AttendAnswer = await groups.attend("workers", attendance(0, 1, frozenset()))
+        first: HeartbeatResponse = await groups.member_heartbeat(
+            "workers", attendance(0, 1, frozenset())
+        )
         refused = await groups.join("workers", classic())
         assert refused.problem is GroupProblem.INCONSISTENT_GROUP_PROTOCOL
         groups.leave_cooperative("workers", "a")
         joined = await groups.join("workers", classic())
         assert joined.generation > first.generation
         with pytest.raises(DistlogError, match="speak Kafka's protocol"):
-            await groups.attend("workers", attendance(0, 2, frozenset()))
+            await groups.member_heartbeat("workers", attendance(0, 2, frozenset()))
         assert (await groups.committed("workers"))[Partition("jobs", 0)].offset == 0
 
     simulated(story)

@@ -61,7 +61,7 @@ class Synced:
             self.journal,
             self.worker,
             guarded=self._guarded,
-            promisable=lambda: self.promised.append(self.journal.promisable_index),
+            acknowledgeable=lambda: self.promised.append(self.journal.acknowledgeable_index),
             finished=lambda: None,
             now=asyncio.get_running_loop().time,
         )
@@ -202,7 +202,7 @@ def test_a_write_that_finds_no_space_keeps_nothing_else_from_being_synced(size: 
         while synced.worker.jobs:
             await synced.worker.run_next()
         assert not synced.sync.lacks_space
-        assert synced.journal.promisable_index == 3
+        assert synced.journal.acknowledgeable_index == 3
 
     assert on_virtual_time(body) == []
 

@@ -186,7 +186,7 @@ def test_a_journal_that_no_checkpoint_lets_forget_refuses_writes_and_says_so() -
         leader = cluster.leader()
         assert leader is not None
         assert leader.node is not None
-        group = leader.node.group
+        group = leader.node.replica
         assert group is not None
         # As if the worker that writes it never came to an end.
         group.checkpoints._task = asyncio.get_running_loop().create_future()  # type: ignore[assignment]

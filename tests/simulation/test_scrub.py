@@ -138,7 +138,7 @@ def test_a_peer_that_goes_away_during_a_repair_costs_nothing_but_time() -> None:
 
 def lost_of(machine: Machine) -> int:
     """Return how many segments of a node are set aside."""
-    logs = [topic.log for topic in machine.group.state_machine.topics()]
+    logs = [topic.log for topic in machine.replica.state_machine.topics()]
     return sum(bool(segment.problem) for log in logs for segment in log.describe())
 
 

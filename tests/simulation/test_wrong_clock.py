@@ -96,7 +96,7 @@ def test_jump_below_an_hour_is_followed() -> None:
 def test_jump_expires_no_producer_and_no_offsets() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await prepared(cluster)
-        log, group = log_of(leader), leader.group
+        log, group = log_of(leader), leader.replica
         assert group is not None
         opened = await log.open_producer()
         offsets = (CommittedOffset(log.topic("events").topic_id, 0, 1),)

@@ -20,9 +20,9 @@ from distlog.state.commands import (
     CommitOffsets,
     ConfigureTopic,
     CreateTopic,
+    DeleteOffsets,
     DeleteTopic,
     ExpireGroups,
-    ForgetOffsets,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
@@ -35,11 +35,11 @@ from distlog.state.commands import (
 )
 from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from distlog.state.settings import (
-    ALL_STATED,
+    ALL_EXPLICIT,
     NO_SETTINGS,
     VALUE_NAMES,
+    ExplicitConfigs,
     SettingsChange,
-    Stated,
     TopicSettings,
 )
 from distlog.storage.retention import Retention
@@ -150,7 +150,7 @@ def group_commands() -> st.SearchStrategy[Command]:
             st.builds(StoredGroup, names, st.integers(0, 3), text, text, members, some),
         ),
         st.builds(
-            ForgetOffsets, names, st.lists(st.tuples(topic_ids, partitions), max_size=2).map(tuple)
+            DeleteOffsets, names, st.lists(st.tuples(topic_ids, partitions), max_size=2).map(tuple)
         ),
         st.builds(ExpireGroups, st.lists(names, max_size=3).map(tuple)),
         st.builds(SetOffsetLifetime, st.integers(0, 1 << 30) | U64),
@@ -158,18 +158,18 @@ def group_commands() -> st.SearchStrategy[Command]:
 
 
 def settings() -> st.SearchStrategy[TopicSettings]:
-    return st.builds(TopicSettings, U64, U32, stated())
+    return st.builds(TopicSettings, U64, U32, explicit())
 
 
 def settings_changes() -> st.SearchStrategy[SettingsChange]:
     """Changes of which many are possible."""
     sizes = st.none() | st.sampled_from([4096, 1 << 20]) | U64
     values = dict.fromkeys(VALUE_NAMES, sizes)
-    return st.builds(SettingsChange, **values, stated=stated(), unstated=stated())
+    return st.builds(SettingsChange, **values, explicit=explicit(), no_longer_explicit=explicit())
 
 
-def stated() -> st.SearchStrategy[Stated]:
-    return st.integers(0, ALL_STATED).map(Stated)
+def explicit() -> st.SearchStrategy[ExplicitConfigs]:
+    return st.integers(0, ALL_EXPLICIT).map(ExplicitConfigs)
 
 
 def stamps() -> st.SearchStrategy[ProducerStamp]:

@@ -12,7 +12,7 @@ from distlog.errors import DistlogError
 from distlog.state.commands import (
     Command,
     CommitOffsets,
-    ForgetOffsets,
+    DeleteOffsets,
     SetOffsetLifetime,
     StoreGroup,
 )
@@ -122,8 +122,8 @@ class FakeGroups:
                 refused = groups.check_store(stored)
                 if refused is None:
                     groups.store(stored, 1)
-            case ForgetOffsets(group, partitions):
-                refused = groups.check_forget(group, partitions)
+            case DeleteOffsets(group, partitions):
+                refused = groups.check_delete(group, partitions)
                 if refused is None:
                     groups.forget(group, partitions)
             case SetOffsetLifetime(lifetime_ms):

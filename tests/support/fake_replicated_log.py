@@ -27,10 +27,10 @@ from distlog.cluster.replica.status import (
     OffsetAtTime,
     PartitionDescription,
     PlannedStep,
+    Readiness,
     Retention,
     SegmentLimits,
     SettingsChange,
-    Standing,
     TopicConfiguration,
     TopicDescription,
     TopicSettings,
@@ -519,10 +519,10 @@ class FakeReplicatedLog:
         self._ask("leave")
         self.has_left = True
 
-    def standing(self) -> Standing:
+    def standing(self) -> Readiness:
         if not self.has_leader:
-            return Standing("leaderless", False, "no leader is heard: an election is under way")
-        return Standing("leading" if self.is_leader else "following", True, "")
+            return Readiness("leaderless", False, "no leader is heard: an election is under way")
+        return Readiness("leading" if self.is_leader else "following", True, "")
 
     def status(self, *, with_topics: bool = True) -> NodeReport:
         self.described_count += len(self.topics) if with_topics else 0

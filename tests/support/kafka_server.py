@@ -12,7 +12,7 @@ from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker
 from distlog.errors import DistlogError
 from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka.apis import PRODUCE
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.listen import KafkaListener
@@ -95,7 +95,7 @@ async def serving(
     limits: KafkaLimits | None = None,
     gate: Gate | None = None,
     network: Network | None = None,
-    room: WriteRoom | None = None,
+    room: WriteBudget | None = None,
     **settings: Any,
 ) -> AsyncIterator[Serving]:
     """Serve `fake`; all connections are closed at the end."""
@@ -105,7 +105,7 @@ async def serving(
         fake,
         node_id="n1",
         gate=gate or Gate(Authorizer.open_to_all(), NoAudit(), lambda size: INCIDENT_BYTES[:size]),
-        room=room or WriteRoom(16 << 20, 32 << 20),
+        room=room or WriteBudget(16 << 20, 32 << 20),
         clock=SystemClock(),
         worker=worker,
         random_bytes=lambda size: INCIDENT_BYTES[:size],

@@ -166,7 +166,9 @@ class _Renamed(ast.NodeTransformer):
         return node
 
 
+# Today's names of classes and fields, and their names in both releases.
+FORMER_NAMES = {"NodeInterfaces": "NodePorts", "replica": "group"}
 RELEASES = {
-    "0.1.0": Release("0.1.0", 1, {"RaftGroupSettings": "GroupSettings"}),
-    "0.2.0": Release("0.2.0", 3, {}),
+    "0.1.0": Release("0.1.0", 1, FORMER_NAMES | {"ReplicaSettings": "GroupSettings"}),
+    "0.2.0": Release("0.2.0", 3, FORMER_NAMES | {"ReplicaSettings": "RaftGroupSettings"}),
 }

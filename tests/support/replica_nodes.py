@@ -13,10 +13,10 @@ from typing import Any
 from distlog.base.runtime import Network
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
-from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
 from distlog.node.node import Node
-from distlog.node.settings import NodePorts, NodeSettings
+from distlog.node.settings import NodeInterfaces, NodeSettings
 from distlog.records.block import Block
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_network import SimulatedNetwork
@@ -71,8 +71,8 @@ class Place:
         return self.node.replicated_log
 
     @property
-    def group(self) -> Any:
-        return self.node.group
+    def replica(self) -> Any:
+        return self.node.replica
 
     @property
     def counters(self) -> Any:
@@ -124,7 +124,7 @@ class NodeCluster:
             peer_listen=(place.name, PEER_PORT),
             peers={name: (name, PEER_PORT) for name in NAMES},
             reserve_size=self._reserve_size,
-            group=RaftGroupSettings(
+            replica=ReplicaSettings(
                 raft=RaftSettings(
                     in_flight_size_max=self._in_flight_size_max, entry_size_max=2 << 20
                 )
@@ -134,8 +134,8 @@ class NodeCluster:
         place.node = Node(settings, self._ports(place))
         await place.node.start(f"{place.name}:8400", f"{place.name}:9092")
 
-    def _ports(self, place: Place) -> NodePorts:
-        return NodePorts(
+    def _ports(self, place: Place) -> NodeInterfaces:
+        return NodeInterfaces(
             disk=place.disk,
             clock=VirtualClock(self.loop),
             random=Random(self.random.getrandbits(64)),

@@ -29,7 +29,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import Calls, OpenStreams
 from distlog.server.grpc.log_service import LogService
 from tests.support.simulated_network import Address, SimulatedHost, SimulatedNetwork
@@ -126,7 +126,7 @@ class SimulatedServer:
         )
         self._streams = OpenStreams(limits.tail_count_max)
         self._handlers = self._calls.handlers(
-            SERVICE, LogService(log, limits, self._streams, WriteRoom(16 << 20, 32 << 20))
+            SERVICE, LogService(log, limits, self._streams, WriteBudget(16 << 20, 32 << 20))
         )
         self._listening: asyncio.AbstractServer | None = None
 

@@ -107,7 +107,7 @@ class SimulatedCluster:
     def configuration(self) -> Configuration | None:
         """Return the newest configuration that a leader knows to be committed; None if nobody leads."""
         leader = self.leader()
-        group = leader.group if leader is not None else None
+        group = leader.replica if leader is not None else None
         return None if group is None else group.membership.committed
 
     def used(self) -> list[Machine]:

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.cluster.raft.rules import complete_rules
-from distlog.cluster.replica.replica import RaftGroupSettings
+from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DiskFailed, DistlogError, OutcomeUnknown, StorageFull, Unreachable
 from distlog.node.node import Node
-from distlog.node.settings import MemberIdentity, NodePorts, NodeSettings
+from distlog.node.settings import MemberIdentity, NodeInterfaces, NodeSettings
 from tests.support.released import Release
 from tests.support.simulated_calls import SimulatedServer
 from tests.support.simulated_disk import SimulatedDisk
@@ -98,8 +98,11 @@ class Machine:
         return self.node.replicated_log if self.node is not None else None
 
     @property
-    def group(self) -> Any:
-        return self.node.group if self.node is not None else None
+    def replica(self) -> Any:
+        if self.node is None:
+            return None
+        # The releases call it `group`.
+        return self.node.replica if isinstance(self.node, Node) else self.node.group
 
     @property
     def address(self) -> str:
@@ -133,11 +136,11 @@ class Machine:
         cluster = self.cluster
         random = Random(cluster.random.getrandbits(64))
         settings, rules = self._settings(), cluster.rules
-        make_ports: Any = NodePorts
+        make_ports: Any = NodeInterfaces
         make_node: Any = Node
         make_server: Any = SimulatedServer
         if release := self.release:
-            make_ports, make_node = release.find("NodePorts"), release.find("Node")
+            make_ports, make_node = release.find("NodeInterfaces"), release.find("Node")
             make_server = release.find("SimulatedServer")
             settings = release.translated(settings)
             assert rules is complete_rules, "a release has its own rules"
@@ -190,7 +193,7 @@ class Machine:
             durability=cluster.durability_of(self.name),
             copy_rate_max=cluster.copy_rate_max,
             scrub=cluster.scrub,
-            group=RaftGroupSettings(
+            replica=ReplicaSettings(
                 raft=RaftSettings(in_flight_size_max=cluster.in_flight_size_max),
                 checkpoint_interval_s=cluster.checkpoint_interval_s,
                 checkpoint_journal_size=64 << 10,
@@ -255,13 +258,13 @@ class Machine:
 
         attached = 0
 
-        def watched_attach(group: Any) -> None:
+        def watched_attach(replica: Any) -> None:
             nonlocal attached
-            attach(group)
+            attach(replica)
             attached += 1
             cluster.counts["copied states"] += attached > 1
-            cluster.watch.begin(self, group)
-            logs = [topic.log for topic in group.state_machine.topics()]
+            cluster.watch.begin(self, replica)
+            logs = [topic.log for topic in replica.state_machine.topics()]
             if any(log.has_set_aside for log in logs) and not self.is_disk_damaged:
                 cluster.watch.fail(f"{self.name} lacks a segment that a checkpoint has promised")
 

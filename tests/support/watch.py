@@ -20,7 +20,7 @@ from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import Journal
 
 if TYPE_CHECKING:
-    from distlog.cluster.replica.replica import Group
+    from distlog.cluster.replica.replica import Replica
     from distlog.state.configuration import Configuration
     from tests.support.simulated_machine import Machine
 
@@ -45,23 +45,23 @@ class Watch:
         # The newest journal of each machine; of one that is down, the one it had.
         self._journals: dict[str, Journal | None] = {}
         # The group of each machine that it belongs to.
-        self._groups: dict[str, Group] = {}
+        self._groups: dict[str, Replica] = {}
         # (node id, directory id) -> the journal of a member whose disk is gone.
         self._lost: dict[tuple[str, str], Journal | None] = {}
 
     def add(self, name: str) -> None:
         """A machine has an empty disk.  What the one before had acknowledged counts: the message may be on its way yet."""
-        group = self._groups.pop(name, None)
-        if group is not None:
-            self._lost[_identity(group)] = self._journals[name]
+        replica = self._groups.pop(name, None)
+        if replica is not None:
+            self._lost[_identity(replica)] = self._journals[name]
         self._journals[name] = None
 
-    def begin(self, machine: Machine, group: Group) -> None:
+    def begin(self, machine: Machine, replica: Replica) -> None:
         """Watch a node that takes part from now on."""
-        journal: Any = group.journal
-        state_machine: Any = group.state_machine
+        journal: Any = replica.journal
+        state_machine: Any = replica.state_machine
         self._journals[machine.name] = journal
-        self._groups[machine.name] = group
+        self._groups[machine.name] = replica
         append, truncate_from = journal.append, journal.truncate_from
         apply_payload = state_machine.apply_payload
 
@@ -89,7 +89,7 @@ class Watch:
     def is_unsynced(self, name: str) -> bool:
         """Tell whether a node has promised what a power cut now may take from it."""
         journal = self._journals[name]
-        return journal is not None and journal.durable_sequence < journal.promisable_sequence
+        return journal is not None and journal.durable_sequence < journal.acknowledgeable_sequence
 
     def fail(self, problem: str) -> None:
         if len(self._failures) < FAILURE_COUNT_MAX:
@@ -142,12 +142,14 @@ class Watch:
 
         Its own newest one; or that of whoever leads, if the news travelled faster than the entry was applied there.
         """
-        leading = [group for group in self._groups.values() if group.raft.is_leader]
-        return [self._groups[name].configuration, *(group.configuration for group in leading)]
+        leading = [replica for replica in self._groups.values() if replica.raft.is_leader]
+        return [self._groups[name].configuration, *(replica.configuration for replica in leading)]
 
     def _durable(self, raft_index: int, term: int, configuration: Configuration) -> tuple[int, int]:
         """Return how many of the voters have an entry durably, and how many voters there are."""
-        present = {_identity(group): self._journals[name] for name, group in self._groups.items()}
+        present = {
+            _identity(replica): self._journals[name] for name, replica in self._groups.items()
+        }
         voters = {**self._lost, **present}
         durable = sum(
             _is_durable(voters.get(identity), raft_index, term)
@@ -156,8 +158,8 @@ class Watch:
         return durable, len(configuration.voters)
 
 
-def _identity(group: Group) -> tuple[str, str]:
-    return group.raft.replicas.node_id, group.raft.replicas.directory_id
+def _identity(replica: Replica) -> tuple[str, str]:
+    return replica.raft.replicas.node_id, replica.raft.replicas.directory_id
 
 
 def _is_durable(journal: Journal | None, raft_index: int, term: int) -> bool:
@@ -165,7 +167,7 @@ def _is_durable(journal: Journal | None, raft_index: int, term: int) -> bool:
         return False
     # By value: the journal may be a release's.
     is_synced = journal.durability.value == Durability.FSYNC.value
-    if (journal.durable_index if is_synced else journal.promisable_index) < raft_index:
+    if (journal.durable_index if is_synced else journal.acknowledgeable_index) < raft_index:
         return False
     # Entries are forgotten only when everybody has them.
     return raft_index < journal.first_index or journal.term_at(raft_index) == term

@@ -48,17 +48,17 @@ def by_librdkafka(address: str, topic: str) -> None:
         (future,) = futures.values()
         return future.result(TIMEOUT_S)
 
-    def stated() -> dict[str, str]:
+    def explicit() -> dict[str, str]:
         """Return what somebody has set."""
         found = done(admin.describe_configs([ConfigResource("topic", topic)]))
         return {name: entry.value for name, entry in found.items() if entry.source == 1}
 
     done(admin.create_topics([NewTopic(topic, 1, 3, config=SETTINGS)]))
-    assert stated() == SETTINGS
+    assert explicit() == SETTINGS
     size = ConfigEntry("segment.bytes", "1048576", incremental_operation=AlterConfigOpType.SET)
     resource = ConfigResource("topic", topic, incremental_configs=[size])
     done(admin.incremental_alter_configs([resource]))
-    assert stated() == SETTINGS | {"segment.bytes": "1048576"}
+    assert explicit() == SETTINGS | {"segment.bytes": "1048576"}
     assert list(confluent_write(address, topic, [b"a", b"b", b"c"], "none")) == [0, 1, 2]
     first = TopicPartition(topic, 0)
     latest = done(admin.list_offsets({first: OffsetSpec.max_timestamp()}))
@@ -75,17 +75,17 @@ def by_kafka_python(address: str, topic: str) -> None:
         named = {name.replace("_", "."): value for name, value in configs.items()}
         return PythonResource(ConfigResourceType.TOPIC, topic, configs=named or None)
 
-    def stated() -> dict[str, str]:
+    def explicit() -> dict[str, str]:
         found = admin.describe_configs([resource()])["topic"][topic]
         return {name: entry["value"] for name, entry in found.items()}
 
     admin.create_topics([PythonTopic(topic, 1, 3, topic_configs=SETTINGS)])
-    assert stated() == SETTINGS
+    assert explicit() == SETTINGS
     refused = admin.alter_configs([resource(cleanup_policy="compact")])
     assert "does not compact" in refused["topic"][topic]
     # By the older request, which names everything that is to be set.
     admin.alter_configs([resource(retention_bytes="1000")], incremental=False)
-    assert stated() == SETTINGS | {"retention.bytes": "1000"}
+    assert explicit() == SETTINGS | {"retention.bytes": "1000"}
     admin.create_partitions({topic: 3})
     (described,) = admin.describe_topic_partitions([topic])["topics"]
     assert len(described["partitions"]) == 3

@@ -18,7 +18,7 @@ from distlog.cli.main import main
 from distlog.client.client import Client
 from distlog.client.tls import tls_credentials
 from distlog.errors import OffsetOutOfRange
-from distlog.security.tls import LOOK_INTERVAL_S
+from distlog.security.tls import POLL_INTERVAL_S
 from tests.support.process_cluster import (
     CALL_TIMEOUT_S,
     NODE_IDS,
@@ -225,7 +225,7 @@ def test_certificates_are_renewed_while_nodes_run_and_clients_write(
                         certificate = await shown(node, port, context(pki, CLIENT))
                         return certificate == (pki / f"{node.node_id}.pem").read_bytes()
 
-                    within_s = TIMEOUT_S if how == "by itself" else LOOK_INTERVAL_S
+                    within_s = TIMEOUT_S if how == "by itself" else POLL_INTERVAL_S
                     await until(is_renewed, f"{node.node_id} is renewed", timeout_s=within_s)
                 assert "certificates renewed names=URI:distlog://node/" in node.says()
             # A node that comes back meets the others with what is new at both ends.

@@ -123,7 +123,7 @@ def test_a_collector_is_sent_one_trace_by_all_three_nodes(
             trace_id for _, name, trace_id in collector.spans if name == "log.v1.Log/ProduceBatch"
         }
 
-        async def is_whole() -> bool:
+        async def is_intact() -> bool:
             applied = {
                 node
                 for node, name, trace in collector.spans
@@ -131,7 +131,7 @@ def test_a_collector_is_sent_one_trace_by_all_three_nodes(
             }
             return applied == set(NODE_IDS)
 
-        await until(is_whole, "and they are of one trace")
+        await until(is_intact, "and they are of one trace")
         assert SECRET not in collector.bytes
         counts = await values(cluster, leader, "spans_total")
         assert counts['outcome="exported"'] >= 6

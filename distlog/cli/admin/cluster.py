@@ -175,7 +175,7 @@ def run(namespace: argparse.Namespace) -> int:
         return 0
     if namespace.watch is not None:
         return watching.run(namespace, lambda: view(namespace))
-    nodes = asyncio.run(look(namespace))
+    nodes = asyncio.run(fetch_status(namespace))
     leader = next((node["node_id"] for node in nodes if node["role"] == "leader"), None)
     if namespace.json:
         print(json.dumps({"leader": leader, "nodes": nodes}, indent=2))
@@ -186,7 +186,7 @@ def run(namespace: argparse.Namespace) -> int:
 
 async def view(namespace: argparse.Namespace) -> str:
     """Return the nodes of the cluster as text.  Raises Unreachable if no node answers."""
-    return await shown(namespace, await look(namespace))
+    return await shown(namespace, await fetch_status(namespace))
 
 
 async def shown(namespace: argparse.Namespace, nodes: list[dict[str, Any]]) -> str:
@@ -256,7 +256,7 @@ async def set_target(namespace: argparse.Namespace) -> None:
         await client.set_target(namespace.voter_count)
 
 
-async def look(namespace: argparse.Namespace) -> list[dict[str, Any]]:
+async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
     """Return what `--json` prints of each node, by node id.
 
     Raises Unreachable if no node answers, and NotAuthorized or NotAuthenticated if that is why no node shows its status.
@@ -264,15 +264,18 @@ async def look(namespace: argparse.Namespace) -> list[dict[str, Any]]:
     async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
         servers = await client.servers()
         results = await asyncio.gather(*(status_of(client, server) for server in servers))
-    answers = [None if isinstance(each, DistlogError) else each for each in results]
+    responses = [None if isinstance(each, DistlogError) else each for each in results]
     denials = [each for each in results if isinstance(each, NotAuthorized | NotAuthenticated)]
-    if denials and not any(answers):
+    if denials and not any(responses):
         raise denials[0]
-    clusters = Counter(answer.cluster_id for answer in answers if answer and answer.cluster_id)
+    clusters = Counter(
+        response.cluster_id for response in responses if response and response.cluster_id
+    )
     own = clusters.most_common(1)[0][0] if clusters else ""
     # A member that lost its disk may have started a cluster of its own, and then reports that one.
     statuses = [
-        None if answer and answer.cluster_id not in ("", own) else answer for answer in answers
+        None if response and response.cluster_id not in ("", own) else response
+        for response in responses
     ]
     # Only the leader knows the progress of the others.
     leading = next((status for status in statuses if status and status.role == "leader"), None)

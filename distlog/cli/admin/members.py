@@ -31,7 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(namespace: argparse.Namespace) -> int:
-    found = asyncio.run(look(namespace))
+    found = asyncio.run(fetch_status(namespace))
     if namespace.json:
         print(json.dumps(as_json(found), indent=2))
     else:
@@ -39,7 +39,7 @@ def run(namespace: argparse.Namespace) -> int:
     return 0
 
 
-async def look(namespace: argparse.Namespace) -> Membership:
+async def fetch_status(namespace: argparse.Namespace) -> Membership:
     """Return the answer of the first node of --server that answers.  Raises Unreachable."""
     addresses = server_addresses(namespace)
     async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:

@@ -71,9 +71,11 @@ async def wait_for_leader(
     settled: NodeStatus | None = None
     async with Client(addresses, **(identity or {})) as client:
         while True:
-            answers = await ask(client, list(known))
+            responses = await ask(client, list(known))
             statuses = [
-                answer for answer in answers.values() if not isinstance(answer, DistlogError)
+                response
+                for response in responses.values()
+                if not isinstance(response, DistlogError)
             ]
             known.update(
                 (member.address, None)
@@ -90,7 +92,7 @@ async def wait_for_leader(
                 settled = leader
             else:
                 said = "; ".join(
-                    f"{address}: {opinion(answer)}" for address, answer in answers.items()
+                    f"{address}: {opinion(response)}" for address, response in responses.items()
                 )
                 problem = NoLeader(problem=said, retry_delay_s=1.0)
                 if time.monotonic() >= deadline:
@@ -108,8 +110,8 @@ async def ask(client: Client, addresses: Sequence[str]) -> dict[str, NodeStatus 
         except DistlogError as error:
             return error
 
-    answers = await asyncio.gather(*map(one, addresses))
-    return dict(zip(addresses, answers, strict=True))
+    responses = await asyncio.gather(*map(one, addresses))
+    return dict(zip(addresses, responses, strict=True))
 
 
 def agreement(statuses: Sequence[NodeStatus]) -> list[NodeStatus]:
@@ -145,11 +147,11 @@ def voter_count(leader: NodeStatus) -> int:
     return max(voters, min(member_count, leader.target)) if leader.target else member_count
 
 
-def opinion(answer: NodeStatus | DistlogError) -> str:
+def opinion(response: NodeStatus | DistlogError) -> str:
     """Describe the answer of a node."""
-    if isinstance(answer, DistlogError):
-        return str(getattr(answer, "problem", answer))
-    return f"{answer.role} in term {answer.term}, leader {answer.leader_id or 'unknown'}"
+    if isinstance(response, DistlogError):
+        return str(getattr(response, "problem", response))
+    return f"{response.role} in term {response.term}, leader {response.leader_id or 'unknown'}"
 
 
 def own_command() -> str:

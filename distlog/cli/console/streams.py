@@ -86,7 +86,7 @@ async def while_somebody_reads(output: IO[bytes]) -> AsyncIterator[None]:
     assert task is not None, "a coroutine runs in a task"
     is_gone = False
 
-    def look() -> None:
+    def poll() -> None:
         nonlocal is_gone
         # A socket is also readable when the other end has sent data; ignore that.
         loop.remove_reader(file)
@@ -96,7 +96,7 @@ async def while_somebody_reads(output: IO[bytes]) -> AsyncIterator[None]:
         if is_gone:
             task.cancel()
 
-    loop.add_reader(file, look)
+    loop.add_reader(file, poll)
     try:
         yield
     except asyncio.CancelledError:

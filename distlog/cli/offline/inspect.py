@@ -16,16 +16,16 @@ from typing import Any
 
 from distlog.base.disk import Disk, RealDisk
 from distlog.cli.console.arguments import count
-from distlog.cli.offline.inspect_json import batch_json, look_json, producers_json, record_json
+from distlog.cli.offline.inspect_json import batch_json, producers_json, record_json, survey_json
 from distlog.cli.offline.inspect_lines import (
     batch_lines,
     checkpoint_lines,
-    look_lines,
     producer_lines,
     record_lines,
+    survey_lines,
 )
 from distlog.cli.offline.journal_survey import operation_json, operation_line, operations_of
-from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey, look_at
+from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey, survey_directory
 from distlog.cli.offline.stored_records import batches_of, record_of
 from distlog.errors import ConfigurationInvalid, DataDirectoryUnusable, TopicNotFound
 from distlog.state.machine import DEFAULT_TOPIC
@@ -70,61 +70,74 @@ def run(namespace: argparse.Namespace) -> int:
     # Check the arguments first: reading a directory may take long.
     offsets(namespace.offsets)
     disk = RealDisk()
-    look = look_at(disk, namespace.path, deep=False)
+    directory_survey = survey_directory(disk, namespace.path, deep=False)
     if namespace.raw:
-        record = record_of(disk, chosen(look, namespace.topic).log, namespace.record)
+        record = record_of(disk, chosen(directory_survey, namespace.topic).log, namespace.record)
         sys.stdout.buffer.write(record.value or b"")
         sys.stdout.buffer.flush()
     elif namespace.json:
-        print(json.dumps(look_json(look) | asked_json(disk, look, namespace), indent=2))
+        print(
+            json.dumps(
+                survey_json(directory_survey) | asked_json(disk, directory_survey, namespace),
+                indent=2,
+            )
+        )
     else:
-        for line in asked_lines(disk, look, namespace):
+        for line in asked_lines(disk, directory_survey, namespace):
             print(line)
     return 0
 
 
-def asked_json(disk: Disk, look: DirectorySurvey, namespace: argparse.Namespace) -> dict[str, Any]:
+def asked_json(
+    disk: Disk, directory_survey: DirectorySurvey, namespace: argparse.Namespace
+) -> dict[str, Any]:
     """Return the result of a flag under its JSON name."""
     if namespace.batches:
-        topic = chosen(look, namespace.topic)
+        topic = chosen(directory_survey, namespace.topic)
         batches = batches_of(disk, topic.log, *offsets(namespace.offsets))
         return {"batches": [batch_json(batch) for batch in batches]}
     if namespace.record is not None:
-        topic = chosen(look, namespace.topic)
+        topic = chosen(directory_survey, namespace.topic)
         return {"record": record_json(topic, record_of(disk, topic.log, namespace.record))}
     if namespace.journal:
-        path = journal_path(look)
+        path = journal_path(directory_survey)
         return {"operations": [operation_json(path, each) for each in operations_of(disk, path)]}
     if namespace.producers:
-        return {"producers": producers_json(look.checkpoint) if look.checkpoint else []}
+        return {
+            "producers": producers_json(directory_survey.checkpoint)
+            if directory_survey.checkpoint
+            else []
+        }
     return {}
 
 
-def asked_lines(disk: Disk, look: DirectorySurvey, namespace: argparse.Namespace) -> Iterable[str]:
+def asked_lines(
+    disk: Disk, directory_survey: DirectorySurvey, namespace: argparse.Namespace
+) -> Iterable[str]:
     """Return the result of a flag as text; long lists come line by line."""
     if namespace.batches:
-        topic = chosen(look, namespace.topic)
+        topic = chosen(directory_survey, namespace.topic)
         if topic.log.is_seed:
             return ["the old system kept no batches"]
         batches = batches_of(disk, topic.log, *offsets(namespace.offsets))
         return chain.from_iterable(map(batch_lines, batches))
     if namespace.record is not None:
-        topic = chosen(look, namespace.topic)
+        topic = chosen(directory_survey, namespace.topic)
         return record_lines(topic, record_of(disk, topic.log, namespace.record))
     if namespace.journal:
-        return map(operation_line, operations_of(disk, journal_path(look)))
+        return map(operation_line, operations_of(disk, journal_path(directory_survey)))
     if namespace.checkpoint:
-        return checkpoint_lines(look)
+        return checkpoint_lines(directory_survey)
     if namespace.producers:
-        return producer_lines(look)
-    return look_lines(look)
+        return producer_lines(directory_survey)
+    return survey_lines(directory_survey)
 
 
-def chosen(look: DirectorySurvey, name: str | None) -> TopicSurvey:
+def chosen(directory_survey: DirectorySurvey, name: str | None) -> TopicSurvey:
     """Return the topic that `--topic` names; by default `default`, or the only log."""
-    if name is None and len(look.topics) == 1:
-        return look.topics[0]
-    for topic in look.topics:
+    if name is None and len(directory_survey.topics) == 1:
+        return directory_survey.topics[0]
+    for topic in directory_survey.topics:
         if topic.name == (name or DEFAULT_TOPIC):
             return topic
     raise TopicNotFound(name or DEFAULT_TOPIC)
@@ -142,7 +155,9 @@ def offsets(text: str | None) -> tuple[int, int]:
     raise ConfigurationInvalid("--offsets", f"must be OFFSET or FIRST-LAST, not {text!r}")
 
 
-def journal_path(look: DirectorySurvey) -> str:
-    if look.directory is None:
-        raise DataDirectoryUnusable(path=look.path, problem="this is one log, which has no journal")
-    return look.directory.journal_path
+def journal_path(directory_survey: DirectorySurvey) -> str:
+    if directory_survey.directory is None:
+        raise DataDirectoryUnusable(
+            path=directory_survey.path, problem="this is one log, which has no journal"
+        )
+    return directory_survey.directory.journal_path

@@ -22,16 +22,18 @@ from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.survey import SegmentSurvey
 
 
-def look_json(look: DirectorySurvey) -> dict[str, Any]:
+def survey_json(directory_survey: DirectorySurvey) -> dict[str, Any]:
     """Return the overview.  Parts that the directory does not have are null."""
     return {
-        "path": look.path,
-        "node": _node_json(look),
-        "checkpoint": None if look.checkpoint is None else _checkpoint_json(look.checkpoint),
-        "journal": _journal_json(look),
-        "topics": [topic_json(topic) for topic in look.topics],
-        "faults": [fault_json(fault) for fault in look.all_faults()],
-        "notes": look.all_notes(),
+        "path": directory_survey.path,
+        "node": _node_json(directory_survey),
+        "checkpoint": None
+        if directory_survey.checkpoint is None
+        else _checkpoint_json(directory_survey.checkpoint),
+        "journal": _journal_json(directory_survey),
+        "topics": [topic_json(topic) for topic in directory_survey.topics],
+        "faults": [fault_json(fault) for fault in directory_survey.all_faults()],
+        "notes": directory_survey.all_notes(),
     }
 
 
@@ -46,8 +48,8 @@ def fault_json(fault: Fault) -> dict[str, Any]:
     }
 
 
-def _node_json(look: DirectorySurvey) -> dict[str, Any] | None:
-    directory = look.directory
+def _node_json(directory_survey: DirectorySurvey) -> dict[str, Any] | None:
+    directory = directory_survey.directory
     if directory is None:
         return None
     return {
@@ -95,8 +97,8 @@ def _topic_image_json(topic: TopicImage) -> dict[str, Any]:
     }
 
 
-def _journal_json(look: DirectorySurvey) -> dict[str, Any] | None:
-    journal = look.journal
+def _journal_json(directory_survey: DirectorySurvey) -> dict[str, Any] | None:
+    journal = directory_survey.journal
     if journal is None:
         return None
     return {
@@ -160,7 +162,7 @@ def record_json(topic: TopicSurvey, record: ShownRecord) -> dict[str, Any]:
         "byte": record.position,
         "size": record.size,
         "timestamp_ms": record.timestamp_ms,
-        "is_whole": record.is_whole,
+        "is_whole": record.is_intact,
         "batch": batch_json(record.batch),
     }
     if record.key is not None:

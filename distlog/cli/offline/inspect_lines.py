@@ -26,25 +26,29 @@ from distlog.state.kafka_producers import is_kafka_row
 from distlog.storage.survey import SegmentSurvey
 
 
-def look_lines(look: DirectorySurvey) -> list[str]:
+def survey_lines(directory_survey: DirectorySurvey) -> list[str]:
     """Return the overview."""
-    lines = _node_lines(look)
-    for topic in look.topics:
+    lines = _node_lines(directory_survey)
+    for topic in directory_survey.topics:
         if lines:
             lines.append("")
         lines += _topic_lines(topic)
-    lines += [f"note: {note}" for note in look.all_notes()]
+    lines += [f"note: {note}" for note in directory_survey.all_notes()]
     lines += [
         f"fault: {fault.path} at byte {fault.position}: {fault.problem}"
-        for fault in look.all_faults()
+        for fault in directory_survey.all_faults()
     ]
-    if look.all_faults():
-        lines.append(f"check everything with: distlog verify {look.path}")
+    if directory_survey.all_faults():
+        lines.append(f"check everything with: distlog verify {directory_survey.path}")
     return lines
 
 
-def _node_lines(look: DirectorySurvey) -> list[str]:
-    directory, image, journal = look.directory, look.checkpoint, look.journal
+def _node_lines(directory_survey: DirectorySurvey) -> list[str]:
+    directory, image, journal = (
+        directory_survey.directory,
+        directory_survey.checkpoint,
+        directory_survey.journal,
+    )
     lines: list[str] = []
     if directory is not None:
         cluster = directory.cluster_id or "none yet"
@@ -136,8 +140,8 @@ def record_lines(topic: TopicSurvey, record: ShownRecord) -> list[str]:
         lines.append(f"  batch: {within}, entry {batch.raft_index} of term {batch.term}")
     if record.timestamp_ms is not None:
         lines.append(f"  time: {time_text(record.timestamp_ms)}")
-    if record.is_whole is not None:
-        said = "right" if record.is_whole else "WRONG: this record or a neighbour is damaged"
+    if record.is_intact is not None:
+        said = "right" if record.is_intact else "WRONG: this record or a neighbour is damaged"
         lines.append(f"  checksum of the batch: {said}")
     if record.key is not None:
         lines.append(f"  key: {bytes_text(record.key)}")
@@ -158,9 +162,9 @@ def bytes_text(content: bytes | None) -> str:
     return "'" + "".join(each if each.isprintable() else repr(each)[1:-1] for each in text) + "'"
 
 
-def checkpoint_lines(look: DirectorySurvey) -> list[str]:
+def checkpoint_lines(directory_survey: DirectorySurvey) -> list[str]:
     """Return everything in the checkpoint, except the single producers."""
-    image = look.checkpoint
+    image = directory_survey.checkpoint
     if image is None:
         return ["there is no checkpoint"]
     configuration = image.configuration
@@ -216,9 +220,9 @@ def _image_lines(topic: TopicImage) -> list[str]:
     ]
 
 
-def producer_lines(look: DirectorySurvey) -> Iterator[str]:
+def producer_lines(directory_survey: DirectorySurvey) -> Iterator[str]:
     """Yield each producer in the checkpoint, the least recently used first."""
-    image: CheckpointImage | None = look.checkpoint
+    image: CheckpointImage | None = directory_survey.checkpoint
     names = {topic.topic_id: topic.name for topic in image.topics} if image else {}
     if not image or not image.producer_rows:
         yield "the checkpoint has no producers"

@@ -120,7 +120,7 @@ def survey_journal(
                     entry = JournalEntry(operation.payload, operation.raft_index, operation.term)
                     compared[operation.raft_index] = entry
                 if deep:
-                    _look_into(journal, operation)
+                    _check_entry(journal, operation)
     except CorruptJournal as error:
         fault = Fault(error.path, error.position, None, error.problem, Invariant.JOURNAL_CHAIN)
         journal.faults.append(fault)
@@ -162,7 +162,7 @@ def _take(journal: JournalSurvey, operation: Operation) -> None:
         journal.term, journal.vote = operation.term, decode_vote(operation.payload)
 
 
-def _look_into(journal: JournalSurvey, operation: Operation) -> None:
+def _check_entry(journal: JournalSurvey, operation: Operation) -> None:
     """Check an entry and its blocks, and note the topics that it creates."""
     try:
         entry = entry_of(operation.payload)

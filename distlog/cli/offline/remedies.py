@@ -22,7 +22,7 @@ WHOLE = {
 DIFFERENT = "one of the two has changed after it was written: verify each of them alone"
 
 
-def remedy_of(fault: Fault, look: DirectorySurvey) -> str:
+def remedy_of(fault: Fault, directory_survey: DirectorySurvey) -> str:
     """Return the remedy for a fault of a directory."""
     if fault.invariant == Invariant.IDENTITY_READABLE:
         return (
@@ -32,14 +32,14 @@ def remedy_of(fault: Fault, look: DirectorySurvey) -> str:
         fault.invariant == Invariant.MARK_FITS and fault.path.endswith(f"/{MARK_NAME}")
     ):
         return "start the node: it does not need the mark, and writes it again"
-    if fault.path.endswith(INDEX) and not _is_seed(look):
+    if fault.path.endswith(INDEX) and not _is_seed(directory_survey):
         return _index(fault)
     if fault.invariant == Invariant.READABLE:
         return (
             "the disk cannot read this file (dmesg shows what the kernel reports): copy the directory to another disk, then: "
-            f"{_restore(fault, look)}"
+            f"{_restore(fault, directory_survey)}"
         )
-    return _restore(fault, look)
+    return _restore(fault, directory_survey)
 
 
 def _index(fault: Fault) -> str:
@@ -50,14 +50,17 @@ def _index(fault: Fault) -> str:
     )
 
 
-def _restore(fault: Fault, look: DirectorySurvey) -> str:
-    directory = look.directory
+def _restore(fault: Fault, directory_survey: DirectorySurvey) -> str:
+    directory = directory_survey.directory
     if directory is None:
-        what = "directory" if _is_seed(look) else "segment's three files"
+        what = "directory" if _is_seed(directory_survey) else "segment's three files"
         return f"restore the {what} from a copy; until then, only the undamaged parts are readable"
     members = {directory.node_id, *(directory.voters or {})}
-    if look.checkpoint is not None and look.checkpoint.configuration.raft_index > 1:
-        members = {directory.node_id, *look.checkpoint.configuration.members}
+    if (
+        directory_survey.checkpoint is not None
+        and directory_survey.checkpoint.configuration.raft_index > 1
+    ):
+        members = {directory.node_id, *directory_survey.checkpoint.configuration.members}
     alone = len(members) < 2
     is_topic = fault.path.startswith(directory.topics_path + "/")
     if alone:
@@ -65,14 +68,14 @@ def _restore(fault: Fault, look: DirectorySurvey) -> str:
     if fault.invariant in WHOLE or not is_topic or not os.path.splitext(fault.path)[1]:
         return (
             "do not start this node as it is, because it may have lost entries that it acknowledged: let the node come back as a "
-            f"new member, distlog cluster rejoin --data-dir {shlex.quote(look.path)}"
+            f"new member, distlog cluster rejoin --data-dir {shlex.quote(directory_survey.path)}"
         )
-    if _is_sealed(fault, look):
+    if _is_sealed(fault, directory_survey):
         return (
             "start the node: it continues without this segment and copies it from another member; `distlog cluster status` shows "
             "the progress"
         )
-    stem = os.path.splitext(os.path.relpath(fault.path, look.path))[0]
+    stem = os.path.splitext(os.path.relpath(fault.path, directory_survey.path))[0]
     folder = shlex.quote(os.path.dirname(fault.path))
     return (
         "another member has the same bytes: stop one, verify its directory, and while this node is stopped, too: cp "
@@ -80,14 +83,14 @@ def _restore(fault: Fault, look: DirectorySurvey) -> str:
     )
 
 
-def _is_sealed(fault: Fault, look: DirectorySurvey) -> bool:
+def _is_sealed(fault: Fault, directory_survey: DirectorySurvey) -> bool:
     """Tell whether a fault is in a segment that the node no longer writes to."""
     folder, _, name = fault.path.rpartition("/")
-    topics = look.checkpoint.topics if look.checkpoint is not None else ()
+    topics = directory_survey.checkpoint.topics if directory_survey.checkpoint is not None else ()
     marks = {f"{topic.topic_id:020d}": topic.mark for topic in topics}
     mark, digits = marks.get(folder.rpartition("/")[2]), os.path.splitext(name)[0]
     return mark is not None and digits.isdecimal() and int(digits) < mark.segment_base_offset
 
 
-def _is_seed(look: DirectorySurvey) -> bool:
-    return any(topic.log.is_seed for topic in look.topics)
+def _is_seed(directory_survey: DirectorySurvey) -> bool:
+    return any(topic.log.is_seed for topic in directory_survey.topics)

@@ -75,7 +75,7 @@ class DirectorySurvey:
         return [*self.notes, *journal, *(note for topic in self.topics for note in topic.log.notes)]
 
 
-def look_at(
+def survey_directory(
     disk: Disk, path: str, *, deep: bool, progress: Progress = lambda size: None
 ) -> DirectorySurvey:
     """Read the data directory of a stopped node, one log, or a directory of the old system.
@@ -92,9 +92,9 @@ def look_at(
     if not DataDirectory.is_at(disk, path):
         _require_unlocked(disk, path)
         log = survey_log(disk, path, deep=deep, progress=progress)
-        look = DirectorySurvey(path, topics=[TopicSurvey(None, None, log)])
-        _note_strangers(disk, look, path, LOG_FILES)
-        return look
+        directory_survey = DirectorySurvey(path, topics=[TopicSurvey(None, None, log)])
+        _note_strangers(disk, directory_survey, path, LOG_FILES)
+        return directory_survey
     try:
         directory = DataDirectory.open_offline(disk, path)
     except DataDirectoryUnusable as error:
@@ -104,21 +104,25 @@ def look_at(
         fault = Fault(path, 0, None, error.problem, Invariant.IDENTITY_READABLE)
         return DirectorySurvey(path, faults=[fault])
     try:
-        look = DirectorySurvey(path, directory)
-        _look_at_names(disk, look, directory)
-        _look_for_switch(disk, look, directory)
-        _look_at_checkpoint(disk, look, directory)
-        look.journal = survey_journal(disk, directory.journal_path, look.checkpoint, deep=deep)
-        _look_for_checkpoint(disk, look, directory)
-        _look_at_topics(disk, look, directory, deep, progress)
+        directory_survey = DirectorySurvey(path, directory)
+        _check_names(disk, directory_survey, directory)
+        _check_install_marker(disk, directory_survey, directory)
+        _check_checkpoint(disk, directory_survey, directory)
+        directory_survey.journal = survey_journal(
+            disk, directory.journal_path, directory_survey.checkpoint, deep=deep
+        )
+        _check_without_checkpoint(disk, directory_survey, directory)
+        _check_topics(disk, directory_survey, directory, deep, progress)
     finally:
         directory.close()
-    return look
+    return directory_survey
 
 
-def _look_for_switch(disk: Disk, look: DirectorySurvey, directory: DataDirectory) -> None:
+def _check_install_marker(
+    disk: Disk, directory_survey: DirectorySurvey, directory: DataDirectory
+) -> None:
     if disk.exists(f"{directory.incoming_path}/switch"):
-        look.notes.append(
+        directory_survey.notes.append(
             f"{directory.incoming_path}: the node stopped while it replaced its state by a copied one. Its next start completes "
             "this. Start it before you act on the other faults"
         )
@@ -135,15 +139,17 @@ def _require_unlocked(disk: Disk, path: str) -> None:
 # --- Names ----------------------------------------------------------------------------------------
 
 
-def _look_at_names(disk: Disk, look: DirectorySurvey, directory: DataDirectory) -> None:
-    _note_strangers(disk, look, directory.path, DIRECTORY_NAMES)
+def _check_names(disk: Disk, directory_survey: DirectorySurvey, directory: DataDirectory) -> None:
+    _note_strangers(disk, directory_survey, directory.path, DIRECTORY_NAMES)
     groups_path = directory.group_path.rpartition("/")[0]
-    _note_strangers(disk, look, groups_path, re.compile("0"))
-    _note_strangers(disk, look, directory.group_path, GROUP_NAMES)
-    _note_strangers(disk, look, directory.topics_path, LOG_NAME)
+    _note_strangers(disk, directory_survey, groups_path, re.compile("0"))
+    _note_strangers(disk, directory_survey, directory.group_path, GROUP_NAMES)
+    _note_strangers(disk, directory_survey, directory.topics_path, LOG_NAME)
 
 
-def _note_strangers(disk: Disk, look: DirectorySurvey, path: str, known: re.Pattern[str]) -> None:
+def _note_strangers(
+    disk: Disk, directory_survey: DirectorySurvey, path: str, known: re.Pattern[str]
+) -> None:
     """Report names that do not belong in a directory."""
     for name in disk.list_directory(path) if disk.is_directory(path) else ():
         if known.fullmatch(name):
@@ -152,26 +158,28 @@ def _note_strangers(disk: Disk, look: DirectorySurvey, path: str, known: re.Patt
             said = "is left over from an interrupted write: you can remove it"
         else:
             said = "is unknown to distlog: left alone"
-        look.notes.append(f"{path}/{name} {said}")
+        directory_survey.notes.append(f"{path}/{name} {said}")
 
 
 # --- The parts of a data directory ----------------------------------------------------------------
 
 
-def _look_at_checkpoint(disk: Disk, look: DirectorySurvey, directory: DataDirectory) -> None:
+def _check_checkpoint(
+    disk: Disk, directory_survey: DirectorySurvey, directory: DataDirectory
+) -> None:
     problem = _misfit(directory)
     if problem:
         path = f"{directory.path}/node.json"
-        look.faults.append(Fault(path, 0, None, problem, Invariant.IDENTITY_FITS))
+        directory_survey.faults.append(Fault(path, 0, None, problem, Invariant.IDENTITY_FITS))
     path = directory.checkpoint_path
     try:
-        look.checkpoint = image = read_checkpoint(disk, path)
+        directory_survey.checkpoint = image = read_checkpoint(disk, path)
     except CorruptCheckpoint as error:
         fault = Fault(error.path, 0, None, error.problem, Invariant.CHECKPOINT_READABLE)
-        look.faults.append(fault)
+        directory_survey.faults.append(fault)
         return
     except DiskFailed as error:
-        look.faults.append(unreadable(error, Invariant.CHECKPOINT_READABLE))
+        directory_survey.faults.append(unreadable(error, Invariant.CHECKPOINT_READABLE))
         return
     if image is None:
         return
@@ -185,7 +193,7 @@ def _look_at_checkpoint(disk: Disk, look: DirectorySurvey, directory: DataDirect
     for what, found, expected in compared:
         if found != expected:
             problem = f"its {what} differ from those in node.json"
-            look.faults.append(Fault(path, 0, None, problem, Invariant.IDENTITY_FITS))
+            directory_survey.faults.append(Fault(path, 0, None, problem, Invariant.IDENTITY_FITS))
 
 
 def _misfit(directory: DataDirectory) -> str:
@@ -201,9 +209,11 @@ def _misfit(directory: DataDirectory) -> str:
     return ""
 
 
-def _look_for_checkpoint(disk: Disk, look: DirectorySurvey, directory: DataDirectory) -> None:
+def _check_without_checkpoint(
+    disk: Disk, directory_survey: DirectorySurvey, directory: DataDirectory
+) -> None:
     """Check that the journal is complete from the first entry on if there is no checkpoint."""
-    journal = look.journal
+    journal = directory_survey.journal
     if journal is None or journal.faults or disk.exists(directory.checkpoint_path):
         return
     problem = ""
@@ -217,7 +227,7 @@ def _look_for_checkpoint(disk: Disk, look: DirectorySurvey, directory: DataDirec
         problem = "the file is missing, the journal is empty, and there are logs with records"
     if problem:
         path = directory.checkpoint_path
-        look.faults.append(Fault(path, 0, None, problem, Invariant.JOURNAL_FITS))
+        directory_survey.faults.append(Fault(path, 0, None, problem, Invariant.JOURNAL_FITS))
 
 
 def _has_synced_log(disk: Disk, path: str) -> bool:
@@ -234,10 +244,18 @@ def _topic_names(disk: Disk, directory: DataDirectory) -> list[str]:
     return [name for name in names if LOG_NAME.fullmatch(name)]
 
 
-def _look_at_topics(
-    disk: Disk, look: DirectorySurvey, directory: DataDirectory, deep: bool, progress: Progress
+def _check_topics(
+    disk: Disk,
+    directory_survey: DirectorySurvey,
+    directory: DataDirectory,
+    deep: bool,
+    progress: Progress,
 ) -> None:
-    known = {topic.topic_id: topic for topic in look.checkpoint.topics} if look.checkpoint else {}
+    known = (
+        {topic.topic_id: topic for topic in directory_survey.checkpoint.topics}
+        if directory_survey.checkpoint
+        else {}
+    )
     topic_ids = {int(name) for name in _topic_names(disk, directory)}
     checked = 0
     for topic_id in sorted(known.keys() | topic_ids):
@@ -245,44 +263,48 @@ def _look_at_topics(
         if topic_id not in topic_ids:
             if topic is None or topic.has_files:
                 fault = Fault(path, 0, None, "the directory is missing", Invariant.FILE_PRESENT)
-                look.faults.append(fault)
+                directory_survey.faults.append(fault)
             continue
-        name = _name(look, topic_id, topic)
+        name = _name(directory_survey, topic_id, topic)
         if topic is not None and not topic.has_files:
             # A log whose first append came after the checkpoint.
             topic = None
-        log = _survey(disk, look, path, topic, deep, partial(_report, progress, checked))
+        log = _survey(
+            disk, directory_survey, path, topic, deep, partial(_report, progress, checked)
+        )
         if log is None:
             continue
         checked += log.store_size
-        look.topics.append(TopicSurvey(name, topic_id, log, topic))
-        _note_strangers(disk, look, path, LOG_FILES)
-        if topic is None and look.checkpoint is not None:
-            look.notes.append(_unknown(path, name))
+        directory_survey.topics.append(TopicSurvey(name, topic_id, log, topic))
+        _note_strangers(disk, directory_survey, path, LOG_FILES)
+        if topic is None and directory_survey.checkpoint is not None:
+            directory_survey.notes.append(_unknown(path, name))
 
 
 def _survey(
     disk: Disk,
-    look: DirectorySurvey,
+    directory_survey: DirectorySurvey,
     path: str,
     topic: TopicImage | None,
     deep: bool,
     progress: Progress,
 ) -> LogSurvey | None:
     """Read the log of one topic; return None and report why if that is impossible."""
-    journal, image = look.journal, look.checkpoint
+    journal, image = directory_survey.journal, directory_survey.checkpoint
     if topic is None and not disk.exists(f"{path}/{MARK_NAME}"):
         # A log writes its mark first.  A directory without one, inside a data directory, is not a log of the old system either.
-        look.notes.append(f"{path} holds no log: its creation, or its removal, was interrupted")
+        directory_survey.notes.append(
+            f"{path} holds no log: its creation, or its removal, was interrupted"
+        )
         return None
     # The next start removes a log that no checkpoint has, and creates it again from the journal; it has no acknowledged records of its
     # own.  If the checkpoint or the journal is lost, the mark of the log says which topic it was.
-    lost = _is_checkpoint_lost(look) or bool(journal and journal.faults)
+    lost = _is_checkpoint_lost(directory_survey) or bool(journal and journal.faults)
     without = None if lost else EMPTY_MARK
     provenance = None
     if journal is not None and journal.terms and not lost:
         provenance = journal.provenance(image.raft_index if image else journal.last_index)
-    remaining = max(1, FAULT_COUNT_MAX - len(look.all_faults()))
+    remaining = max(1, FAULT_COUNT_MAX - len(directory_survey.all_faults()))
     try:
         return survey_log(
             disk,
@@ -295,23 +317,25 @@ def _survey(
             progress=progress,
         )
     except DiskFailed as error:
-        look.faults.append(unreadable(error, Invariant.FILE_PRESENT))
+        directory_survey.faults.append(unreadable(error, Invariant.FILE_PRESENT))
     return None
 
 
-def _is_checkpoint_lost(look: DirectorySurvey) -> bool:
+def _is_checkpoint_lost(directory_survey: DirectorySurvey) -> bool:
     """Tell whether the checkpoint is missing or unreadable."""
-    assert look.directory is not None
-    path = look.directory.checkpoint_path
-    return look.checkpoint is None and any(fault.path == path for fault in look.faults)
+    assert directory_survey.directory is not None
+    path = directory_survey.directory.checkpoint_path
+    return directory_survey.checkpoint is None and any(
+        fault.path == path for fault in directory_survey.faults
+    )
 
 
-def _name(look: DirectorySurvey, topic_id: int, topic: TopicImage | None) -> str | None:
+def _name(directory_survey: DirectorySurvey, topic_id: int, topic: TopicImage | None) -> str | None:
     if topic is not None:
         return topic.name
     if topic_id == FIRST_INDEX:
         return DEFAULT_TOPIC
-    return look.journal.topic_name(topic_id) if look.journal else None
+    return directory_survey.journal.topic_name(topic_id) if directory_survey.journal else None
 
 
 def _unknown(path: str, name: str | None) -> str:

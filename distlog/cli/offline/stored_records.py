@@ -66,7 +66,7 @@ class ShownRecord:
     # The time of the producer for a record of a Kafka batch, otherwise the time of the batch.
     timestamp_ms: int | None
     # None in a log of the old system, which had no checksums.
-    is_whole: bool | None
+    is_intact: bool | None
     key: bytes | None
     headers: Headers
     # None if a Kafka client has written null.
@@ -151,9 +151,9 @@ def _record(disk: Disk, log: LogSurvey, batch: ShownBatch, offset: int) -> Shown
         frames = file.read_at(batch.position, batch.size)
     finally:
         file.close()
-    is_whole = crc32c(frames) == batch.data_crc32c
+    is_intact = crc32c(frames) == batch.data_crc32c
     if batch.attributes & ATTRIBUTE_KAFKA:
-        return _kafka_record(path, batch, frames, offset, is_whole)
+        return _kafka_record(path, batch, frames, offset, is_intact)
     at = 0
     for _ in range(offset - batch.base_offset):
         at += PREFIX_SIZE + _length(frames, at, path, batch)
@@ -161,12 +161,12 @@ def _record(disk: Disk, log: LogSurvey, batch: ShownBatch, offset: int) -> Shown
     key, headers, value = _parts(frames[at + PREFIX_SIZE : at + size], batch.attributes)
     position, timestamp_ms = batch.position + at, batch.timestamp_ms
     return ShownRecord(
-        offset, path, position, size, batch, timestamp_ms, is_whole, key, headers, value
+        offset, path, position, size, batch, timestamp_ms, is_intact, key, headers, value
     )
 
 
 def _kafka_record(
-    path: str, batch: ShownBatch, frames: bytes, offset: int, is_whole: bool
+    path: str, batch: ShownBatch, frames: bytes, offset: int, is_intact: bool
 ) -> ShownRecord:
     """Return a record of a Kafka batch, as far as it is readable."""
     found = [each for each in batch.kafka_batches if each.base_offset <= offset < each.next_offset]
@@ -186,7 +186,7 @@ def _kafka_record(
                     each.size,
                     batch,
                     record.timestamp_ms,
-                    is_whole,
+                    is_intact,
                     record.key,
                     record.headers,
                     record.value,

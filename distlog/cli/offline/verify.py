@@ -19,7 +19,7 @@ from distlog.cli.console.units import count_text
 from distlog.cli.offline.inspect_json import fault_json
 from distlog.cli.offline.inspect_lines import extent_text, title
 from distlog.cli.offline.remedies import DIFFERENT, remedy_of
-from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey, look_at
+from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey, survey_directory
 from distlog.errors import ConfigurationInvalid, DataDirectoryUnusable
 from distlog.storage.comparison import common_offsets, compare_logs
 from distlog.storage.invariants import Fault
@@ -64,10 +64,12 @@ def run(namespace: argparse.Namespace) -> int:
     comparison: Comparison | None = None
     paths = namespace.compare or [namespace.path]
     with ProgressBar("checked") as bar:
-        looks = [look_at(disk, path, deep=True, progress=bar.of(path, STORE)) for path in paths]
+        looks = [
+            survey_directory(disk, path, deep=True, progress=bar.of(path, STORE)) for path in paths
+        ]
         if namespace.compare:
             comparison = compare(disk, looks[0], looks[1])
-    faults = [fault for look in looks for fault in look.all_faults()]
+    faults = [fault for directory_survey in looks for fault in directory_survey.all_faults()]
     if namespace.json:
         print(json.dumps(as_json(looks, comparison), indent=2))
     else:
@@ -116,14 +118,14 @@ def compared_text(
         return [f"{title(topic)}: no common offset"]
     first, end = common.start, common.stop
     sentences = [f"{title(topic)}: compared offsets {first} to {end - 1}"]
-    for look, log in zip((one, other), logs, strict=True):
+    for directory_survey, log in zip((one, other), logs, strict=True):
         if log.start_offset < first:
             sentences.append(
-                f"{title(topic)}: only {look.path} has offsets {log.start_offset} to {first - 1}"
+                f"{title(topic)}: only {directory_survey.path} has offsets {log.start_offset} to {first - 1}"
             )
         if log.next_offset > end:
             sentences.append(
-                f"{title(topic)}: only {look.path} has offsets {end} to {log.next_offset - 1}"
+                f"{title(topic)}: only {directory_survey.path} has offsets {end} to {log.next_offset - 1}"
             )
     return sentences
 
@@ -137,14 +139,15 @@ def as_json(looks: list[DirectorySurvey], comparison: Comparison | None) -> dict
     return {
         "directories": [
             {
-                "path": look.path,
-                "topics": [_topic_json(topic) for topic in look.topics],
+                "path": directory_survey.path,
+                "topics": [_topic_json(topic) for topic in directory_survey.topics],
                 "faults": [
-                    _fault_json(fault, remedy_of(fault, look)) for fault in look.all_faults()
+                    _fault_json(fault, remedy_of(fault, directory_survey))
+                    for fault in directory_survey.all_faults()
                 ],
-                "notes": look.all_notes(),
+                "notes": directory_survey.all_notes(),
             }
-            for look in looks
+            for directory_survey in looks
         ],
         "compared_record_count": comparison and comparison.record_count,
         "is_equal": comparison and comparison.is_equal,
@@ -171,14 +174,16 @@ def as_lines(looks: list[DirectorySurvey], comparison: Comparison | None) -> lis
     """Return the result as text."""
     compared = comparison or Comparison()
     lines: list[str] = []
-    for look in looks:
-        for topic in look.topics:
+    for directory_survey in looks:
+        for topic in directory_survey.topics:
             verdict = "damaged" if topic.log.faults else "whole"
-            lines.append(f"{look.path}: {title(topic)}: {extent_text(topic)}: {verdict}")
-        lines += [f"note: {note}" for note in look.all_notes()]
+            lines.append(
+                f"{directory_survey.path}: {title(topic)}: {extent_text(topic)}: {verdict}"
+            )
+        lines += [f"note: {note}" for note in directory_survey.all_notes()]
         remedies: set[str] = set()
-        for fault in look.all_faults():
-            lines += _fault_lines(fault, remedy_of(fault, look), remedies)
+        for fault in directory_survey.all_faults():
+            lines += _fault_lines(fault, remedy_of(fault, directory_survey), remedies)
     lines += [f"note: {note}" for note in compared.notes]
     said: set[str] = set()
     for fault in compared.differences:
@@ -201,7 +206,7 @@ def _fault_lines(fault: Fault, remedy: str, said: set[str]) -> list[str]:
 def conclusion(looks: list[DirectorySurvey], comparison: Comparison | None) -> str:
     """Return the summary."""
     differences = comparison.differences if comparison is not None else []
-    counts = [len(look.all_faults()) for look in looks]
+    counts = [len(directory_survey.all_faults()) for directory_survey in looks]
     wrong = [
         ("at least " if most else "") + count_text(count, noun)
         for count, noun, most in (
@@ -211,7 +216,9 @@ def conclusion(looks: list[DirectorySurvey], comparison: Comparison | None) -> s
         if count
     ]
     records = sum(
-        topic.log.next_offset - topic.log.start_offset for look in looks for topic in look.topics
+        topic.log.next_offset - topic.log.start_offset
+        for directory_survey in looks
+        for topic in directory_survey.topics
     )
     said = " and ".join(wrong) or f"nothing is wrong with {records} records"
     return said if comparison is None else said + _compared_words(comparison)

@@ -175,8 +175,8 @@ def _best(tables: list[Table]) -> Table | None:
 
 def _is_above(table: Table, other: Table) -> bool:
     """Tell whether the headings of `table` are only a title above `other`."""
-    is_whole = any(row.line == other.headings.line and len(row.values) == 1 for row in table.rows)
-    return is_whole and bool(other.rows) and other.share > table.share
+    is_intact = any(row.line == other.headings.line and len(row.values) == 1 for row in table.rows)
+    return is_intact and bool(other.rows) and other.share > table.share
 
 
 def _is_one_column(table: Table) -> bool:

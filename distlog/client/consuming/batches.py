@@ -163,28 +163,28 @@ def batch_of(
     """
     try:
         rest, frames = large_field.split(data, FRAMES_FIELD)
-        answer = log_pb2.ConsumeBatchResponse.FromString(rest)
+        response = log_pb2.ConsumeBatchResponse.FromString(rest)
     except DecodeError:
         raise AnswerInvalid(source, "sent what is not a batch") from None
-    if answer.partition != partition:
-        problem = f"sent records of partition {answer.partition}, not {partition}: it runs a version without partitions"
+    if response.partition != partition:
+        problem = f"sent records of partition {response.partition}, not {partition}: it runs a version without partitions"
         raise AnswerInvalid(source, problem)
-    if answer.partition_count:
-        return PartitionCount(answer.partition_count)
-    base_offset = answer.base_offset
-    batch_end = base_offset + answer.record_count
+    if response.partition_count:
+        return PartitionCount(response.partition_count)
+    base_offset = response.base_offset
+    batch_end = base_offset + response.record_count
     if not base_offset <= next_offset < batch_end:
         raise AnswerInvalid(source, f"sent offset {base_offset} where {next_offset} comes next")
-    if crc32c(frames) != answer.data_crc32c:
+    if crc32c(frames) != response.data_crc32c:
         problem = f"the batch of offsets {base_offset} to {batch_end - 1} was changed on its way"
         raise Unreachable(source, problem)
     return Batch(
         source,
         base_offset,
-        answer.record_count,
-        answer.attributes,
-        answer.timestamp_ms,
-        answer.data_crc32c,
+        response.record_count,
+        response.attributes,
+        response.timestamp_ms,
+        response.data_crc32c,
         frames,
         range(next_offset, batch_end if end is None else min(batch_end, end)),
         partition,

@@ -230,8 +230,8 @@ async def _call_in(
 async def _call(callback: OnChange, partitions: frozenset[TopicPartition]) -> None:
     before = IS_CALLED_BACK.set(True)
     try:
-        answer = callback(partitions)
-        if inspect.isawaitable(answer):
-            await answer
+        response = callback(partitions)
+        if inspect.isawaitable(response):
+            await response
     finally:
         IS_CALLED_BACK.reset(before)

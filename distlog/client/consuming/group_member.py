@@ -38,7 +38,7 @@ OUTDATED = (GroupGenerationOld, GroupMemberUnknown)
 NEWS_TIMEOUT_S = 5.0
 LEAVE_TIMEOUT_S = 5.0
 # The interval at which `LoopWatch` checks the event loop, the shortest stall that it stores, and the number of stored stalls.
-LOOK_INTERVAL_S = 0.5
+POLL_INTERVAL_S = 0.5
 STALL_MIN_S, STALL_COUNT_MAX = 0.5, 16
 
 
@@ -97,9 +97,9 @@ class GroupMembership:
         try:
             while True:
                 try:
-                    answer = await self._hear()
-                    if answer is not None:
-                        self._take(answer)
+                    response = await self._hear()
+                    if response is not None:
+                        self._take(response)
                 except GroupMemberUnknown:
                     self._rejoin(loop.time() - heard_at)
                 except RETRIED as error:
@@ -151,13 +151,13 @@ class GroupMembership:
             async with asyncio.timeout(None) as scope:
                 self._waiting = scope
                 try:
-                    return await self._attend()
+                    return await self._send_heartbeat()
                 finally:
                     self._waiting = None
         except TimeoutError:
             return None
 
-    async def _attend(self) -> log_pb2.AttendGroupResponse:
+    async def _send_heartbeat(self) -> log_pb2.AttendGroupResponse:
         session_s = self._settings.session_timeout_s
         answered_s = session_s * ANSWERED_PART + max(session_s * PATIENCE_PART, PATIENCE_MIN_S)
         deadline = Deadline(min(self._outage_timeout_s, max(session_s, 2 * answered_s)))
@@ -176,18 +176,21 @@ class GroupMembership:
                 client_id="distlog",
                 is_at_end=self._is_at_end,
             )
-            answer: log_pb2.AttendGroupResponse = await node.groups.AttendGroup(
+            response: log_pb2.AttendGroupResponse = await node.groups.AttendGroup(
                 request, timeout=timeout_s
             )
-            return answer
+            return response
 
         return await self._routing.write(call, deadline, attempt_s=answered_s, is_idle=True)
 
-    def _take(self, answer: log_pb2.AttendGroupResponse) -> None:
-        self.generation, self.has_joined = answer.generation, True
-        self._is_finished, self._is_end_checked = answer.is_finished, answer.HasField("is_finished")
+    def _take(self, response: log_pb2.AttendGroupResponse) -> None:
+        self.generation, self.has_joined = response.generation, True
+        self._is_finished, self._is_end_checked = (
+            response.is_finished,
+            response.HasField("is_finished"),
+        )
         self.wanted = frozenset(
-            TopicPartition(each.topic, each.partition) for each in answer.partitions
+            TopicPartition(each.topic, each.partition) for each in response.partitions
         )
         self._tell()
 
@@ -315,8 +318,8 @@ class LoopWatch:
 
     def begin(self) -> None:
         loop = asyncio.get_running_loop()
-        due_at = loop.time() + LOOK_INTERVAL_S
-        self._timer = loop.call_at(due_at, self._look, due_at)
+        due_at = loop.time() + POLL_INTERVAL_S
+        self._timer = loop.call_at(due_at, self._check, due_at)
 
     def end(self) -> None:
         if self._timer is not None:
@@ -326,7 +329,7 @@ class LoopWatch:
         """Return the duration of the stalls that ended after `since`, in seconds."""
         return sum(late_s for ended_at, late_s in self._stalls if ended_at > since)
 
-    def _look(self, due_at: float) -> None:
+    def _check(self, due_at: float) -> None:
         now = asyncio.get_running_loop().time()
         if now - due_at >= STALL_MIN_S:
             self._stalls.append((now, now - due_at))

@@ -366,7 +366,7 @@ class GroupSession:
         if self.is_closed:
             return
         if not self._tasks:
-            self._heartbeats = [self._start_task(self._attend)]
+            self._heartbeats = [self._start_task(self._send_heartbeat)]
             works = (self._keep, self._commit_periodically, self._watch_handler)
             self._tasks = [self._start_task(work) for work in works]
         if not self._joined.is_set():
@@ -385,7 +385,7 @@ class GroupSession:
         task.add_done_callback(self._has_stopped)
         return task
 
-    async def _attend(self) -> None:
+    async def _send_heartbeat(self) -> None:
         if self._end == LATEST and not self._ends:
             ranges = [await self._describe(topic) for topic in self.topics]
             self._ends = {
@@ -417,7 +417,7 @@ class GroupSession:
             is_idle = self._waiting_count or self.has_ended or not self._joined.is_set()
             if request_count != self._request_count or (is_idle and not self._is_calling):
                 request_count, active_at = self._request_count, now()
-                self._heartbeats = self._heartbeats or [self._start_task(self._attend)]
+                self._heartbeats = self._heartbeats or [self._start_task(self._send_heartbeat)]
             elif self._heartbeats and now() - active_at >= timeout_s:
                 logger.warning(
                     "the program has not asked for a record in time, so it leaves the group until it does, and others repeat the record "

@@ -30,17 +30,17 @@ class Groups:
 
     async def list(self, deadline: Deadline) -> Sequence[GroupSummary]:
         request = log_pb2.ListGroupsRequest()
-        answer: log_pb2.ListGroupsResponse = await self._routing.write(
+        response: log_pb2.ListGroupsResponse = await self._routing.write(
             lambda node, timeout_s: node.groups.ListGroups(request, timeout=timeout_s), deadline
         )
-        return [summary_of(group) for group in answer.groups]
+        return [summary_of(group) for group in response.groups]
 
     async def describe(self, group: str, deadline: Deadline) -> GroupDescription:
         request = log_pb2.DescribeGroupRequest(group=group)
-        answer: log_pb2.DescribeGroupResponse = await self._routing.write(
+        response: log_pb2.DescribeGroupResponse = await self._routing.write(
             lambda node, timeout_s: node.groups.DescribeGroup(request, timeout=timeout_s), deadline
         )
-        return description_of(answer)
+        return description_of(response)
 
     async def delete(self, group: str, deadline: Deadline) -> None:
         request = log_pb2.DeleteGroupRequest(group=group)
@@ -55,27 +55,27 @@ class Groups:
     ) -> None:
         """Delete committed offsets.  Raises the refusal of the first partition that is refused."""
         request = log_pb2.DeleteOffsetsRequest(group=group, partitions=messages_of(partitions))
-        answer: log_pb2.DeleteOffsetsResponse = await self._routing.write(
+        response: log_pb2.DeleteOffsetsResponse = await self._routing.write(
             lambda node, timeout_s: node.groups.DeleteOffsets(request, timeout=timeout_s), deadline
         )
-        for refusal in answer.refused:
+        for refusal in response.refused:
             raise error_from_message(refusal.error)
 
     async def reset(
         self, request: log_pb2.ResetOffsetsRequest, deadline: Deadline
     ) -> Sequence[OffsetReset]:
-        answer: log_pb2.ResetOffsetsResponse = await self._routing.write(
+        response: log_pb2.ResetOffsetsResponse = await self._routing.write(
             lambda node, timeout_s: node.groups.ResetOffsets(request, timeout=timeout_s), deadline
         )
-        return [reset_of(reset) for reset in answer.resets]
+        return [reset_of(reset) for reset in response.resets]
 
     async def lifetime_ms(self, deadline: Deadline) -> int:
         request = log_pb2.GetOffsetLifetimeRequest()
-        answer: log_pb2.GetOffsetLifetimeResponse = await self._routing.write(
+        response: log_pb2.GetOffsetLifetimeResponse = await self._routing.write(
             lambda node, timeout_s: node.groups.GetOffsetLifetime(request, timeout=timeout_s),
             deadline,
         )
-        return answer.lifetime_ms
+        return response.lifetime_ms
 
     async def set_lifetime(self, lifetime_ms: int, deadline: Deadline) -> None:
         request = log_pb2.SetOffsetLifetimeRequest(
@@ -116,22 +116,24 @@ class Groups:
                 for (topic, partition), offset in offsets.items()
             ],
         )
-        answer: log_pb2.CommitOffsetsResponse = await self._routing.write(
+        response: log_pb2.CommitOffsetsResponse = await self._routing.write(
             lambda node, timeout_s: node.groups.CommitOffsets(request, timeout=timeout_s), deadline
         )
         return {
             TopicPartition(refusal.topic, refusal.partition): error_from_message(refusal.error)
-            for refusal in answer.refused
+            for refusal in response.refused
         }
 
     async def fetch(
         self, request: log_pb2.FetchOffsetsRequest, deadline: Deadline
     ) -> Mapping[TopicPartition, int]:
         """Return the committed offsets, without the partitions that have none."""
-        answer: log_pb2.FetchOffsetsResponse = await self._routing.write(
+        response: log_pb2.FetchOffsetsResponse = await self._routing.write(
             lambda node, timeout_s: node.groups.FetchOffsets(request, timeout=timeout_s), deadline
         )
-        return {TopicPartition(each.topic, each.partition): each.offset for each in answer.offsets}
+        return {
+            TopicPartition(each.topic, each.partition): each.offset for each in response.offsets
+        }
 
 
 def reset_request(

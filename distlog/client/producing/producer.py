@@ -41,7 +41,7 @@ from distlog.client.records import (
 )
 from distlog.client.transport.attempts import AMBIGUOUS, RETRIED, Deadline
 from distlog.client.transport.routing import Routing
-from distlog.client.transport.streams import Patience, ProduceStream
+from distlog.client.transport.streams import IdleTimeout, ProduceStream
 from distlog.client.values import DEFAULT_TOPIC, GivenHeaders, NewRecord, offset_in
 from distlog.errors import (
     AnswerInvalid,
@@ -543,7 +543,7 @@ class Producer:
                 problem += ", and it takes no more records: the cluster is overloaded"
             stream.cut(problem, self._answer_timeout_s)
 
-        patience = Patience(
+        patience = IdleTimeout(
             self._answer_timeout_s,
             progress=lambda: self._window.first_sequence + self._written_count,
             is_waiting=lambda: self._window.unanswered_count > 0,
@@ -563,7 +563,7 @@ class Producer:
             stream.cancel()
         return end
 
-    async def _write_all(self, stream: ProduceStream, patience: Patience) -> None:
+    async def _write_all(self, stream: ProduceStream, patience: IdleTimeout) -> None:
         window = self._window
         while True:
             has_lingered = not self._linger_end or self._loop.time() >= self._linger_end
@@ -572,7 +572,7 @@ class Producer:
             block = window.take_next()
             if block is None:
                 if not has_lingered and self._linger_timer is None:
-                    self._linger_timer = self._loop.call_at(self._linger_end, self._look_late)
+                    self._linger_timer = self._loop.call_at(self._linger_end, self._linger_over)
                 self._work.clear()
                 await self._work.wait()
                 continue
@@ -585,7 +585,7 @@ class Producer:
             self._is_held_up = False
             self._written_count += 1
 
-    def _look_late(self) -> None:
+    def _linger_over(self) -> None:
         self._linger_timer = None
         self._work.set()
 
@@ -596,13 +596,13 @@ class Producer:
         except DistlogError as error:
             return error
 
-    def _acknowledge(self, answer: log_pb2.ProduceBatchResponse) -> None:
+    def _acknowledge(self, response: log_pb2.ProduceBatchResponse) -> None:
         """Settle the oldest block in flight with its answer.
 
         Raises the first refusal as soon as the blocks of all other partitions are answered, and AnswerInvalid for an impossible answer.
         """
-        refusal = refusal_of(answer.error) if answer.HasField("error") else None
-        topic, base_offset = self.topic or DEFAULT_TOPIC, answer.base_offset
+        refusal = refusal_of(response.error) if response.HasField("error") else None
+        topic, base_offset = self.topic or DEFAULT_TOPIC, response.base_offset
         if not self._window.unanswered_count:
             problem = "was acknowledged more often than it was written to"
             raise refusal or AnswerInvalid(topic, problem)
@@ -612,11 +612,11 @@ class Producer:
             self._refuse(refusal or OutcomeUnknown("an earlier batch was refused"))
             return
         partition, record_count = oldest.partition, oldest.record_count
-        if answer.partition != partition:
-            problem = f"was written to in partition {answer.partition}, not {partition}: its leader runs a version without partitions"
+        if response.partition != partition:
+            problem = f"was written to in partition {response.partition}, not {partition}: its leader runs a version without partitions"
             raise AnswerInvalid(topic, problem)
-        if answer.record_count != record_count:
-            problem = f"took {answer.record_count} records of a batch that has {record_count}"
+        if response.record_count != record_count:
+            problem = f"took {response.record_count} records of a batch that has {record_count}"
             raise AnswerInvalid(topic, problem)
         if base_offset < self._offsets_min.get(partition, 0):
             problem = f"has a record at offset {base_offset} that was written after offset {self.last_offset}"
@@ -628,9 +628,9 @@ class Producer:
         self.last_offset = offset_type(base_offset + record_count - 1)
         self._offsets_min[partition] = base_offset + record_count
         # New records may go to added partitions.
-        self._partition_count = max(self._partition_count, answer.partition_count)
+        self._partition_count = max(self._partition_count, response.partition_count)
         self._progress_at = self._loop.time()
-        if answer.duplicate:
+        if response.duplicate:
             self.duplicate_count += record_count
         block.settle(base_offset)
         self._room.set()

@@ -276,7 +276,7 @@ class SingleRecords:
         """Deliver a block and settle its calls.  On return each call has its outcome, waits for another round, or the block stays."""
         calls, request = block.calls, block.delivery.request
         try:
-            answer = await self._identities.deliver(block.delivery)
+            response = await self._identities.deliver(block.delivery)
         except PartitionCountChanged as error:
             if error.partition_count == request.partition_count:
                 _fail(calls, error)
@@ -295,13 +295,13 @@ class SingleRecords:
         except DistlogError as error:
             _fail(calls, error)
         else:
-            if answer.record_count != len(calls):
+            if response.record_count != len(calls):
                 problem = (
-                    f"took {answer.record_count} records of a batch that has {len(calls)} records"
+                    f"took {response.record_count} records of a batch that has {len(calls)} records"
                 )
                 _fail(calls, AnswerInvalid(request.topic, problem))
-            offset_type = offset_in(answer.partition)
-            for offset, call in enumerate(calls, answer.base_offset):
+            offset_type = offset_in(response.partition)
+            for offset, call in enumerate(calls, response.base_offset):
                 if not call.offset.done():
                     call.offset.set_result(offset_type(offset))
         self._on_their_way.remove(block)
@@ -370,15 +370,15 @@ class SingleRecords:
         async def send(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceResponse:
             if is_conditional and not self._has_conditions:
                 await _require_conditions(node, timeout_s)
-            answer: log_pb2.ProduceResponse = await attempt(
+            response: log_pb2.ProduceResponse = await attempt(
                 call.span, node, "Produce", request, timeout_s, metadata
             )
-            return answer
+            return response
 
-        answer = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
+        response = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
         # A node checked the offset, so no older version can become a member from now on.
         self._has_conditions = self._has_conditions or is_conditional
-        return offset_in(answer.partition)(answer.offset)
+        return offset_in(response.partition)(response.offset)
 
     async def _deliver_as_batch(
         self, call: Call, partition_count: int, expected_offset: int | None
@@ -401,8 +401,8 @@ class SingleRecords:
             finally:
                 stream.cancel()
 
-        answer = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
-        return offset_in(answer.partition)(answer.base_offset)
+        response = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
+        return offset_in(response.partition)(response.base_offset)
 
 
 def _block_of(calls: Sequence[Call]) -> Block:
@@ -420,19 +420,19 @@ async def _exchange(
     """Send a request with its block; return the response, or raise the refusal that it contains."""
     parts = () if block is None else block.parts()
     data = large_field.join(request.SerializeToString(), BLOCK_FIELD, *parts)
-    answer = await stream.call(data, timeout_s)
-    if answer.HasField("error"):
-        raise refusal_of(answer.error)
-    return answer
+    response = await stream.call(data, timeout_s)
+    if response.HasField("error"):
+        raise refusal_of(response.error)
+    return response
 
 
 async def _require_conditions(node: RemoteNode, timeout_s: float) -> None:
     """Raise UpgradeNeeded if the node would ignore an expected offset, and Unreachable if it does not answer."""
     try:
-        answer = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=timeout_s)
+        response = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=timeout_s)
     except grpc.aio.AioRpcError as failure:
         raise read_error(failure, node.title) from None
-    if answer.level_max < CONDITIONS_LEVEL:
+    if response.level_max < CONDITIONS_LEVEL:
         raise UpgradeNeeded("Appends with an expected offset", f"{node.title} (an older version)")
 
 

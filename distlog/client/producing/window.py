@@ -78,7 +78,7 @@ def batch_limits(size_max: int, record_count_max: int, memory_size_max: int) -> 
     return BatchLimits(size_max, record_count_max, memory_size_max)
 
 
-class ProducerPace:
+class AdaptiveLimit:
     """Adapts the limit for unacknowledged bytes to the cluster: slow acknowledgements lower it, fast ones raise it.
 
     More data in the queues of a busy cluster does not make it faster.  So a producer keeps about as many bytes in flight as the cluster
@@ -202,7 +202,7 @@ class Window:
             topic=topic, producer_id=producer_id, producer_epoch=epoch
         )
         self._limits = limits or BatchLimits()
-        self._pace = ProducerPace(self._limits.size_max, self._limits.memory_size_max, now)
+        self._pace = AdaptiveLimit(self._limits.size_max, self._limits.memory_size_max, now)
         self._blocks: deque[PendingBlock] = deque()
         # By partition.
         self._open: dict[int, OpenBlock] = {}

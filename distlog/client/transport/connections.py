@@ -145,7 +145,7 @@ class Connections:
             connection = self._take()
             try:
                 method = self._method(connection, "unary_unary", path, serializers, options)
-                answer = await method(*arguments, **settings)
+                response = await method(*arguments, **settings)
             except grpc.aio.AioRpcError as failure:
                 self._learn_from(failure, connection, began_at)
                 raise
@@ -157,7 +157,7 @@ class Connections:
                 raise cancelled_elsewhere() from None
             else:
                 connection.heard_at = asyncio.get_running_loop().time()
-                return answer
+                return response
             finally:
                 self._release(connection)
 

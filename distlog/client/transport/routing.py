@@ -59,12 +59,12 @@ ASK_TIMEOUT_S = 1.0
 # The timeout of one attempt.  A commit takes milliseconds in a healthy cluster.
 ATTEMPT_TIMEOUT_S = 5.0
 # The interval at which a client refreshes the list of nodes: while it is in use, and at most while it is idle.
-LOOK_INTERVAL_S, LOOK_INTERVAL_MAX_S = 0.8, 30.0
+POLL_INTERVAL_S, POLL_INTERVAL_MAX_S = 0.8, 30.0
 # After this time without a refresh, the next call refreshes first: the addresses may belong to another cluster by now.
-LOOK_AGE_MAX_S = 4.0
+POLL_AGE_MAX_S = 4.0
 # The timeout of a refresh.  The pause after it is a multiple of the time that it took, so that hundreds of clients do not overload a busy
-# node.  A client in use pauses for at most LOOK_PAUSE_MAX_S.
-LOOK_TIMEOUT_S, LOOK_PAUSE_FACTOR, LOOK_PAUSE_MAX_S = 3.0, 20.0, 3.0
+# node.  A client in use pauses for at most POLL_PAUSE_MAX_S.
+POLL_TIMEOUT_S, POLL_PAUSE_FACTOR, POLL_PAUSE_MAX_S = 3.0, 20.0, 3.0
 PRODUCE_BATCH, CONSUME_BATCH = "/log.v1.Log/ProduceBatch", "/log.v1.Log/ConsumeBatch"
 
 
@@ -79,7 +79,7 @@ def check_address(text: str) -> None:
         )
 
 
-class Carrier(Protocol):
+class InProcessTransport(Protocol):
     """Replaces gRPC for calls to a node in the same process (distlog.embedded)."""
 
     async def start(self) -> None:
@@ -101,7 +101,7 @@ class RemoteNode:
         credentials: grpc.ChannelCredentials | None = None,
         known_as: str = "",
         title: str = "",
-        carrier: Carrier | None = None,
+        carrier: InProcessTransport | None = None,
         login: Login = (),
     ) -> None:
         """credentials: TLS credentials; None: connections are not encrypted.  login: metadata of each call.
@@ -151,7 +151,7 @@ class Routing:
         random: Random | None,
         credentials: grpc.ChannelCredentials | None = None,
         on_retry: OnRetry | None = None,
-        carrier: Carrier | None = None,
+        carrier: InProcessTransport | None = None,
         login: Login = (),
     ) -> None:
         """addresses: host:port of at least one node; it returns the others.  credentials, carrier, login: see `RemoteNode`.
@@ -182,7 +182,7 @@ class Routing:
         self._random = random
         self._credentials = credentials
         self._login = login
-        self._carrier = carrier
+        self._in_process = carrier
         self._on_retry = on_retry
         # Refreshes the list of nodes, from the first use on.
         self._looking: asyncio.Task[None] | None = None
@@ -222,7 +222,7 @@ class Routing:
         node = self._connection(address)
         self._use.set()
         if self._looking is None or self._looking.done():
-            self._looking = asyncio.create_task(self._look_for_ever())
+            self._looking = asyncio.create_task(self._poll_for_ever())
         return node
 
     def _connection(self, address: str) -> RemoteNode:
@@ -234,7 +234,7 @@ class Routing:
                 node_id, teller = self._told_by[address]
                 title = f"{address}, the --advertise address of {node_id} according to {teller}"
             self._nodes[address] = RemoteNode(
-                address, self._credentials, title=title, carrier=self._carrier, login=self._login
+                address, self._credentials, title=title, carrier=self._in_process, login=self._login
             )
         return self._nodes[address]
 
@@ -257,7 +257,7 @@ class Routing:
         """
         await self._meet()
         now = asyncio.get_running_loop().time()
-        if now - self._verified.get(address, float("-inf")) > LOOK_AGE_MAX_S:
+        if now - self._verified.get(address, float("-inf")) > POLL_AGE_MAX_S:
             await self.servers(address)
         return self._connection(address) if is_idle else self.node(address)
 
@@ -278,12 +278,12 @@ class Routing:
             self._looking.cancel()
             await asyncio.gather(self._looking, return_exceptions=True)
         await asyncio.gather(*(node.close() for node in self._nodes.values()))
-        if self._carrier is not None:
-            await self._carrier.close()
+        if self._in_process is not None:
+            await self._in_process.close()
 
     # --- The nodes ---
 
-    async def _look_for_ever(self) -> None:
+    async def _poll_for_ever(self) -> None:
         """Refresh the announced addresses, so that the client survives the replacement of all nodes that it was given.
 
         An idle client refreshes less and less often, so that many of them are no load.
@@ -292,12 +292,12 @@ class Routing:
         idle_s = took_s = 0.0
         now = asyncio.get_running_loop().time
         for turn in itertools.count():
-            busy_s = min(LOOK_PAUSE_FACTOR * took_s, LOOK_INTERVAL_MAX_S)
-            await asyncio.sleep(max(LOOK_INTERVAL_S, min(busy_s, LOOK_PAUSE_MAX_S)))
+            busy_s = min(POLL_PAUSE_FACTOR * took_s, POLL_INTERVAL_MAX_S)
+            await asyncio.sleep(max(POLL_INTERVAL_S, min(busy_s, POLL_PAUSE_MAX_S)))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(idle_s, busy_s)):
                     await self._use.wait()
-            longer_s = min(2 * idle_s + LOOK_INTERVAL_S, LOOK_INTERVAL_MAX_S - LOOK_INTERVAL_S)
+            longer_s = min(2 * idle_s + POLL_INTERVAL_S, POLL_INTERVAL_MAX_S - POLL_INTERVAL_S)
             idle_s = 0.0 if self._use.is_set() else longer_s
             self._use.clear()
             addresses = self._announced or self._given
@@ -306,8 +306,8 @@ class Routing:
             began_at = now()
             try:
                 asked = address or addresses[turn % len(addresses)]
-                answer = await self._question(asked, LOOK_TIMEOUT_S)
-                self._announce([self._taken(asked, answer)])
+                response = await self._question(asked, POLL_TIMEOUT_S)
+                self._announce([self._taken(asked, response)])
                 is_leader_silent = False
             except InvalidRequest:
                 # The next call asks all nodes, and raises the error.
@@ -375,21 +375,21 @@ class Routing:
         if self._has_met or len(self._given) == 1:
             return
         address = self._given[0]
-        answer = await self._patient_question(address)
+        response = await self._patient_question(address)
         if self._has_met:
             # A concurrent call has already done it.
             return
-        if not self._is_clear(answer):
+        if not self._is_clear(response):
             await self.ask_all()
             return
-        servers = self._taken(address, answer)
+        servers = self._taken(address, response)
         self._announce([servers])
         self._leader_address = leader_of([servers])
         self._has_met = True
 
     async def _patient_question(self, address: str) -> log_pb2.GetServersResponse:
         """Ask a node, with more patience if it is connected but busy.  Returns an empty answer if the node is unreachable."""
-        asked = asyncio.ensure_future(self._question(address, LOOK_TIMEOUT_S))
+        asked = asyncio.ensure_future(self._question(address, POLL_TIMEOUT_S))
         try:
             await asyncio.wait([asked], timeout=ASK_TIMEOUT_S)
             if asked.done() or self._connection(address).connections.is_ready:
@@ -400,12 +400,12 @@ class Routing:
             asked.cancel()
         return log_pb2.GetServersResponse()
 
-    def _is_clear(self, answer: log_pb2.GetServersResponse) -> bool:
+    def _is_clear(self, response: log_pb2.GetServersResponse) -> bool:
         """Return whether the answering node names a leader, and is connected to a majority of the members and of the given addresses.
 
         This excludes a partitioned node, and a node that lost its disk and formed a new cluster.
         """
-        servers = servers_of(answer)
+        servers = servers_of(response)
         connected = {server.address for server in servers if server.is_connected}
         return (
             leader_of([servers]) in connected
@@ -446,14 +446,14 @@ class Routing:
         try:
             for answered in asyncio.as_completed(asked):
                 try:
-                    address, answer = await answered
+                    address, response = await answered
                 except DistlogError as error:
                     problems.append(str(getattr(error, "problem", error)))
                     continue
-                answers[address] = answer
+                answers[address] = response
                 votes.update(
                     server.rpc_addr
-                    for server in answer.servers
+                    for server in response.servers
                     if server.is_leader and server.rpc_addr
                 )
                 # If the nodes belong to several clusters, wait for all answers.
@@ -467,9 +467,9 @@ class Routing:
             await asyncio.gather(*asked, return_exceptions=True)
         self._choose_cluster(answers, is_complete=len(answers) == len(addresses))
         servers = []
-        for address, answer in answers.items():
+        for address, response in answers.items():
             try:
-                servers.append(self._taken(address, answer))
+                servers.append(self._taken(address, response))
             except Unreachable as error:
                 problems.append(error.problem)
         return servers, list(dict.fromkeys(problems))
@@ -481,8 +481,10 @@ class Routing:
 
         On a tie, raises InvalidRequest if all nodes have answered, and otherwise Unreachable, since the missing answers may decide.
         """
-        nodes = {answer.cluster_id: address for address, answer in answers.items()}
-        counts = Counter(answer.cluster_id for answer in answers.values() if answer.cluster_id)
+        nodes = {response.cluster_id: address for address, response in answers.items()}
+        counts = Counter(
+            response.cluster_id for response in answers.values() if response.cluster_id
+        )
         if self._cluster_id or not counts:
             return
         (chosen, count), *others = counts.most_common(2)
@@ -506,24 +508,24 @@ class Routing:
     ) -> log_pb2.GetServersResponse:
         node = self._connection(address)
         try:
-            answer = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=timeout_s)
+            response = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
             raise read_error(error, node.title) from None
-        assert isinstance(answer, log_pb2.GetServersResponse)
-        return answer
+        assert isinstance(response, log_pb2.GetServersResponse)
+        return response
 
-    def _taken(self, address: str, answer: log_pb2.GetServersResponse) -> list[Server]:
+    def _taken(self, address: str, response: log_pb2.GetServersResponse) -> list[Server]:
         """Store a node's answer and return the members in it.  Raises the errors of `servers`."""
         # A node without a cluster id is accepted: it has not joined yet, or its version does not send one.
-        self._cluster_id = self._cluster_id or answer.cluster_id
-        if answer.cluster_id not in ("", self._cluster_id):
-            self._leave_out(address, answer.cluster_id)
+        self._cluster_id = self._cluster_id or response.cluster_id
+        if response.cluster_id not in ("", self._cluster_id):
+            self._leave_out(address, response.cluster_id)
         self._foreign.pop(address, None)
         self._verified[address] = asyncio.get_running_loop().time()
         self.has_answered = True
-        self._node_problem = answer.problem
-        self._record_size_max = answer.record_size_max or self._record_size_max
-        servers = servers_of(answer)
+        self._node_problem = response.problem
+        self._record_size_max = response.record_size_max or self._record_size_max
+        servers = servers_of(response)
         self._told_by.update({server.address: (server.node_id, address) for server in servers})
         return servers
 
@@ -553,7 +555,7 @@ class Routing:
         if looking is None or looking.done() or verified_at is None:
             return None
         self._check_use()
-        if looking.get_loop().time() - verified_at > LOOK_AGE_MAX_S:
+        if looking.get_loop().time() - verified_at > POLL_AGE_MAX_S:
             return None
         self._use.set()
         return self._nodes.get(self._leader_address)

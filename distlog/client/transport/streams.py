@@ -1,7 +1,7 @@
 """The two gRPC streams between a client and a node: `ProduceStream` sends blocks, and `BatchStream` receives batches.
 
 A stream ends once, with an error that states what the client knows of the outcome.  The caller decides what to do next.  gRPC does not end
-a stream whose node is silent, so `Patience` does.
+a stream whose node is silent, so `IdleTimeout` does.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from distlog.client.transport.routing import RemoteNode
 from distlog.errors import OutcomeUnknown, Unreachable
 
 
-class Patience:
+class IdleTimeout:
     """Cancels a stream if a message is due and none arrives for one to two times `timeout_s`.
 
     One timer serves many messages, because a timer for each message would cost more than reading it.
@@ -47,7 +47,7 @@ class Patience:
         """Start the timer unless it runs.  Cheap enough to call for every message."""
         if self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(self._timeout_s, self._look, self._progress())
+            self._timer = loop.call_later(self._timeout_s, self._check, self._progress())
 
     def stop(self) -> None:
         """Stop the timer."""
@@ -55,7 +55,7 @@ class Patience:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self, progress: int) -> None:
+    def _check(self, progress: int) -> None:
         self._timer = None
         # No message is due.  The next call of `watch` starts the timer again.
         if not self._is_waiting():
@@ -111,7 +111,7 @@ class ProduceStream:
         title = self.node.title
         try:
             # After the client ended the stream, the next answer may belong to a request that was given up.
-            answer = grpc.aio.EOF if self._problem is not None else await self._call.read()
+            response = grpc.aio.EOF if self._problem is not None else await self._call.read()
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is None or task.cancelling():
@@ -122,10 +122,10 @@ class ProduceStream:
         except grpc.aio.AioRpcError as failure:
             self.node.connections.learn_from(self._call, failure)
             raise write_error(failure, title) from None
-        if answer is grpc.aio.EOF:
+        if response is grpc.aio.EOF:
             raise OutcomeUnknown(f"{title}: {self._problem or 'it ended the stream'}")
         self.node.connections.heard(self._call)
-        found: log_pb2.ProduceBatchResponse = answer
+        found: log_pb2.ProduceBatchResponse = response
         return found
 
     async def call(self, request: bytes, timeout_s: float) -> log_pb2.ProduceBatchResponse:
@@ -137,9 +137,9 @@ class ProduceStream:
                     await self.connect()
                     await self.write(request)
                 async with self._reading:
-                    answer = await self.read()
+                    response = await self.read()
                     is_answered = True
-                    return answer
+                    return response
         except TimeoutError:
             problem = f"no answer within {timeout_s:.2g} s"
             self.cut(problem, timeout_s)
@@ -196,7 +196,7 @@ class BatchStream:
         self._ready = asyncio.Event()
         self._room = asyncio.Event()
         self._is_waiting = self._is_cut = False
-        self._patience = Patience(
+        self._idle_timeout = IdleTimeout(
             silence_max_s,
             progress=lambda: self._next_offset,
             is_waiting=lambda: self._is_waiting,
@@ -210,7 +210,7 @@ class BatchStream:
             if self._failure is not None:
                 raise self._failure
             if self._end is not None:
-                self._patience.watch()
+                self._idle_timeout.watch()
             self._ready.clear()
             self._is_waiting = True
             try:
@@ -225,7 +225,7 @@ class BatchStream:
 
     def close(self) -> None:
         """End the call and drop the prefetched batches."""
-        self._patience.stop()
+        self._idle_timeout.stop()
         self._task.cancel()
         self._call.cancel()
 

@@ -114,7 +114,7 @@ class DnsDiscovery(DiscoveryBase):
 
     async def _run_for_ever(self) -> None:
         while True:
-            is_found = await self.look()
+            is_found = await self.refresh()
             delay_s = self._settings.interval_s if is_found else self._settings.retry_s
             await asyncio.sleep(delay_s * self._random.uniform(0.9, 1.1))
 
@@ -138,37 +138,37 @@ class DnsDiscovery(DiscoveryBase):
 
     # --- Search ----------------------------------------------------------------------------------
 
-    async def look(self) -> bool:
+    async def refresh(self) -> bool:
         """Resolve the name, ask all addresses, and show the result.  Return False if there was none."""
         try:
             async with asyncio.timeout(self._settings.resolve_timeout_s):
                 hosts = await self._resolve(self._name)
         except TimeoutError:
-            return self._complain("the name was not resolved in time")
+            return self._log_throttled("the name was not resolved in time")
         except OSError as error:
-            return self._complain(f"the name cannot be resolved: {error.strerror or error}")
+            return self._log_throttled(f"the name cannot be resolved: {error.strerror or error}")
         hosts = sorted(set(hosts))
         if not hosts:
-            return self._complain("the name has no address")
+            return self._log_throttled("the name has no address")
         count_max = self._settings.address_count_max
-        self._complain(
+        self._log_throttled(
             f"the name has {len(hosts)} addresses: only the first {count_max} are asked"
             if len(hosts) > count_max
             else ""
         )
-        answers = await self._ask_all([(host, self._port) for host in hosts[:count_max]])
-        if not answers:
-            return self._complain(
+        responses = await self._ask_all([(host, self._port) for host in hosts[:count_max]])
+        if not responses:
+            return self._log_throttled(
                 f"none of its {len(hosts)} addresses answers at port {self._port}"
             )
-        self._take(answers)
+        self._take(responses)
         self._view.confirm()
         return True
 
     async def _ask_all(self, addresses: Sequence[Address]) -> list[Sighting]:
         slots = asyncio.Semaphore(self._settings.asked_at_once_max)
-        answers = await asyncio.gather(*(self._ask_one(each, slots) for each in addresses))
-        return [each for each in answers if each is not None]
+        responses = await asyncio.gather(*(self._ask_one(each, slots) for each in addresses))
+        return [each for each in responses if each is not None]
 
     async def _ask_one(self, address: Address, slots: asyncio.Semaphore) -> Sighting | None:
         async with slots:
@@ -180,12 +180,12 @@ class DnsDiscovery(DiscoveryBase):
                 return None
         return Sighting(description, Liveness.ALIVE, run)
 
-    def _take(self, answers: Sequence[Sighting]) -> None:
+    def _take(self, responses: Sequence[Sighting]) -> None:
         """Show the nodes that answered as alive, and all others as failed."""
         now = self._clock.monotonic()
         alive = {self._own.node_id: Sighting(self._own, Liveness.ALIVE, self._run)}
         conflicts = {}
-        for each in answers:
+        for each in responses:
             node_id = each.description.node_id
             other = alive.setdefault(node_id, each)
             # A node with two addresses answers twice, with the same directory and run.
@@ -207,7 +207,7 @@ class DnsDiscovery(DiscoveryBase):
         self._show()
         self._view.show_conflicts(conflicts)
 
-    def _complain(self, problem: str) -> bool:
+    def _log_throttled(self, problem: str) -> bool:
         """Log a problem unless it was the last one; "" clears it.  Return False."""
         if problem and problem != self._problem:
             logger.warning(

@@ -123,10 +123,10 @@ class GossipDiscovery(DiscoveryBase):
         """Read a message.  Raises MalformedGossip: the caller must close the connection."""
         if self._is_closed:
             return
-        answer = self._table.receive(payload, self._clock.monotonic())
+        response = self._table.receive(payload, self._clock.monotonic())
         self._show()
-        if answer is not None:
-            self._send(node_id, answer, False)
+        if response is not None:
+            self._send(node_id, response, False)
         if self._table.left_out_count > self._left_out_count == 0:
             logger.error(
                 "discovery ignores some nodes, because there are too many: remove those that are gone count_max=%d",

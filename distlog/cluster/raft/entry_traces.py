@@ -100,7 +100,7 @@ class EntryTraces:
                     about = {"distlog.raft.index": first_index + position}
                     entry.appending = [span.child("append", attributes=about) for span in spans]
                     self._follow(first_index + position, entry)
-        self._look()
+        self._refresh()
 
     def sending(self, follower: str, entries: Sequence[EntryTuple]) -> list[EntryTrace]:
         """Start the replicate spans of these entries, and return the span contexts to send to `follower`."""
@@ -125,7 +125,7 @@ class EntryTraces:
             if raft_index < next_index and follower in entry.replicating:
                 _end(entry.replicating.pop(follower))
                 self._forget_if_over(raft_index, entry)
-        self._look()
+        self._refresh()
 
     # --- A follower -----------------------------------------------------------------------------
 
@@ -150,7 +150,7 @@ class EntryTraces:
         spans = self._answers.pop((leader, reply.number), None)
         if spans is not None:
             _end(spans, "" if reply.success else NOT_TAKEN)
-            self._look()
+            self._refresh()
 
     def _await(self, leader: str, number: int, spans: list[Span]) -> None:
         # A leader numbers its messages, so a number should not repeat.
@@ -162,14 +162,14 @@ class EntryTraces:
 
     # --- Every node -----------------------------------------------------------------------------
 
-    def synced(self, promisable_index: int) -> None:
-        """End the leader's append spans for all entries up to `promisable_index`."""
+    def synced(self, acknowledgeable_index: int) -> None:
+        """End the leader's append spans for all entries up to `acknowledgeable_index`."""
         for raft_index, entry in list(self._entries.items()):
-            if entry.appending and raft_index <= promisable_index:
+            if entry.appending and raft_index <= acknowledgeable_index:
                 _end(entry.appending)
                 entry.appending = []
                 self._forget_if_over(raft_index, entry)
-        self._look()
+        self._refresh()
 
     @contextmanager
     def applying(self, raft_index: int, term: int) -> Iterator[None]:
@@ -184,7 +184,7 @@ class EntryTraces:
         _end(spans)
         entry.is_applied = True
         self._forget_if_over(raft_index, entry)
-        self._look()
+        self._refresh()
 
     def disconnected(self, peer: str) -> None:
         """End the spans that wait for a peer whose connection is lost."""
@@ -195,7 +195,7 @@ class EntryTraces:
         for leader, number in list(self._answers):
             if leader == peer:
                 _end(self._answers.pop((leader, number)), DISCONNECTED)
-        self._look()
+        self._refresh()
 
     def role_changed(self) -> None:
         """End all open spans: they belong to this node's previous role."""
@@ -206,7 +206,7 @@ class EntryTraces:
         for spans in self._answers.values():
             _end(spans, ROLE_CHANGED)
         self._answers.clear()
-        self._look()
+        self._refresh()
 
     def _follow(self, raft_index: int, entry: _Entry) -> None:
         while len(self._entries) >= ENTRY_COUNT_MAX:
@@ -218,7 +218,7 @@ class EntryTraces:
         if entry.is_over and self._entries.get(raft_index) is entry:
             del self._entries[raft_index]
 
-    def _look(self) -> None:
+    def _refresh(self) -> None:
         self.is_following = bool(self._entries or self._answers or self._proposed)
 
 

@@ -69,12 +69,12 @@ class ReadIndex:
 
     # --- Leader --------------------------------------------------------------------------------
 
-    def _read_as_leader(self, answer: Callable[[int | None], None]) -> None:
+    def _read_as_leader(self, response: Callable[[int | None], None]) -> None:
         if not self._raft.is_ready_leader:
             # A leader does not know the commit index until it has committed an entry of its own term.
-            answer(None)
+            response(None)
             return
-        self._next.append(answer)
+        self._next.append(response)
         if self._round is None:
             self._begin_round()
 
@@ -98,8 +98,8 @@ class ReadIndex:
             else:
                 return
             self._round = None
-            for answer in current.answers:
-                answer(result)
+            for response in current.answers:
+                response(result)
             if self._next and self._round is None:
                 self._begin_round()
 
@@ -183,14 +183,14 @@ class ReadIndex:
                 future.set_exception(no_leader("this node is stopping"))
         current, self._round = self._round, None
         if current is not None:
-            for answer in current.answers:
-                answer(None)
+            for response in current.answers:
+                response(None)
         self._refuse_next()
 
     def _refuse_next(self) -> None:
         refused, self._next = self._next, []
-        for answer in refused:
-            answer(None)
+        for response in refused:
+            response(None)
 
     def _refuse_unanswerable(self) -> None:
         """Fail the requests to a leader that has disconnected or been replaced."""

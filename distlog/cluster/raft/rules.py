@@ -244,9 +244,9 @@ class CommitGate:
         # By voter: the newest success beyond the promisable index, of the current term.
         self._held: dict[str, AppendReply] = {}
 
-    def admit(self, voter: str, reply: AppendReply, promisable_index: int) -> AppendReply:
-        """Return the reply to deliver now.  If it is ahead of `promisable_index`, hold it and return a copy without `success`."""
-        if not reply.success or reply.next_index - 1 <= promisable_index:
+    def admit(self, voter: str, reply: AppendReply, acknowledgeable_index: int) -> AppendReply:
+        """Return the reply to deliver now.  If it is ahead of `acknowledgeable_index`, hold it and return a copy without `success`."""
+        if not reply.success or reply.next_index - 1 <= acknowledgeable_index:
             return reply
         held = self._held.get(voter)
         if held is None or held.next_index <= reply.next_index:
@@ -254,12 +254,12 @@ class CommitGate:
         # The reply still shows that the voter is alive.
         return msgspec.structs.replace(reply, success=False)
 
-    def release(self, promisable_index: int) -> list[tuple[str, AppendReply]]:
-        """Remove and return the held acknowledgements up to `promisable_index`."""
+    def release(self, acknowledgeable_index: int) -> list[tuple[str, AppendReply]]:
+        """Remove and return the held acknowledgements up to `acknowledgeable_index`."""
         ready = [
             (voter, reply)
             for voter, reply in self._held.items()
-            if reply.next_index - 1 <= promisable_index
+            if reply.next_index - 1 <= acknowledgeable_index
         ]
         for voter, _ in ready:
             del self._held[voter]
@@ -366,8 +366,8 @@ class PersistenceGate:
     Without this gate, a power cut could erase entries that a follower has acknowledged, or a vote that it has cast.  One crash could then
     lose an acknowledged record, or give a term two leaders.  Simulated crash schedules show this within seconds.
 
-    With durability OS, entries need only be written, but terms and votes must still be durable.  The journal's `promisable_sequence` covers
-    both cases.
+    With durability OS, entries need only be written, but terms and votes must still be durable.  The journal's `acknowledgeable_sequence`
+    covers both cases.
     """
 
     def __init__(self, transmit: Callable[[str, Message], None]) -> None:
@@ -383,7 +383,7 @@ class PersistenceGate:
         *,
         sequence: int,
         vote_sequence: int,
-        promisable: int,
+        acknowledgeable: int,
     ) -> None:
         """Transmit `message` now, or hold it until the operations that it depends on are promisable.
 
@@ -392,16 +392,16 @@ class PersistenceGate:
         # A fast path: most messages are AppendEntries.
         is_append = isinstance(message, AppendEntries)
         needed = vote_sequence if is_append else required_sequence(message, sequence, vote_sequence)
-        if needed > promisable:
+        if needed > acknowledgeable:
             self.held.append(_Held(needed, receiver, message))
         else:
             self._transmit(receiver, message)
 
-    def release(self, promisable: int) -> None:
+    def release(self, acknowledgeable: int) -> None:
         """Transmit the held messages that depend only on operations up to `promisable`."""
         held, self.held = self.held, deque()
         for item in held:
-            if item.sequence <= promisable:
+            if item.sequence <= acknowledgeable:
                 self._transmit(item.receiver, item.message)
             else:
                 self.held.append(item)

@@ -72,18 +72,18 @@ class Space:
     @property
     def is_full(self) -> bool:
         """Tell whether the reserve is no longer whole.  The node may then propose only commands that free space."""
-        return not self._reserve.is_whole
+        return not self._reserve.is_intact
 
     @property
     def is_refusing(self) -> bool:
         """Tell whether the leader should stop sending entries to this node for lack of space."""
-        if self._has_refused and self._reserve.is_whole:
+        if self._has_refused and self._reserve.is_intact:
             self._has_refused = False
         return self._has_refused
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Refresh the state of the reserve.  The other methods use the state from the last refresh."""
-        self._reserve.look()
+        self._reserve.refresh()
 
     def refusal(self) -> DistlogError:
         """Return the error with which a full node refuses writes: StorageFull or DescriptorsExhausted."""
@@ -92,8 +92,8 @@ class Space:
     def room(self) -> int:
         """Refresh the state of the reserve, and return how many bytes further entries may cost."""
         reserve = self._reserve
-        reserve.look()
-        if reserve.is_whole:
+        reserve.refresh()
+        if reserve.is_intact:
             return max(0, reserve.size - self.promised)
         return max(0, reserve.held - reserve.size // 2 - self.promised)
 
@@ -121,7 +121,7 @@ class Space:
         cost.  They commit only with the leader's own first entry, which follows them, so waiting to apply some would deadlock.
         """
         room, count = self.room(), 0
-        older_count = older_count if self._reserve.is_whole else 0
+        older_count = older_count if self._reserve.is_intact else 0
         for payload in payloads:
             room -= self.cost(payload)
             if room < 0 and not (
@@ -135,7 +135,7 @@ class Space:
     @property
     def may_exceed(self) -> bool:
         """Tell whether the next entry may be accepted at any cost: a whole, unclaimed reserve covers any entry that a leader builds."""
-        return self._reserve.is_whole and not self._unapplied
+        return self._reserve.is_intact and not self._unapplied
 
     def taken(self, raft_index: int, payload: bytes) -> None:
         """Add the cost of an entry that is now in the journal."""
@@ -161,7 +161,7 @@ class Space:
         used up the reserve.
         """
         held = self._reserve.held
-        if self.promised <= held or self._reserve.is_whole:
+        if self.promised <= held or self._reserve.is_intact:
             # A whole reserve cannot grow, so waiting would not help.
             return count_max
         for number, (_, cost) in enumerate(self._unapplied):
@@ -218,13 +218,13 @@ class SpaceWatch:
         # Whether the warning was logged that the file system does not preallocate the reserve.
         self._has_warned = False
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Log changes of state.  On a full node, also try to restore the reserve and to transfer leadership, when due."""
-        self._reserve.look()
+        self._reserve.refresh()
         if not self._reserve.is_allocated and not self._has_warned:
             self._has_warned = True
             self._warn_of_file_system()
-        self._look_at_descriptors()
+        self._check_descriptors()
         is_full = self._space.is_full
         if is_full != self._was_full:
             self._was_full = is_full
@@ -251,7 +251,7 @@ class SpaceWatch:
             2 * self._reserve.size,
         )
 
-    def _look_at_descriptors(self) -> None:
+    def _check_descriptors(self) -> None:
         spares = self._reserve.spares
         if spares is None or self._clock.monotonic() < self._descriptors_at:
             return

@@ -257,7 +257,7 @@ class Raft:
     def _must_sync_first(self) -> bool:
         # A sole voter has no acknowledgements for the commit gate to hold back, so it must not tick before its journal is promisable.
         return not self.replicas.voters and (
-            self.journal.promisable_sequence < self.journal.sequence
+            self.journal.acknowledgeable_sequence < self.journal.sequence
         )
 
     # --- The step ------------------------------------------------------------------------------
@@ -289,7 +289,7 @@ class Raft:
         count = min(self.commit_index - self.last_applied, ENTRY_COUNT_MAX)
         if count <= 0:
             return
-        self._space.look()
+        self._space.refresh()
         self._library.apply(self._applicable(count))
 
     def _applicable(self, count: int) -> Iterator[JournalEntry]:
@@ -368,7 +368,7 @@ class Raft:
         """
         journal, followers, window = self.journal, self.followers, self._rules.send_window
         if self._heartbeat_is_due:
-            self._look_what_all_have()
+            self._update_retain_from()
         ready: dict[str, int] = {}
         for follower in self.replicas.reachable:
             next_index = followers.next_index[follower]
@@ -474,18 +474,18 @@ class Raft:
             message,
             sequence=journal.sequence,
             vote_sequence=journal.vote_sequence,
-            promisable=journal.promisable_sequence,
+            acknowledgeable=journal.acknowledgeable_sequence,
         )
 
     def synced(self) -> None:
-        """Release the messages and acknowledgements that waited for the journal.  Call when `promisable_sequence` advances."""
+        """Release the messages and acknowledgements that waited for the journal.  Call when `acknowledgeable_sequence` advances."""
         self._library.enter()
         # A sole voter skipped its ticks while it waited for the journal.
         self._stirred = self._stirred or not self.replicas.voters
         if self._traces.is_following:
-            self._traces.synced(self.journal.promisable_index)
-        self._rules.persistence_gate.release(self.journal.promisable_sequence)
-        for voter, reply in self._rules.commit_gate.release(self.journal.promisable_index):
+            self._traces.synced(self.journal.acknowledgeable_index)
+        self._rules.persistence_gate.release(self.journal.acknowledgeable_sequence)
+        for voter, reply in self._rules.commit_gate.release(self.journal.acknowledgeable_index):
             if self.is_leader and reply.sender_term == self.term:
                 self._count(voter, reply)
 
@@ -586,7 +586,7 @@ class Raft:
             followers.next_index[sender] <= self.journal.last_index and sender not in followers.full
         )
         self._count(
-            sender, self._rules.commit_gate.admit(sender, reply, self.journal.promisable_index)
+            sender, self._rules.commit_gate.admit(sender, reply, self.journal.acknowledgeable_index)
         )
 
     def _count(self, voter: str, reply: AppendReply) -> None:
@@ -598,7 +598,7 @@ class Raft:
         # Most acknowledgements cover only committed entries, and need no tick.
         self._stirred = self._stirred or reply.next_index > self.commit_index + 1
 
-    def _look_what_all_have(self) -> None:
+    def _update_retain_from(self) -> None:
         # This node counts too: a crash loses its unsynced entries, and it then needs them from the others.
         voters = self.replicas.others
         if self.configuration.raft_index > self.last_applied:
@@ -770,22 +770,22 @@ class Following:
             commit_index=min(message.commit_index, message.previous_index + count),
         )
 
-    def reply(self, answer: dict[str, Any], *, term: int, lowest: int) -> AppendReply:
+    def reply(self, response: dict[str, Any], *, term: int, lowest: int) -> AppendReply:
         """Convert the library's answer to an AppendReply that acknowledges only verified entries.
 
         lowest: entries up to this index cannot conflict.
         """
-        next_index, success = answer["next_node_idx"], answer["success"]
+        next_index, success = response["next_node_idx"], response["success"]
         if success and self._verified_next_index is not None:
             next_index = self._verified_next_index
-        elif not success and answer["reset"] and next_index <= self._journal.last_index:
+        elif not success and response["reset"] and next_index <= self._journal.last_index:
             next_index = self._start_of_conflict(next_index, lowest)
         return AppendReply(
             sender_term=term,
             number=self._answering,
             next_index=next_index,
             success=success,
-            reset=answer["reset"] or self._takes_part,
+            reset=response["reset"] or self._takes_part,
             is_full=self._space.is_refusing,
             lacks_space=self._space.is_full,
         )

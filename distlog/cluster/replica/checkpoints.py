@@ -40,7 +40,7 @@ SYNCS_PER_STEP = 500
 
 
 @dataclass(frozen=True, slots=True)
-class CheckpointPorts:
+class CheckpointInterfaces:
     """The disk, clock, workers and callbacks that `Checkpoints` uses."""
 
     disk: Disk
@@ -69,7 +69,7 @@ class Checkpoints:
         interval_s: float,
         journal_size: int,
         journal_size_max: int,
-        ports: CheckpointPorts,
+        interfaces: CheckpointInterfaces,
     ) -> None:
         """index: the raft index of the checkpoint that this node started from; 1 if there is none.
 
@@ -87,10 +87,10 @@ class Checkpoints:
         self._journal_kept_size = journal_size_max // 4 * 3
         # Limit on the journal bytes after the checkpoint, because compaction cannot remove those.
         self._journal_behind_max = journal_size_max // 2
-        self._ports = ports
+        self._interfaces = interfaces
         # The latest checkpoint or cleanup task; it may still be running.
         self._task: asyncio.Task[None] | None = None
-        self._begun_at = ports.clock.monotonic()
+        self._begun_at = interfaces.clock.monotonic()
         # The size of the journal after the last checkpoint.
         self._journal_size_then = raft.journal.size
         # The newest durable checkpoint, without its large fields.  Set only while readers hold obsolete files open.
@@ -110,11 +110,11 @@ class Checkpoints:
         """Start a checkpoint if one is due.  Call it on every timer tick."""
         if self._task is not None and not self._task.done():
             return
-        elapsed = self._ports.clock.monotonic() - self._begun_at
+        elapsed = self._interfaces.clock.monotonic() - self._begun_at
         if self._raft.last_applied <= self.index:
             # A node with a full disk accepts no writes, so there may be no next checkpoint to delete the obsolete files.
             if self._held is not None and elapsed >= RELIEF_INTERVAL_S:
-                self._begun_at = self._ports.clock.monotonic()
+                self._begun_at = self._interfaces.clock.monotonic()
                 self._start(self._let_go(self._held))
             return
         due = (
@@ -143,7 +143,7 @@ class Checkpoints:
     def _is_possible(self) -> bool:
         # The journal must not end before the checkpoint, or recovery could not tell whether the journal has lost its tail.
         applied = self._raft.last_applied
-        return applied >= 2 and self._journal.promisable_index >= applied > self.index
+        return applied >= 2 and self._journal.acknowledgeable_index >= applied > self.index
 
     def _begin(self) -> asyncio.Task[None]:
         applied = self._raft.last_applied
@@ -158,7 +158,7 @@ class Checkpoints:
 
     def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         self._task = asyncio.get_running_loop().create_task(work)
-        self._task.add_done_callback(lambda done: self._ports.guarded(done.result))
+        self._task.add_done_callback(lambda done: self._interfaces.guarded(done.result))
         return self._task
 
     async def _let_go(self, image: CheckpointImage) -> None:
@@ -166,21 +166,23 @@ class Checkpoints:
         unlink = self._state_machine.checkpointed(image)
         is_held = self._state_machine.are_files_held
         self._held = replace(image, producer_rows=(), syncs=()) if is_held else None
-        await self._ports.worker.submit(unlink)
+        await self._interfaces.worker.submit(unlink)
 
     async def _write(self, image: CheckpointImage) -> None:
-        ports = self._ports
-        self._begun_at = ports.clock.monotonic()
+        interfaces = self._interfaces
+        self._begun_at = interfaces.clock.monotonic()
         try:
             for first in range(0, len(image.syncs), SYNCS_PER_STEP):
                 # Logs may have grown since the capture.  Syncing the extra records is harmless.
                 begun = [begin() for begin in image.syncs[first : first + SYNCS_PER_STEP]]
-                await ports.worker.submit(_run_all, begun)
+                await interfaces.worker.submit(_run_all, begun)
             if self._journal.durable_index < image.raft_index:
                 # The entries are written but not synced.  All entries that a checkpoint covers must survive any crash.
-                await ports.flush_journal()
+                await interfaces.flush_journal()
                 image = replace(image, durable_sequence=self._journal.durable_sequence)
-            await ports.worker.submit(write_checkpoint, ports.disk, ports.path, image)
+            await interfaces.worker.submit(
+                write_checkpoint, interfaces.disk, interfaces.path, image
+            )
         except (StorageFull, DescriptorsExhausted) as error:
             # The previous checkpoint is intact, so the node can continue.  The journal grows meanwhile.
             logger.warning(
@@ -217,8 +219,8 @@ class Checkpoints:
             return
         remove_files = self._journal.compact(first_kept)
         if remove_files is not None:
-            removed = self._ports.journal_worker.submit(remove_files)
-            removed.add_done_callback(lambda done: self._ports.guarded(lambda: _removed(done)))
+            removed = self._interfaces.journal_worker.submit(remove_files)
+            removed.add_done_callback(lambda done: self._interfaces.guarded(lambda: _removed(done)))
 
     def request(self, raft_index: int) -> None:
         """Request a checkpoint at or after `raft_index`, as soon as possible."""

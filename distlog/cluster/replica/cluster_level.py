@@ -26,8 +26,8 @@ from distlog.state.commands import (
     Command,
     CommitOffsets,
     CreateTopic,
+    DeleteOffsets,
     ExpireGroups,
-    ForgetOffsets,
     OpenProducer,
     RemoveUser,
     SetOffsetLifetime,
@@ -84,7 +84,7 @@ def need_of(command: Command) -> Need:
             return PARTITIONS
         case AddPartitions():
             return PARTITIONS
-        case CommitOffsets() | StoreGroup() | ForgetOffsets():
+        case CommitOffsets() | StoreGroup() | DeleteOffsets():
             return GROUPS
         case ExpireGroups() | SetOffsetLifetime():
             return GROUP_LIFETIME

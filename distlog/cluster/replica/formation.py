@@ -244,7 +244,7 @@ class Agreement:
         # Node id -> the directory id and the proposal in that node's latest hello.
         self._said: dict[str, tuple[str, FormationProposal]] = {}
         # Whether this node has asked all known nodes since it started.  Until then it may have missed an existing cluster.
-        self._has_looked = False
+        self._has_polled = False
         # The id of an existing cluster; "" if none is known.
         self._cluster_id = ""
         self._advance()
@@ -260,8 +260,8 @@ class Agreement:
 
     def looked_around(self) -> bool:
         """Record that all known nodes were asked.  Return True the first time: the caller must then repeat `hear` for each peer."""
-        had_looked, self._has_looked = self._has_looked, True
-        return not had_looked
+        had_polled, self._has_polled = self._has_polled, True
+        return not had_polled
 
     def found(self, cluster_id: str) -> None:
         """Record that a cluster exists.  This node will join it, and not agree to form another."""
@@ -304,7 +304,7 @@ class Agreement:
                 return
             if smallest != self.proposal.voters:
                 self._propose(FormationProposal(smallest))
-            if self._has_looked and not self._cluster_id and self._all_propose_it():
+            if self._has_polled and not self._cluster_id and self._all_propose_it():
                 self._propose(FormationProposal(smallest, is_agreed=True))
 
     def _forget_the_others(self) -> None:

@@ -38,15 +38,15 @@ from distlog.errors import (
     TopicNotFound,
 )
 from distlog.records.partitions import SEPARATOR
-from distlog.state.commands import Command, CommitOffsets, ForgetOffsets, StoreGroup
+from distlog.state.commands import Command, CommitOffsets, DeleteOffsets, StoreGroup
 from distlog.state.groups.classic import (
     ClassicGroup,
     GroupProblem,
     GroupState,
-    JoinAnswer,
     JoinRequest,
+    JoinResponse,
     MemberRefused,
-    SyncAnswer,
+    SyncResponse,
 )
 from distlog.state.groups.consumer_protocol import (
     PROTOCOL_TYPE,
@@ -54,7 +54,12 @@ from distlog.state.groups.consumer_protocol import (
     decode_assignments,
     decode_subscription,
 )
-from distlog.state.groups.cooperative import PROTOCOL, AttendAnswer, AttendRequest, CooperativeGroup
+from distlog.state.groups.cooperative import (
+    PROTOCOL,
+    CooperativeGroup,
+    HeartbeatRequest,
+    HeartbeatResponse,
+)
 from distlog.state.groups.limits import STORED
 from distlog.state.groups.stored import (
     NAME_SIZE_MAX,
@@ -95,7 +100,7 @@ LOADED_AT_ONCE_COUNT = 500
 RETRY_DELAY_S = 1.0
 TOPICS_INTERVAL_S = 1.0
 # Minimum interval between warnings about groups that cannot be stored.
-COMPLAINT_INTERVAL_S = 5.0
+LOG_INTERVAL_S = 5.0
 
 
 class NewOffset(NamedTuple):
@@ -198,7 +203,7 @@ class GroupCoordinator:
         # The value of `partitions_seen` when cooperative groups were last notified, and the time of the next check.
         self._topics_seen: tuple[int, int] = (0, 0)
         self._topics_due_s = 0.0
-        self._complained_s = float("-inf")
+        self._logged_s = float("-inf")
         self._ticked_s = 0.0
         self._stall_s = STALL_S
         # Commits that wait for an entry, their total weight, and the earliest time to propose the next batch.
@@ -222,19 +227,19 @@ class GroupCoordinator:
 
     # --- Members that speak Kafka's protocol -----------------------------------------------------
 
-    async def join(self, name: str, request: JoinRequest) -> JoinAnswer:
+    async def join(self, name: str, request: JoinRequest) -> JoinResponse:
         """Join the next generation of a group.  Raises InvalidRequest, NotLeader, NoLeader, ShuttingDown."""
         names = [name for name, _ in request.protocols]
         texts = (request.instance_id, request.protocol_type, *names)
         # PROTOCOL is reserved: it identifies the groups of distlog's own clients.
         if PROTOCOL in names or any(len(text) > NAME_SIZE_MAX for text in texts):
-            return JoinAnswer(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
+            return JoinResponse(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
         running = self._enter(name, CooperativeGroup)
         if running is None:
-            return JoinAnswer(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
+            return JoinResponse(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
         group = running.group
         assert isinstance(group, ClassicGroup)
-        future: asyncio.Future[JoinAnswer] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[JoinResponse] = asyncio.get_running_loop().create_future()
         reply = _settle(future)
         group.join(request, self._now, reply)
         self._changed(name, running)
@@ -247,13 +252,13 @@ class GroupCoordinator:
         instance_id: str,
         generation: int,
         assignments: Mapping[str, bytes],
-    ) -> SyncAnswer:
+    ) -> SyncResponse:
         """Return a member's partition assignment.  Raises as `join` does."""
         running = self._find(name)
         group = None if running is None else running.group
         if running is None or not isinstance(group, ClassicGroup):
-            return SyncAnswer(GroupProblem.UNKNOWN_MEMBER_ID)
-        future: asyncio.Future[SyncAnswer] = asyncio.get_running_loop().create_future()
+            return SyncResponse(GroupProblem.UNKNOWN_MEMBER_ID)
+        future: asyncio.Future[SyncResponse] = asyncio.get_running_loop().create_future()
         reply = _settle(future)
         group.sync(member_id, instance_id, generation, assignments, self._now, reply)
         self._changed(name, running)
@@ -299,7 +304,7 @@ class GroupCoordinator:
 
     # --- Members that speak distlog's protocol ---------------------------------------------------
 
-    async def attend(self, name: str, request: AttendRequest) -> AttendAnswer:
+    async def member_heartbeat(self, name: str, request: HeartbeatRequest) -> HeartbeatResponse:
         """Join a group or stay in it, and wait for an update.
 
         Raises GroupMemberUnknown, GroupProtocolMismatch, TopicNotFound, InvalidRequest, NotLeader, NoLeader, ShuttingDown, and any error
@@ -310,9 +315,9 @@ class GroupCoordinator:
             raise GroupProtocolMismatch(name, "Kafka's protocol")
         group = running.group
         assert isinstance(group, CooperativeGroup)
-        future: asyncio.Future[AttendAnswer] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
         reply = _settle(future)
-        group.attend(request, self._now, reply)
+        group.member_heartbeat(request, self._now, reply)
         self._changed(name, running)
         try:
             return await future
@@ -491,7 +496,7 @@ class GroupCoordinator:
         running = self._running.get(name)
         if running is not None and running.group.is_idle:
             del self._running[name]
-        await self._settled(lambda: ForgetOffsets(name))
+        await self._settled(lambda: DeleteOffsets(name))
 
     async def delete_offsets(
         self, name: str, partitions: Sequence[Partition]
@@ -518,7 +523,7 @@ class GroupCoordinator:
                 found.append((topic.topic_id, partition.number))
             refusals.append(refusal)
         if found:
-            await self._settled(lambda: ForgetOffsets(name, tuple(dict.fromkeys(found))))
+            await self._settled(lambda: DeleteOffsets(name, tuple(dict.fromkeys(found))))
         return refusals
 
     def _offset_of(self, new: NewOffset) -> CommittedOffset | DistlogError:
@@ -702,10 +707,10 @@ class GroupCoordinator:
                     self._changed(name, running)
         if now >= self._topics_due_s:
             self._topics_due_s = now + TOPICS_INTERVAL_S
-            self._look_at_topics(now)
+            self._check_topics(now)
         self.lifetime.tick(self._running)
 
-    def _look_at_topics(self, now: float) -> None:
+    def _check_topics(self, now: float) -> None:
         """Tell cooperative groups when topics were created or deleted, or have more partitions."""
         seen = self._known_state.partitions_seen
         if seen == self._topics_seen:
@@ -856,8 +861,8 @@ class GroupCoordinator:
         now = self._now
         running.waits_until_s = now + RETRY_DELAY_S
         if isinstance(running.group, ClassicGroup):
-            if now - self._complained_s >= COMPLAINT_INTERVAL_S:
-                self._complained_s = now
+            if now - self._logged_s >= LOG_INTERVAL_S:
+                self._logged_s = now
                 logger.warning(
                     "consumer group not stored: fix the reported problem; its members will retry group=%r problem=%s",
                     name,
@@ -876,13 +881,13 @@ def _is_cooperative(protocol_type: str, protocol: str) -> bool:
 def _settle(future: asyncio.Future[Answer]) -> Callable[[Answer | DistlogError], None]:
     """Return a callback that completes `future` with a reply or an error, unless the future is already done."""
 
-    def reply(answer: Answer | DistlogError) -> None:
+    def reply(response: Answer | DistlogError) -> None:
         if future.done():
             return
-        if isinstance(answer, DistlogError):
-            future.set_exception(answer)
+        if isinstance(response, DistlogError):
+            future.set_exception(response)
         else:
-            future.set_result(answer)
+            future.set_result(response)
 
     return reply
 

@@ -84,7 +84,7 @@ class ReplacementPolicy:
 
 
 @dataclass(frozen=True, slots=True)
-class MemberStanding:
+class MemberView:
     """The state of another member, as the leader observes it on its own connections."""
 
     # Whether the member has answered recently (see `silence_max_s`).
@@ -98,7 +98,7 @@ class MemberStanding:
 
 
 @dataclass(frozen=True, slots=True)
-class Asking:
+class PendingJoin:
     """A node's request to join the cluster."""
 
     directory_id: str
@@ -108,7 +108,7 @@ class Asking:
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class ClusterView:
     """The input of `plan`: the leader's knowledge in this step."""
 
     node_id: str
@@ -118,8 +118,8 @@ class Situation:
     # Voters that count as up, this node included.
     up: Set[str]
     # Node id -> standing, for all other members.
-    standings: Mapping[str, MemberStanding]
-    asking: Mapping[str, Asking] = field(default_factory=dict)
+    member_views: Mapping[str, MemberView]
+    asking: Mapping[str, PendingJoin] = field(default_factory=dict)
     # The current discovery view.
     view: DiscoverySnapshot = NOTHING_SEEN
     # Failed voter -> the number of voters when its failure was first seen.
@@ -129,7 +129,7 @@ class Situation:
 
 
 @dataclass(frozen=True, slots=True)
-class Intention:
+class MemberChange:
     """A change that the leader plans, or deliberately does not make."""
 
     change: Change
@@ -147,15 +147,15 @@ class Intention:
 class Plan:
     """All intentions in order of priority, and the one to execute now."""
 
-    intentions: tuple[Intention, ...]
-    action: Intention | None
+    changes: tuple[MemberChange, ...]
+    action: MemberChange | None
 
 
-def plan(situation: Situation, policy: ReplacementPolicy) -> Plan:
+def plan(cluster_view: ClusterView, policy: ReplacementPolicy) -> Plan:
     """Plan the membership changes.  The plan has at most one action, because members change one at a time."""
-    found = tuple(_intentions(situation, policy))
+    found = tuple(_changes(cluster_view, policy))
     ready = [each for each in found if not each.waits_for and each.change is not Change.KEEP]
-    return Plan(found, ready[0] if ready and not situation.held_up else None)
+    return Plan(found, ready[0] if ready and not cluster_view.held_up else None)
 
 
 def leaves_majority(configuration: Configuration, up: Set[str], node_id: str) -> bool:
@@ -173,144 +173,144 @@ def seen_as(
     return seen if seen is not None and seen.description.directory_id == known else None
 
 
-def _intentions(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
-    yield from _first_target(situation)
-    yield from _leaving(situation, policy)
-    yield from _moved(situation)
-    yield from _promotions(situation, policy)
-    yield from _failed(situation, policy)
-    yield from _newcomers(situation)
+def _changes(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterator[MemberChange]:
+    yield from _first_target(cluster_view)
+    yield from _leaving(cluster_view, policy)
+    yield from _moved(cluster_view)
+    yield from _promotions(cluster_view, policy)
+    yield from _failed(cluster_view, policy)
+    yield from _newcomers(cluster_view)
 
 
-def _first_target(situation: Situation) -> Iterator[Intention]:
+def _first_target(cluster_view: ClusterView) -> Iterator[MemberChange]:
     """Store --expect as the target number of voters, before any other change."""
-    configuration, expect = situation.configuration, situation.expect
+    configuration, expect = cluster_view.configuration, cluster_view.expect
     is_as_formed = configuration.raft_index == 1 and len(configuration.voters) == expect
     if is_as_formed and expect > 1 and configuration.target != expect:
         why = f"the cluster was formed for {expect} voters"
-        yield Intention(Change.SET_TARGET, situation.node_id, why, target=expect)
+        yield MemberChange(Change.SET_TARGET, cluster_view.node_id, why, target=expect)
 
 
 # --- Removals -----------------------------------------------------------------------------------
 
 
-def _seen(situation: Situation, node_id: str, status: Liveness) -> DiscoveredNode | None:
+def _seen(cluster_view: ClusterView, node_id: str, status: Liveness) -> DiscoveredNode | None:
     """Return discovery's record of a member if it has this status; otherwise None."""
-    seen = seen_as(situation.view.members, situation.configuration, node_id)
+    seen = seen_as(cluster_view.view.members, cluster_view.configuration, node_id)
     return seen if seen is not None and seen.status is status else None
 
 
-def _leaving(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
-    configuration = situation.configuration
+def _leaving(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterator[MemberChange]:
+    configuration = cluster_view.configuration
     for node_id in configuration.members:
-        if _seen(situation, node_id, Liveness.LEFT) is None:
+        if _seen(cluster_view, node_id, Liveness.LEFT) is None:
             continue
-        if node_id == situation.node_id:
-            heirs = situation.up - {node_id}
+        if node_id == cluster_view.node_id:
+            heirs = cluster_view.up - {node_id}
             waits_for = "" if heirs else "another voter that is up and can lead"
             why = "it is leaving; the next leader will remove it"
-            yield Intention(Change.HAND_OVER, node_id, why, waits_for)
+            yield MemberChange(Change.HAND_OVER, node_id, why, waits_for)
             continue
-        waits_for = _old_view(situation, policy)
-        if not waits_for and situation.standings[node_id].answers:
+        waits_for = _old_view(cluster_view, policy)
+        if not waits_for and cluster_view.member_views[node_id].answers:
             waits_for = "it to stop: it still answers"
         if not waits_for and node_id in configuration.voters:
-            waits_for = _no_majority_without(situation, node_id)
-        yield Intention(Change.REMOVE, node_id, "it has left permanently", waits_for)
+            waits_for = _no_majority_without(cluster_view, node_id)
+        yield MemberChange(Change.REMOVE, node_id, "it has left permanently", waits_for)
 
 
-def _failed(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
-    configuration = situation.configuration
+def _failed(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterator[MemberChange]:
+    configuration = cluster_view.configuration
     for node_id in configuration.members:
-        seen = _seen(situation, node_id, Liveness.FAILED)
-        if seen is None or node_id == situation.node_id:
+        seen = _seen(cluster_view, node_id, Liveness.FAILED)
+        if seen is None or node_id == cluster_view.node_id:
             continue
-        failed_s = situation.view.now - seen.since
+        failed_s = cluster_view.view.now - seen.since
         why = f"it has been unreachable for {_duration(failed_s)}"
         if node_id in configuration.learners:
-            yield Intention(Change.KEEP, node_id, why, "it to come back: it has no vote")
+            yield MemberChange(Change.KEEP, node_id, why, "it to come back: it has no vote")
             continue
-        waits_for = _not_dead_yet(situation, policy, node_id, failed_s)
-        if not waits_for and len(configuration.voters) - 1 < _wanted(situation, node_id):
+        waits_for = _not_dead_yet(cluster_view, policy, node_id, failed_s)
+        if not waits_for and len(configuration.voters) - 1 < _wanted(cluster_view, node_id):
             waits_for = (
-                f"a replacement: fewer than {_wanted(situation, node_id)} voters would be left"
+                f"a replacement: fewer than {_wanted(cluster_view, node_id)} voters would be left"
             )
         if not waits_for:
-            waits_for = _no_majority_without(situation, node_id)
+            waits_for = _no_majority_without(cluster_view, node_id)
             why += ", and another voter has replaced it"
-        yield Intention(Change.REMOVE, node_id, why, waits_for)
+        yield MemberChange(Change.REMOVE, node_id, why, waits_for)
 
 
 def _not_dead_yet(
-    situation: Situation, policy: ReplacementPolicy, node_id: str, failed_s: float
+    cluster_view: ClusterView, policy: ReplacementPolicy, node_id: str, failed_s: float
 ) -> str:
     """Return why a failed voter does not count as dead yet; "" if it does."""
-    if waits_for := _old_view(situation, policy):
+    if waits_for := _old_view(cluster_view, policy):
         return waits_for
-    if situation.standings[node_id].answers:
+    if cluster_view.member_views[node_id].answers:
         return "discovery to update: the node still answers the leader"
     if failed_s < policy.dead_after_s:
         return f"it to come back, or {_duration(policy.dead_after_s - failed_s)} more"
     return ""
 
 
-def _wanted(situation: Situation, node_id: str) -> int:
+def _wanted(cluster_view: ClusterView, node_id: str) -> int:
     """Return the number of voters that must remain after this failed voter is removed."""
-    configuration = situation.configuration
-    at_failure = situation.voters_at_failure.get(node_id, len(configuration.voters))
+    configuration = cluster_view.configuration
+    at_failure = cluster_view.voters_at_failure.get(node_id, len(configuration.voters))
     return configuration.target or at_failure
 
 
-def _old_view(situation: Situation, policy: ReplacementPolicy) -> str:
-    if situation.view.age_s <= policy.view_age_max_s:
+def _old_view(cluster_view: ClusterView, policy: ReplacementPolicy) -> str:
+    if cluster_view.view.age_s <= policy.view_age_max_s:
         return ""
-    return f"discovery, which has not updated for {_duration(situation.view.age_s)}"
+    return f"discovery, which has not updated for {_duration(cluster_view.view.age_s)}"
 
 
-def _no_majority_without(situation: Situation, node_id: str) -> str:
-    if leaves_majority(situation.configuration, situation.up, node_id):
+def _no_majority_without(cluster_view: ClusterView, node_id: str) -> str:
+    if leaves_majority(cluster_view.configuration, cluster_view.up, node_id):
         return ""
-    left = situation.configuration.voters.keys() - {node_id}
-    return f"more voters to be up: without it {len(left & situation.up)} of {len(left)} are"
+    left = cluster_view.configuration.voters.keys() - {node_id}
+    return f"more voters to be up: without it {len(left & cluster_view.up)} of {len(left)} are"
 
 
 # --- Address changes, promotions and new members ------------------------------------------------
 
 
-def _moved(situation: Situation) -> Iterator[Intention]:
-    configuration = situation.configuration
+def _moved(cluster_view: ClusterView) -> Iterator[MemberChange]:
+    configuration = cluster_view.configuration
     # The configuration of a fixed set of voters holds no addresses: every node gets them at startup.
     for node_id in configuration.members if configuration.addresses else ():
         known = configuration.addresses_of(node_id)
-        standing = situation.standings.get(node_id)
+        standing = cluster_view.member_views.get(node_id)
         heard_at = standing.heard_at if standing is not None else None
         if heard_at is not None and all(heard_at) and heard_at != known:
             why = f"it is reached at {heard_at.peer}, by clients at {heard_at.client}"
-            yield Intention(Change.LOCATE, node_id, why, addresses=heard_at)
+            yield MemberChange(Change.LOCATE, node_id, why, addresses=heard_at)
             continue
-        seen = _seen(situation, node_id, Liveness.ALIVE)
+        seen = _seen(cluster_view, node_id, Liveness.ALIVE)
         if seen is not None and standing is not None and not standing.answers:
             place = seen.description.peer_address
             if place and place not in (known.peer, heard_at.peer if heard_at else ""):
-                yield Intention(
+                yield MemberChange(
                     Change.LOCATE, node_id, f"discovery sees it at {place}", "it to answer there"
                 )
 
 
-def _promotions(situation: Situation, policy: ReplacementPolicy) -> Iterator[Intention]:
-    configuration, target = situation.configuration, situation.configuration.target
+def _promotions(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterator[MemberChange]:
+    configuration, target = cluster_view.configuration, cluster_view.configuration.target
     count = len(configuration.voters)
     dead = [
         each
         for each in sorted(configuration.voters)
-        if (seen := _seen(situation, each, Liveness.FAILED)) is not None
-        and each != situation.node_id
-        and not _not_dead_yet(situation, policy, each, situation.view.now - seen.since)
+        if (seen := _seen(cluster_view, each, Liveness.FAILED)) is not None
+        and each != cluster_view.node_id
+        and not _not_dead_yet(cluster_view, policy, each, cluster_view.view.now - seen.since)
     ]
     for node_id in configuration.learners:
-        if node_id == situation.node_id:
+        if node_id == cluster_view.node_id:
             continue
-        standing = situation.standings[node_id]
+        standing = cluster_view.member_views[node_id]
         why, waits_for = "it has caught up", ""
         if not standing.has_caught_up:
             # `CaughtUp` alone decides, because it also accounts for silence.  `answers` only selects the text.
@@ -321,12 +321,12 @@ def _promotions(situation: Situation, policy: ReplacementPolicy) -> Iterator[Int
                 why = f"it takes the place of {dead[0]}"
             else:
                 waits_for = f"a place: {count} of {target} voters are there"
-        yield Intention(Change.PROMOTE, node_id, why, waits_for)
+        yield MemberChange(Change.PROMOTE, node_id, why, waits_for)
 
 
-def _newcomers(situation: Situation) -> Iterator[Intention]:
-    configuration = situation.configuration
-    for node_id, asking in situation.asking.items():
+def _newcomers(cluster_view: ClusterView) -> Iterator[MemberChange]:
+    configuration = cluster_view.configuration
+    for node_id, asking in cluster_view.asking.items():
         if configuration.directory_of(node_id) is not None:
             continue
         if (node_id, asking.directory_id) in configuration.removed:
@@ -334,9 +334,9 @@ def _newcomers(situation: Situation) -> Iterator[Intention]:
         waits_for = ""
         if len(configuration.members) >= MEMBER_COUNT_MAX:
             waits_for = f"a place: there are {MEMBER_COUNT_MAX} members"
-        elif owner := _owner(situation, asking.addresses.peer):
+        elif owner := _owner(cluster_view, asking.addresses.peer):
             waits_for = f"another address: {owner} answers at {asking.addresses.peer}"
-        yield Intention(
+        yield MemberChange(
             Change.ADD_LEARNER,
             node_id,
             "it asks to join",
@@ -344,13 +344,13 @@ def _newcomers(situation: Situation) -> Iterator[Intention]:
             addresses=asking.addresses,
             directory_id=asking.directory_id,
         )
-    for node_id, seen in sorted(situation.view.members.items()):
+    for node_id, seen in sorted(cluster_view.view.members.items()):
         description = seen.description
-        if seen.status is not Liveness.ALIVE or node_id in situation.asking:
+        if seen.status is not Liveness.ALIVE or node_id in cluster_view.asking:
             continue
         known = configuration.directory_of(node_id)
         # A node that discovery knows only from the settings has not reported a directory id.
-        if description.directory_id in ("", known) or node_id == situation.node_id:
+        if description.directory_id in ("", known) or node_id == cluster_view.node_id:
             continue
         if (node_id, description.directory_id) in configuration.removed:
             continue
@@ -360,14 +360,14 @@ def _newcomers(situation: Situation) -> Iterator[Intention]:
             waits_for = f"an operator: it belongs to cluster {description.cluster_id}"
         else:
             waits_for = "its join request"
-        yield Intention(Change.ADD_LEARNER, node_id, "discovery sees it", waits_for)
+        yield MemberChange(Change.ADD_LEARNER, node_id, "discovery sees it", waits_for)
 
 
-def _owner(situation: Situation, peer_address: str) -> str:
+def _owner(cluster_view: ClusterView, peer_address: str) -> str:
     """Return the member that answers at an address; "" if none does."""
-    for node_id, addresses in situation.configuration.addresses.items():
-        standing = situation.standings.get(node_id)
-        answers = node_id == situation.node_id or (standing is not None and standing.answers)
+    for node_id, addresses in cluster_view.configuration.addresses.items():
+        standing = cluster_view.member_views.get(node_id)
+        answers = node_id == cluster_view.node_id or (standing is not None and standing.answers)
         if peer_address and addresses.peer == peer_address and answers:
             return node_id
     return ""
@@ -422,7 +422,7 @@ class MembershipChanges:
         # The plan of the last step; empty unless this node is the leader.
         self.plan = NOTHING
         # Node id -> its latest join request, and the time of that request.
-        self._asking: dict[str, tuple[Asking, float]] = {}
+        self._asking: dict[str, tuple[PendingJoin, float]] = {}
         # Failed voter -> the number of voters when its failure was first seen.
         self._voters_at_failure: dict[str, int] = {}
         # The value of `_state` when the last change was proposed.  While the two are equal, the change is not in the journal yet.
@@ -499,7 +499,7 @@ class MembershipChanges:
         """
         if node_id in self._asking or len(self._asking) < ASKING_COUNT_MAX:
             asked_at = self._clock.monotonic()
-            self._asking[node_id] = (Asking(directory_id, addresses, level), asked_at)
+            self._asking[node_id] = (PendingJoin(directory_id, addresses, level), asked_at)
 
     def check_new(self, node_id: str) -> None:
         """Raise MemberExists if a member has this name."""
@@ -615,7 +615,7 @@ class MembershipChanges:
             return
         if self._raft.term != self._leads_in:
             self._leads_in, self._leads_since = self._raft.term, self._raft.now
-        self.plan = plan(self._situation(view), self.policy)
+        self.plan = plan(self._view(view), self.policy)
         if self.plan.action is None:
             return
         try:
@@ -624,16 +624,16 @@ class MembershipChanges:
             # A later step plans the change again, and succeeds once there is space or a successor.
             return
 
-    def planned(self) -> tuple[Intention, ...]:
+    def planned(self) -> tuple[MemberChange, ...]:
         """Return the intentions of the last step.  Those that must wait for another change say so in `waits_for`."""
         found, held_up = self.plan, self._held_up()
         if found.action is None and not held_up:
-            return found.intentions
+            return found.changes
         return tuple(
             replace(each, waits_for=each.waits_for or held_up or "its turn")
             if each.change is not Change.KEEP and each is not found.action
             else each
-            for each in found.intentions
+            for each in found.changes
         )
 
     def give_up(self) -> None:
@@ -656,7 +656,7 @@ class MembershipChanges:
         for node_id in self._voters_at_failure.keys() - voters.keys():
             del self._voters_at_failure[node_id]
 
-    def _situation(self, view: DiscoverySnapshot) -> Situation:
+    def _view(self, view: DiscoverySnapshot) -> ClusterView:
         raft, now, level = self._raft, self._clock.monotonic(), self.level()
         self._asking = {
             node_id: asking
@@ -666,13 +666,13 @@ class MembershipChanges:
         }
         up, caught_up = self._voters_up(), self._caught_up()
         answering = up | self._learners_heard()
-        return Situation(
+        return ClusterView(
             node_id=raft.replicas.node_id,
             configuration=raft.configuration,
             held_up=self._held_up(),
             up=up,
-            standings={
-                each: MemberStanding(
+            member_views={
+                each: MemberView(
                     answers=each in answering,
                     lag=raft.journal.last_index - raft.matched.get(each, 0),
                     has_caught_up=each in caught_up,
@@ -708,7 +708,7 @@ class MembershipChanges:
             )
         }
 
-    def _carry_out(self, action: Intention) -> None:
+    def _carry_out(self, action: MemberChange) -> None:
         configuration, node_id = self._raft.configuration, action.node_id
         match action.change:
             case Change.HAND_OVER:

@@ -378,8 +378,8 @@ class Proposals:
 
     def answer(self) -> None:
         """Call the callbacks of all settled commands.  They may add new commands."""
-        answers, self._answers = self._answers, []
-        for waiter, result in answers:
+        responses, self._answers = self._answers, []
+        for waiter, result in responses:
             try:
                 waiter(result)
             except Exception as error:
@@ -402,10 +402,10 @@ class Proposals:
 
     def _watch_gathering(self) -> None:
         self._gathering = self._loop.call_later(
-            GATHER_PAUSE_S, self._look_who_came, len(self.waiting)
+            GATHER_PAUSE_S, self._note_arrivals, len(self.waiting)
         )
 
-    def _look_who_came(self, count_before: int) -> None:
+    def _note_arrivals(self, count_before: int) -> None:
         if (
             len(self.waiting) > count_before
             and self._clock.monotonic() < self._gathering_until

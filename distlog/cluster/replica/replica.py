@@ -1,4 +1,4 @@
-"""The main loop of one Raft group.  Start reading at `Group._step`.
+"""The main loop of one Raft group.  Start reading at `Replica._step`.
 
 `frame_received` handles the leader's entries and the followers' replies as they arrive.  A step runs when they, a proposal, another message
 or a finished fsync create work.  A timer also triggers steps, so that they run on an idle node.  An fsync blocks nothing else, and the
@@ -41,7 +41,7 @@ from distlog.cluster.raft.rules import Rules, complete_rules
 from distlog.cluster.raft.space import Space, SpaceWatch
 from distlog.cluster.raft.transfer import LeadershipTransfer
 from distlog.cluster.raft.voter import Raft, RestorePoint
-from distlog.cluster.replica.checkpoints import CheckpointPorts, Checkpoints
+from distlog.cluster.replica.checkpoints import CheckpointInterfaces, Checkpoints
 from distlog.cluster.replica.cluster_level import ClusterLevel
 from distlog.cluster.replica.delegation import Delegation
 from distlog.cluster.replica.leader_clock import LeaderClock
@@ -69,7 +69,7 @@ COMMIT_NEWS_DELAY_S = 0.001
 
 
 @dataclass(frozen=True, slots=True)
-class RaftGroupSettings:
+class ReplicaSettings:
     """Times in seconds, sizes in bytes."""
 
     raft: RaftSettings = field(default_factory=RaftSettings)
@@ -81,7 +81,7 @@ class RaftGroupSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class GroupPorts:
+class ReplicaInterfaces:
     """The disk, clock, workers and network callbacks that a group uses."""
 
     disk: Disk
@@ -123,7 +123,7 @@ class Service(Protocol):
         """As leader, run a command that a follower has delegated (delegation.py).  Return the new topic id or producer id, or 0."""
 
 
-class Group:
+class Replica:
     """Drives this node's voter in one Raft group."""
 
     def __init__(
@@ -136,8 +136,8 @@ class Group:
         state_machine: StateMachine,
         image: CheckpointImage | None,
         checkpoint_path: str,
-        ports: GroupPorts,
-        settings: RaftGroupSettings,
+        interfaces: ReplicaInterfaces,
+        settings: ReplicaSettings,
         rules: Callable[[Callable[[str, Message], None], int], Rules] = complete_rules,
     ) -> None:
         """`state_machine` must be restored from `image`, and `journal` must match it (cluster/replica/checkpoints.py).
@@ -147,7 +147,7 @@ class Group:
         """
         self.journal = journal
         self.state_machine = state_machine
-        self._ports = ports
+        self._interfaces = interfaces
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         # A step serves all requests, so it must not inherit the context variables of the request that triggered it.
@@ -155,13 +155,13 @@ class Group:
         # None before `start`, and after the service has detached.
         self.service: Service | None = None
         # Generates the ids of Kafka producers and of Kafka group members.
-        self.random = ports.random
-        self.traces = EntryTraces(ports.tracer)
-        self.space = Space(ports.reserve, state_machine.partitions())
+        self.random = interfaces.random
+        self.traces = EntryTraces(interfaces.tracer)
+        self.space = Space(interfaces.reserve, state_machine.partitions())
         self._rules = rules(self._transmit, settings.raft.in_flight_size_max)
         configuration = configuration if image is None else image.configuration
         self.raft = self._make_raft(node_id, directory_id, configuration, _restore_point(image))
-        ports.leader_clock.attach(self.raft, state_machine, self._transmit)
+        interfaces.leader_clock.attach(self.raft, state_machine, self._transmit)
         self.reads = ReadIndex(self.raft, self._transmit)
         self.delegation = Delegation(self.raft, self._transmit, self._carry_out)
         transfer_timeout_s = settings.raft.election_timeout_max_s
@@ -196,11 +196,11 @@ class Group:
     def _sync_journal(self) -> JournalSync:
         return JournalSync(
             self.journal,
-            self._ports.journal_worker,
+            self._interfaces.journal_worker,
             guarded=self._guarded,
-            promisable=self._synced,
+            acknowledgeable=self._synced,
             finished=self._after_sync,
-            now=self._ports.clock.monotonic,
+            now=self._interfaces.clock.monotonic,
         )
 
     def _make_raft(
@@ -210,15 +210,15 @@ class Group:
         configuration: Configuration,
         restore_point: RestorePoint | None,
     ) -> Raft:
-        ports, settings = self._ports, self._settings.raft
+        interfaces, settings = self._interfaces, self._settings.raft
         return Raft(
             node_id=node_id,
             directory_id=directory_id,
             configuration=configuration,
             journal=self.journal,
             restore_point=restore_point,
-            clock=ports.clock,
-            random=ports.random,
+            clock=interfaces.clock,
+            random=interfaces.random,
             settings=settings,
             rules=self._rules,
             space=self.space,
@@ -229,9 +229,9 @@ class Group:
     def _watch_space(self) -> SpaceWatch:
         return SpaceWatch(
             space=self.space,
-            reserve=self._ports.reserve,
-            worker=self._ports.checkpoint_worker,
-            clock=self._ports.clock,
+            reserve=self._interfaces.reserve,
+            worker=self._interfaces.checkpoint_worker,
+            clock=self._interfaces.clock,
             # Until the followers have replied, a leader does not know which of them have disk space.
             is_leader=lambda: self.raft.is_in_touch,
             hand_over=self._hand_over_for_space,
@@ -245,7 +245,7 @@ class Group:
             self.raft,
             self._rules,
             self.space,
-            self._ports.leader_clock,
+            self._interfaces.leader_clock,
             settings.election_timeout_max_s,
         )
         membership.is_held_up = lambda: self._transfer.under_way is not None
@@ -253,7 +253,7 @@ class Group:
         return membership
 
     def _make_checkpoints(self, image: CheckpointImage | None, path: str) -> Checkpoints:
-        ports, settings = self._ports, self._settings
+        interfaces, settings = self._interfaces, self._settings
         return Checkpoints(
             raft=self.raft,
             state_machine=self.state_machine,
@@ -262,12 +262,12 @@ class Group:
             interval_s=settings.checkpoint_interval_s,
             journal_size=settings.checkpoint_journal_size,
             journal_size_max=settings.journal_size_max,
-            ports=CheckpointPorts(
-                disk=ports.disk,
+            interfaces=CheckpointInterfaces(
+                disk=interfaces.disk,
                 path=path,
-                clock=ports.clock,
-                worker=ports.checkpoint_worker,
-                journal_worker=ports.journal_worker,
+                clock=interfaces.clock,
+                worker=interfaces.checkpoint_worker,
+                journal_worker=interfaces.journal_worker,
                 flush_journal=self.journal_sync.flush,
                 guarded=self._guarded,
             ),
@@ -278,7 +278,7 @@ class Group:
     def start(self, service: Service) -> None:
         """Start the loop, and report its events to `service`."""
         self.service = service
-        self._timer_due_at = self._ports.clock.monotonic()
+        self._timer_due_at = self._interfaces.clock.monotonic()
         self._on_timer()
 
     async def stop(self, *, with_checkpoint: bool = True) -> None:
@@ -372,14 +372,14 @@ class Group:
         if not self._stopped:
             if reports_clock:
                 # The report must precede this node's vote.
-                self._ports.leader_clock.peer_connected(node_id)
+                self._interfaces.leader_clock.peer_connected(node_id)
             self._guarded(lambda: self.raft.peer_connected(node_id, directory_id, level))
             self.kick()
 
     def peer_disconnected(self, node_id: str) -> None:
         if not self._stopped:
             self.inbox.drop(node_id)
-            self._ports.leader_clock.peer_disconnected(node_id)
+            self._interfaces.leader_clock.peer_disconnected(node_id)
             self._guarded(lambda: self.raft.peer_disconnected(node_id))
             self.kick()
 
@@ -397,7 +397,7 @@ class Group:
                 self.kick()
                 return
         except PeerRefused as error:
-            self._ports.refuse(node_id, error)
+            self._interfaces.refuse(node_id, error)
             return
         try:
             raft.receive(node_id, message)
@@ -422,12 +422,12 @@ class Group:
     def kick(self) -> None:
         """Schedule a step.  All calls until it runs share that step."""
         if self._step_due_at is None and not self._stopped:
-            self._step_due_at = self._ports.clock.monotonic()
+            self._step_due_at = self._interfaces.clock.monotonic()
             self._loop.call_soon(self._step, context=self._context)
 
     def _step_now(self) -> None:
         """Run a step immediately, because scheduling it would delay an acknowledgement."""
-        self._step_due_at = self._step_due_at or self._ports.clock.monotonic()
+        self._step_due_at = self._step_due_at or self._interfaces.clock.monotonic()
         self._step()
 
     # --- The loop ------------------------------------------------------------------------------
@@ -438,7 +438,7 @@ class Group:
         if self._stopped or due_at is None:
             # If `due_at` is None, `_step_now` has already run this step, for example at the end of an fsync.
             return
-        began_at = self._ports.clock.monotonic()
+        began_at = self._interfaces.clock.monotonic()
         if began_at - due_at >= self.stalls.shortest_s:
             self.stalls.was_due(due_at, began_at)
         raft, service = self.raft, self.service
@@ -456,7 +456,7 @@ class Group:
                 is_due, self._tick_due = self._tick_due, False
                 raft.tick(is_due=is_due)
             # Send entries to the peers before this node starts its own write.
-            self._ports.flush()
+            self._interfaces.flush()
             self.journal_sync.start()
             if raft.last_applied != applied_before and service is not None:
                 service.applied()
@@ -466,7 +466,7 @@ class Group:
                 self.kick()
         except BaseException as error:
             self._fail(error)
-        self.stalls.stepped(began_at, self._ports.clock.monotonic())
+        self.stalls.stepped(began_at, self._interfaces.clock.monotonic())
 
     def _receive(self) -> None:
         """Handle messages from the inbox, up to the limits of one step."""
@@ -480,7 +480,7 @@ class Group:
             elif isinstance(message, DELEGATION_MESSAGES):
                 self.delegation.receive(sender, message)
             elif isinstance(message, ClockReport):
-                self._ports.leader_clock.receive(sender, message)
+                self._interfaces.leader_clock.receive(sender, message)
             else:
                 self.reads.receive(sender, message)
 
@@ -524,38 +524,38 @@ class Group:
         """Run the periodic work, and schedule a step."""
         if self._stopped:
             return
-        now = self._ports.clock.monotonic()
+        now = self._interfaces.clock.monotonic()
         interval_s = self._settings.raft.heartbeat_interval_s
         self.stalls.was_due(self._timer_due_at, now)
         self._timer_due_at = now + interval_s
         self._timer = self._loop.call_later(interval_s, self._on_timer)
         self._tick_due = True
-        self._guarded(self._look_after)
+        self._guarded(self._maintain)
         self.kick()
 
-    def _look_after(self) -> None:
-        self._ports.leader_clock.tick()
+    def _maintain(self) -> None:
+        self._interfaces.leader_clock.tick()
         self.checkpoints.compact()
         self.checkpoints.write_if_due()
         if self.service is not None:
             self.service.ticked()
         self.membership.step()
-        self._space_watch.look()
+        self._space_watch.refresh()
         self.reads.ask_again()
 
     def _guarded(self, action: Callable[[], object]) -> None:
         """Run an action outside a step, and stop the node if it raises."""
-        began_at = self._ports.clock.monotonic()
+        began_at = self._interfaces.clock.monotonic()
         try:
             action()
         except BaseException as error:
             self._fail(error)
-        self.stalls.stepped(began_at, self._ports.clock.monotonic())
+        self.stalls.stepped(began_at, self._interfaces.clock.monotonic())
 
     def _fail(self, error: BaseException) -> None:
         if not self._stopped:
             self.abandon()
-            self._ports.failed(error)
+            self._interfaces.failed(error)
 
     # --- Callbacks for the group's components --------------------------------------------------
 
@@ -564,7 +564,7 @@ class Group:
             if message is not self._sent_last:
                 # Cache the encoding: the next peer often gets the same message.
                 self._sent_last, self._sent_parts = message, messages.encode_in_parts(message)
-            self._ports.send(node_id, Channel.RAFT, GROUP, *self._sent_parts)
+            self._interfaces.send(node_id, Channel.RAFT, GROUP, *self._sent_parts)
             if self.traces.is_following and isinstance(message, AppendReply):
                 self.traces.replied(node_id, message)
 
@@ -579,7 +579,7 @@ class Group:
     def _synced(self) -> None:
         """Send the messages that waited for the journal write that has just finished."""
         self.raft.synced()
-        self._ports.flush()
+        self._interfaces.flush()
 
     def _after_sync(self) -> None:
         if self.raft.has_work:

@@ -22,7 +22,7 @@ from distlog.cluster.replica.access import ReplicatedPolicy, ReplicatedUsers
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
-from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.retention import Trimmer
 from distlog.cluster.replica.status import (
     ClusterNodes,
@@ -31,12 +31,12 @@ from distlog.cluster.replica.status import (
     LogExtent,
     NodeReport,
     OffsetAtTime,
-    Standing,
+    Readiness,
     TopicDescription,
     describe,
     describe_node,
     described_pages,
-    standing_of,
+    readiness_of,
 )
 from distlog.cluster.replica.tails import Tails
 from distlog.errors import (
@@ -115,7 +115,7 @@ class ReplicatedLog:
         self._node_id = node_id
         self._waiting_for = waiting_for
         # None until the cluster is formed.
-        self._attached: Group | None = None
+        self._attached: Replica | None = None
         # The reason why `_attached` is None although the cluster has formed.
         self._detached_because = ""
         self.clock = LeaderClock(clock)
@@ -150,22 +150,22 @@ class ReplicatedLog:
         # A progress message while this node opens its files; otherwise "".
         self.opening = ""
 
-    def attach(self, group: Group) -> None:
+    def attach(self, replica: Replica) -> None:
         """Serve `group`, which has not started yet.  Call it when the cluster has formed, or this node has replaced its state machine."""
-        self._attached, self._detached_because = group, ""
+        self._attached, self._detached_because = replica, ""
         size_max = self._settings.proposals_size_max
         self.proposals = Proposals(
-            group.state_machine,
+            replica.state_machine,
             self.clock,
-            group.space,
+            replica.space,
             size_max,
-            group.kick,
-            group.level,
-            group.traces,
-            group.entry_size_max,
+            replica.kick,
+            replica.level,
+            replica.traces,
+            replica.entry_size_max,
         )
         self._trimmer = Trimmer(
-            state_machine=group.state_machine,
+            state_machine=replica.state_machine,
             clock=self.clock,
             worker=self._read_worker,
             is_leader=lambda: self.is_leader,
@@ -173,20 +173,20 @@ class ReplicatedLog:
             interval_s=self._settings.retention_interval_s,
         )
         self.tails.wake_all(self._high_watermark)
-        self.policy.attach(group.state_machine, has_joined=group.has_joined)
-        self.users.attach(group.state_machine)
-        self.groups.attach(group.state_machine, group.random, group.tick_interval_s)
+        self.policy.attach(replica.state_machine, has_joined=replica.has_joined)
+        self.users.attach(replica.state_machine)
+        self.groups.attach(replica.state_machine, replica.random, replica.tick_interval_s)
 
     def detach(self, why: str) -> None:
         """Refuse everything with NoLeader, and say why, until the next `attach`."""
         self.proposals.abandon(why, self._refusal)
         self.groups.abandon(no_leader(why))
         # The group must not call back while it stops.
-        self._group.service = None
+        self._replica.service = None
         self._attached, self._detached_because = None, why
 
     @property
-    def _group(self) -> Group:
+    def _replica(self) -> Replica:
         if self._attached is None:
             missing = ", ".join(self._waiting_for()) or "its configuration"
             why = self._detached_because or self.opening
@@ -195,7 +195,7 @@ class ReplicatedLog:
 
     @property
     def _state(self) -> StateMachine:
-        return self._group.state_machine
+        return self._replica.state_machine
 
     # --- Writes --------------------------------------------------------------------------------
 
@@ -232,15 +232,15 @@ class ReplicatedLog:
         If `waiter` is a function, it runs in the step that applies the entry, which is earlier than a future's callback.
         """
         try:
-            group = self._attached
-            if group is None or self._closing or not group.raft.is_ready_leader:
+            replica = self._attached
+            if replica is None or self._closing or not replica.raft.is_ready_leader:
                 raise self._refusal()
             # "" and partitions without a topic name refer to the default topic.
-            topic = group.state_machine.topic_by_name(log) or self._topic(log)
+            topic = replica.state_machine.topic_by_name(log) or self._topic(log)
             command = Append(topic.topic_id, block, producer, expected_offset)
-            is_long = group.journal.size >= self._settings.journal_size_max
+            is_long = replica.journal.size >= self._settings.journal_size_max
             if is_long and not self.proposals.repeats(command):
-                self._check_journal(group)
+                self._check_journal(replica)
             self.proposals.add(command, waiter)
         except DistlogError as error:
             if producer is None or not producer.is_kafka:
@@ -265,7 +265,7 @@ class ReplicatedLog:
         assert not (kafka and producer_id), "Kafka's clients raise the epoch by themselves"
 
         def command() -> OpenProducer:
-            new_id = new_producer_id(self._group.random) if kafka else producer_id
+            new_id = new_producer_id(self._replica.random) if kafka else producer_id
             return OpenProducer(new_id, is_kafka=kafka)
 
         opened: ProducerOpened = await self._settled(command)
@@ -368,7 +368,7 @@ class ReplicatedLog:
         if not self.kafka_address_of(refusal.leader_id):
             # A leader without a Kafka port may run an older release that does not understand `Delegate`.
             raise no_leader(f"the leader {refusal.leader_id} serves no Kafka clients")
-        return await self._group.delegation.ask(topic, command)
+        return await self._replica.delegation.ask(topic, command)
 
     async def carry_out(self, topic: str, command: bytes = b"") -> int:
         """As leader, run a `Delegate` request.  Return the new topic id or producer id, or 0."""
@@ -401,22 +401,22 @@ class ReplicatedLog:
         """
         if not isinstance(refusal, STALE_IF_DEPOSED):
             return refusal
-        raft = self._group.raft
+        raft = self._replica.raft
         term = raft.term
         try:
-            await self._group.reads.wait()
+            await self._replica.reads.wait()
         except DistlogError as error:
             return error
         return refusal if raft.is_ready_leader and raft.term == term else self._refusal()
 
     def _require_leadership(self) -> None:
-        if self._closing or not self._group.raft.is_ready_leader:
+        if self._closing or not self._replica.raft.is_ready_leader:
             raise self._refusal()
 
     def _leading_term(self) -> int:
         """Return the term in which this node leads.  Raises NotLeader, NoLeader or ShuttingDown if it accepts no writes."""
         self._require_leadership()
-        return self._group.raft.term
+        return self._replica.raft.term
 
     def ticked(self) -> None:
         """Run the periodic work of retention and consumer groups."""
@@ -428,7 +428,7 @@ class ReplicatedLog:
         """Return the error for a write while this node is stopping or is not a ready leader.  Nothing was written."""
         if self._closing:
             return ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
-        raft = self._group.raft
+        raft = self._replica.raft
         if raft.is_leader:
             return no_leader("the new leader is not ready yet")
         leader = raft.leader_id
@@ -438,25 +438,25 @@ class ReplicatedLog:
         return NotLeader(leader_id=leader, leader_address=address)
 
     def _propose(self, command: Command) -> asyncio.Future[Any]:
-        self._check_journal(self._group)
+        self._check_journal(self._replica)
         return self.proposals.submit(command)
 
-    def _check_journal(self, group: Group) -> None:
-        journal, limit = group.journal, self._settings.journal_size_max
+    def _check_journal(self, replica: Replica) -> None:
+        journal, limit = replica.journal, self._settings.journal_size_max
         # A single entry may exceed the limit, so accept writes if the checkpoint covers the whole journal.
-        if journal.size >= limit and group.checkpoints.index < journal.last_index:
+        if journal.size >= limit and replica.checkpoints.index < journal.last_index:
             raise Overloaded("the journal, which waits for a checkpoint,", limit)
 
     def applied(self) -> None:
         """Answer the callers whose commands were applied, and wake the readers of the logs that have grown."""
         self.proposals.answer()
-        changed = self._group.state_machine.take_changed()
+        changed = self._replica.state_machine.take_changed()
         if self.tails.waiting:
             self.tails.wake(changed, self._high_watermark)
 
     def leadership_changed(self) -> None:
         """Fail pending proposals and group requests if this node no longer leads, and call the `on_role_change` callbacks."""
-        if not self._group.raft.is_leader:
+        if not self._replica.raft.is_leader:
             cause = "leadership was lost before the append was committed"
             self.proposals.abandon(cause, self._refusal)
             self.groups.abandon(self._refusal())
@@ -509,7 +509,7 @@ class ReplicatedLog:
 
     async def confirmed_topic(self, name: str) -> TopicDescription:
         """Describe a topic with everything that was acknowledged before the call.  Raises TopicNotFound, NoLeader."""
-        await self._group.reads.wait()
+        await self._replica.reads.wait()
         return self.topic(name)
 
     def topic_pages(self, count: int) -> Iterator[tuple[TopicDescription, ...]]:
@@ -521,7 +521,7 @@ class ReplicatedLog:
 
     async def confirm(self) -> None:
         """Wait until this node has applied all writes acknowledged before the call.  Raises NoLeader."""
-        await self._group.reads.wait()
+        await self._replica.reads.wait()
 
     async def offset_for_time(
         self,
@@ -541,7 +541,7 @@ class ReplicatedLog:
             if position.found or consistency is Consistency.LOCAL:
                 return position
         if consistency is Consistency.LINEARIZABLE:
-            await self._group.reads.wait()
+            await self._replica.reads.wait()
         return await self._search_time(log, timestamp_ms)
 
     async def _search_time(self, log: str, timestamp_ms: int) -> OffsetAtTime:
@@ -578,7 +578,7 @@ class ReplicatedLog:
         if consistency is Consistency.LINEARIZABLE and (
             found is None or offset >= found.log.next_offset
         ):
-            await self._group.reads.wait()
+            await self._replica.reads.wait()
             found = self._find(log)
         if found is None:
             raise TopicNotFound(topic=log or DEFAULT_TOPIC)
@@ -603,7 +603,7 @@ class ReplicatedLog:
         """
         found = self._find(log)
         if found is None:
-            await self._group.reads.wait()
+            await self._replica.reads.wait()
             found = self._topic(log)
         if found.log.next_offset > offset:
             return
@@ -635,7 +635,7 @@ class ReplicatedLog:
         return None if topic is None else topic.log.next_offset
 
     def _find(self, name: str) -> Topic | None:
-        state = self._group.state_machine
+        state = self._replica.state_machine
         if name and name[0] != SEPARATOR:
             return state.topic_by_name(name)
         # Clients may omit the topic name for partitions of the default topic.
@@ -658,15 +658,15 @@ class ReplicatedLog:
         self._require_leadership()
         if target == self._node_id:
             return target
-        return await self._group.transfer_leadership(target)
+        return await self._replica.transfer_leadership(target)
 
     # --- Role and lifecycle --------------------------------------------------------------------
 
     @property
     def is_leader(self) -> bool:
         """Tell whether this node takes writes."""
-        group = self._attached
-        return group is not None and group.raft.is_ready_leader and not self._closing
+        replica = self._attached
+        return replica is not None and replica.raft.is_ready_leader and not self._closing
 
     @property
     def has_leader(self) -> bool:
@@ -675,7 +675,7 @@ class ReplicatedLog:
 
     def nodes(self) -> ClusterNodes:
         """Return the members and the leader as this node knows them.  Raises NoLeader while it has no state."""
-        raft, members = self._group.raft, self._group.configuration.members
+        raft, members = self._replica.raft, self._replica.configuration.members
         leader = raft.leader_id or ""
         reached = {self._node_id, *raft.replicas.reachable}
         return ClusterNodes(
@@ -703,9 +703,9 @@ class ReplicatedLog:
         )
         return replace(status, **self.files_status())
 
-    def standing(self) -> Standing:
+    def standing(self) -> Readiness:
         """Say whether this node serves its clients, and if not, why."""
-        return standing_of(
+        return readiness_of(
             self._attached,
             is_stopping=self._closing,
             opening=self.opening,
@@ -720,7 +720,7 @@ class ReplicatedLog:
         Raises MemberExists, InvalidRequest, NotLeader, NoLeader, ShuttingDown.
         """
         self._require_leadership()
-        self._group.membership.check_new(node_id)
+        self._replica.membership.check_new(node_id)
         self.invite(node_id, peer_address)
 
     async def remove_member(
@@ -732,11 +732,11 @@ class ReplicatedLog:
         Raises NotLeader, NoLeader, ShuttingDown, LeadershipNotTransferred, and as `MembershipChanges.removed` and its future do.
         """
         self._require_leadership()
-        self._group.membership.check(node_id, cluster_id, directory_id)
-        if node_id == self._node_id and self._group.raft.voters:
-            await self._group.transfer_leadership(None)
+        self._replica.membership.check(node_id, cluster_id, directory_id)
+        if node_id == self._node_id and self._replica.raft.voters:
+            await self._replica.transfer_leadership(None)
             raise self._refusal()
-        await self._group.remove_member(node_id, force=force)
+        await self._replica.remove_member(node_id, force=force)
 
     async def set_target(self, voter_count: int) -> None:
         """Set the target number of voters.  With 0, every node that joins becomes a voter.
@@ -744,7 +744,7 @@ class ReplicatedLog:
         Raises NotLeader, NoLeader, ShuttingDown, and as `MembershipChanges.targeted` and its future do.
         """
         self._require_leadership()
-        await self._group.set_target(voter_count)
+        await self._replica.set_target(voter_count)
 
     def on_role_change(self, callback: Callable[[], None]) -> None:
         """Register `callback` to run on the event loop whenever the leader, the term or this node's readiness changes."""

@@ -115,7 +115,7 @@ class Trimmer:
         is_due = not self._round and now >= self._due_at
         if is_due:
             self._due_at = now + self._interval_s
-            self._clock_watch.look(self._state_machine.producers.now_ms)
+            self._clock_watch.refresh(self._state_machine.producers.now_ms)
         if not self._is_leader():
             self._round.clear()
             return
@@ -199,7 +199,7 @@ class ClockWatch:
         self._clock = clock
         self._warn_at = float("-inf")
 
-    def look(self, log_ms: int) -> None:
+    def refresh(self, log_ms: int) -> None:
         """Compare the clock with `log_ms`, the highest timestamp of any applied entry."""
         ahead_ms = log_ms - self._clock.wall_ms()
         now = self._clock.monotonic()

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
-from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.stalls import NO_STALLS, StallReport
 from distlog.errors import DescriptorsExhausted
 from distlog.state.commands import FIRST_LEVEL, HIGHEST_LEVEL
@@ -18,8 +18,8 @@ from distlog.state.configuration import Addresses
 from distlog.state.machine import StateMachine
 from distlog.state.settings import (
     NO_SETTINGS,
+    ExplicitConfigs,
     SettingsChange,
-    Stated,
     TopicConfiguration,
     TopicSettings,
 )
@@ -35,6 +35,7 @@ __all__ = [
     "ClusterNodes",
     "Consistency",
     "CopyStatus",
+    "ExplicitConfigs",
     "KnownNode",
     "LogExtent",
     "MemberStatus",
@@ -42,12 +43,11 @@ __all__ = [
     "OffsetAtTime",
     "PartitionDescription",
     "PlannedStep",
+    "Readiness",
     "Retention",
     "ScrubStatus",
     "SegmentLimits",
     "SettingsChange",
-    "Standing",
-    "Stated",
     "TopicConfiguration",
     "TopicDescription",
     "TopicSettings",
@@ -64,7 +64,7 @@ class Consistency(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class Readiness:
     """Whether a node serves its clients."""
 
     # One of `STATES`.
@@ -289,14 +289,14 @@ class NodeReport:
 
 def describe_node(
     node_id: str,
-    group: Group | None,
+    replica: Replica | None,
     addresses_of: Callable[[str], Addresses],
     topics: tuple[TopicDescription, ...],
     durability: str,
     is_between_states: bool,
 ) -> NodeReport:
     """Describe a node.  `group` is None until its cluster has formed, and while the node switches to a copied state."""
-    if group is None:
+    if replica is None:
         return NodeReport(
             node_id=node_id,
             cluster_id="",
@@ -313,50 +313,54 @@ def describe_node(
             topics=(),
             durability=durability,
         )
-    raft = group.raft
+    raft = replica.raft
     leader = raft.leader_id or ""
     return NodeReport(
         node_id=node_id,
-        cluster_id=group.configuration.cluster_id,
-        role=_role(group),
+        cluster_id=replica.configuration.cluster_id,
+        role=_role(replica),
         term=raft.term,
         leader_id=leader,
         leader_address=addresses_of(leader).client if leader else "",
         commit_index=raft.commit_index,
         applied_index=raft.last_applied,
-        last_index=group.journal.last_index,
-        journal_size=group.journal.size,
-        checkpoint_index=group.checkpoints.index,
-        members=tuple(_member(each, group, addresses_of) for each in group.configuration.members),
+        last_index=replica.journal.last_index,
+        journal_size=replica.journal.size,
+        checkpoint_index=replica.checkpoints.index,
+        members=tuple(
+            _member(each, replica, addresses_of) for each in replica.configuration.members
+        ),
         topics=topics,
-        is_storage_full=group.space.is_full,
-        stalls=group.stalls.report(),
+        is_storage_full=replica.space.is_full,
+        stalls=replica.stalls.report(),
         durability=durability,
-        target=group.configuration.target,
+        target=replica.configuration.target,
         planned=tuple(
             PlannedStep(each.change, each.node_id, each.why, each.waits_for)
-            for each in group.membership.planned()
+            for each in replica.membership.planned()
         ),
-        level=group.state_machine.level,
-        group_count=len(group.state_machine.groups),
+        level=replica.state_machine.level,
+        group_count=len(replica.state_machine.groups),
     )
 
 
-def _role(group: Group) -> str:
-    replicas, configuration = group.raft.replicas, group.configuration
+def _role(replica: Replica) -> str:
+    replicas, configuration = replica.raft.replicas, replica.configuration
     known = configuration.directory_of(replicas.node_id)
     if (replicas.node_id, replicas.directory_id) in configuration.removed:
         return "removed"
     is_voter = replicas.node_id in configuration.voters and known == replicas.directory_id
-    return group.raft.role if is_voter else "learner"
+    return replica.raft.role if is_voter else "learner"
 
 
-def _member(node_id: str, group: Group, addresses_of: Callable[[str], Addresses]) -> MemberStatus:
-    raft, own = group.raft, node_id == group.raft.replicas.node_id
+def _member(
+    node_id: str, replica: Replica, addresses_of: Callable[[str], Addresses]
+) -> MemberStatus:
+    raft, own = replica.raft, node_id == replica.raft.replicas.node_id
     match_index = None
     if raft.is_leader:
         known = raft.followers.last_matched
-        match_index = group.journal.promisable_index if own else known.get(node_id, 0)
+        match_index = replica.journal.acknowledgeable_index if own else known.get(node_id, 0)
     addresses = addresses_of(node_id)
     return MemberStatus(
         node_id=node_id,
@@ -364,9 +368,9 @@ def _member(node_id: str, group: Group, addresses_of: Callable[[str], Addresses]
         is_leader=node_id == raft.leader_id,
         connected=own or node_id in raft.replicas.reachable,
         match_index=match_index,
-        lag=None if match_index is None else group.journal.last_index - match_index,
-        is_storage_full=group.space.is_full if own else node_id in raft.followers.lacking_space,
-        is_voter=node_id in group.configuration.voters,
+        lag=None if match_index is None else replica.journal.last_index - match_index,
+        is_storage_full=replica.space.is_full if own else node_id in raft.followers.lacking_space,
+        is_voter=node_id in replica.configuration.voters,
         peer_address=addresses.peer,
         level_max=HIGHEST_LEVEL if own else raft.replicas.levels.get(node_id, 0),
     )
@@ -391,15 +395,15 @@ def _member(node_id: str, group: Group, addresses_of: Callable[[str], Addresses]
 MIB = 1 << 20
 
 
-def standing_of(
-    group: Group | None,
+def readiness_of(
+    replica: Replica | None,
     *,
     is_stopping: bool,
     opening: str,
     detached_because: str,
     waiting_for: Sequence[str],
     copy: CopyStatus | None,
-) -> Standing:
+) -> Readiness:
     """Return the current state and readiness of a node.
 
     group: None while the node opens its files (`opening`), switches to a copied state (`detached_because`), or waits for other nodes to
@@ -407,35 +411,35 @@ def standing_of(
     """
     if is_stopping:
         return _not_ready("stopping", "this node stops")
-    if group is None:
+    if replica is None:
         if detached_because:
             return _not_ready("copying", detached_because)
         if opening:
             return _not_ready("starting", opening)
         missing = ", ".join(waiting_for) or "its configuration"
         return _not_ready("forming", f"the cluster is not formed yet: waiting for {missing}")
-    raft, replicas = group.raft, group.raft.replicas
-    if (replicas.node_id, replicas.directory_id) in group.configuration.removed:
+    raft, replicas = replica.raft, replica.raft.replicas
+    if (replicas.node_id, replicas.directory_id) in replica.configuration.removed:
         return _not_ready("removed", "this node is no longer a member of its cluster")
     if copy is not None:
         return _not_ready("copying", _copying(copy))
     if raft.is_leader and raft.last_applied < raft.commit_index and not raft.is_ready_leader:
         return _not_ready("recovering", _applied(raft.last_applied, raft.commit_index))
     if not raft.is_led:
-        return _not_ready("leaderless", _leaderless(group))
+        return _not_ready("leaderless", _leaderless(replica))
     if not raft.has_caught_up:
         return _not_ready("recovering", _applied(raft.last_applied, raft.catch_up_target))
-    return Standing("leading" if raft.is_leader else "following", True, _no_writes(group))
+    return Readiness("leading" if raft.is_leader else "following", True, _no_writes(replica))
 
 
-def _not_ready(state: str, problem: str) -> Standing:
-    return Standing(state, False, problem)
+def _not_ready(state: str, problem: str) -> Readiness:
+    return Readiness(state, False, problem)
 
 
-def _no_writes(group: Group) -> str:
-    if not group.space.is_full:
+def _no_writes(replica: Replica) -> str:
+    if not replica.space.is_full:
         return ""
-    lacks_files = isinstance(group.space.refusal(), DescriptorsExhausted)
+    lacks_files = isinstance(replica.space.refusal(), DescriptorsExhausted)
     why = "no file can be opened, raise its limit" if lacks_files else "its disk is full"
     return f"it takes no writes: {why}"
 
@@ -452,10 +456,10 @@ def _copying(copy: CopyStatus) -> str:
     )
 
 
-def _leaderless(group: Group) -> str:
+def _leaderless(replica: Replica) -> str:
     """Explain why there is no leader, starting with whether this node reaches the majority that an election needs."""
-    raft = group.raft
-    voters = group.configuration.voters
+    raft = replica.raft
+    voters = replica.configuration.voters
     own = raft.replicas.node_id
     up = [each for each in voters if each == own or each in raft.replicas.connected]
     away = ", ".join(sorted(set(voters) - set(up)))

@@ -18,8 +18,14 @@ from typing import TypeVar
 
 from distlog.base.runtime import Clock
 from distlog.cluster.snapshot.background import Background
-from distlog.cluster.snapshot.messages import NotCopied, Reason
-from distlog.cluster.snapshot.transfer import Copied, Progress, Round, SegmentFetcher, Staging
+from distlog.cluster.snapshot.messages import Reason, TransferFailed
+from distlog.cluster.snapshot.transfer import (
+    Progress,
+    Round,
+    SegmentFetcher,
+    Staging,
+    TransferredSnapshot,
+)
 from distlog.errors import DescriptorsExhausted, DistlogError, StorageFull
 from distlog.storage.listing import SegmentListing
 from distlog.storage.log_mark import LogMark
@@ -51,7 +57,7 @@ class CatchUp:
         staging: Staging,
         applied_index: Callable[[], int],
         own_mark: Callable[[int], LogMark | None],
-        switch: Callable[[Copied], Awaitable[bool]],
+        switch: Callable[[TransferredSnapshot], Awaitable[bool]],
         clock: Clock,
         failed: Callable[[BaseException], None],
     ) -> None:
@@ -140,14 +146,14 @@ class CatchUp:
         is_recent = self._clock.monotonic() - self._needed_at < NEEDED_FOR_S
         return is_recent and self._applied_index() < self._first_index
 
-    async def _round(self, progress: Progress, failures: int) -> Copied | None:
+    async def _round(self, progress: Progress, failures: int) -> TransferredSnapshot | None:
         """Copy until little is missing.  Returns None if that failed."""
         peers = self._staging.peers()
         if not peers:
             self._say(progress, "no peer is connected that could be copied from")
             return None
         peer = peers[failures % len(peers)]
-        copied: Copied | None = None
+        copied: TransferredSnapshot | None = None
         while True:
             fetched_before = progress.fetched_size
             index_min = max(self._first_index, self._applied_index() + 1)
@@ -159,7 +165,7 @@ class CatchUp:
                     copied,
                     await Round(fetch, self._own_mark, self._checked).run(index_min),
                 )
-            except NotCopied as error:
+            except TransferFailed as error:
                 self.counters["rounds_failed"] += 1
                 self._say(progress, str(error))
                 is_new = error.reason is Reason.TOO_OLD and self._waited_for != peer
@@ -226,9 +232,9 @@ class Leftovers:
         while True:
             await asyncio.sleep(LEFTOVERS_INTERVAL_S)
             if not self._is_wanted() and not await self._on_disk(self._staging.incoming.is_empty):
-                await self._look()
+                await self._poll()
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         try:
             async with asyncio.timeout(CONFIRM_TIMEOUT_S):
                 await self._confirm()

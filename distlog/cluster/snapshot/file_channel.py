@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from distlog.base.disk import Disk
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.raft.read_index import no_leader
-from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.status import CopyStatus, ScrubStatus
 from distlog.cluster.snapshot import messages
 from distlog.cluster.snapshot.catch_up import CatchUp, Leftovers
 from distlog.cluster.snapshot.messages import REQUESTS, Requests
 from distlog.cluster.snapshot.scrub import Scrub, ScrubSettings
 from distlog.cluster.snapshot.source import Source
-from distlog.cluster.snapshot.transfer import Copied, Staging
+from distlog.cluster.snapshot.transfer import Staging, TransferredSnapshot
 from distlog.errors import PeerRefused
 from distlog.state.machine import StateMachine
 from distlog.storage.data_directory import DataDirectory
@@ -25,7 +25,7 @@ from distlog.storage.log_mark import LogMark
 
 
 @dataclass(frozen=True, slots=True)
-class FileChannelPorts:
+class FileChannelInterfaces:
     """The connections of the channel to the rest of the node."""
 
     disk: Disk
@@ -53,9 +53,9 @@ class FileChannel:
         self,
         *,
         directory: DataDirectory,
-        group: Callable[[], Group | None],
-        switch: Callable[[Copied], Awaitable[bool]],
-        ports: FileChannelPorts,
+        replica: Callable[[], Replica | None],
+        switch: Callable[[TransferredSnapshot], Awaitable[bool]],
+        interfaces: FileChannelInterfaces,
         rate_max: int,
         spare_size: int,
         scrub: ScrubSettings,
@@ -63,56 +63,56 @@ class FileChannel:
         """group(): the running group; None if there is none.  switch(copied): switch to the copied state; returns False if that is not
         possible now.  rate_max: bytes per second that peers get; 0: no limit.  spare_size: bytes of the disk that a copy leaves free.
         """
-        self._group = group
-        self._ports = ports
+        self._replica = replica
+        self._interfaces = interfaces
         self.incoming = Incoming(
-            ports.disk, directory.incoming_path, directory.topics_path, spare_size
+            interfaces.disk, directory.incoming_path, directory.topics_path, spare_size
         )
         self.source = Source(
-            disk=ports.disk,
+            disk=interfaces.disk,
             checkpoint_path=directory.checkpoint_path,
             topics_path=directory.topics_path,
-            worker=ports.read_worker,
-            clock=ports.clock,
+            worker=interfaces.read_worker,
+            clock=interfaces.clock,
             rate_max=rate_max,
-            send=ports.send,
-            waiting_size=ports.waiting_size,
+            send=interfaces.send,
+            waiting_size=interfaces.waiting_size,
             checkpoint_index=self._checkpoint_index,
             checkpoint_wanted=self._checkpoint_wanted,
-            failed=ports.failed,
+            failed=interfaces.failed,
         )
-        self._requests = Requests(ports.send)
+        self._requests = Requests(interfaces.send)
         staging = Staging(
             incoming=self.incoming,
             lock=asyncio.Lock(),
             requests=self._requests,
             peers=self._sources,
-            write_worker=ports.write_worker,
-            check_worker=ports.check_worker,
+            write_worker=interfaces.write_worker,
+            check_worker=interfaces.check_worker,
         )
         self.catch_up = CatchUp(
             staging=staging,
             applied_index=self._applied_index,
             own_mark=self._own_mark,
             switch=switch,
-            clock=ports.clock,
-            failed=ports.failed,
+            clock=interfaces.clock,
+            failed=interfaces.failed,
         )
         self.scrub = Scrub(
             settings=scrub,
-            disk=ports.disk,
+            disk=interfaces.disk,
             state_machine=self._state_machine,
             is_copying=lambda: self.catch_up.progress is not None,
             staging=staging,
-            read_worker=ports.client_read_worker,
-            clock=ports.clock,
-            failed=ports.failed,
+            read_worker=interfaces.client_read_worker,
+            clock=interfaces.clock,
+            failed=interfaces.failed,
         )
         self.leftovers = Leftovers(
             staging=staging,
             is_wanted=lambda: self.catch_up.progress is not None or bool(self.scrub.damaged),
             confirm=self._confirm,
-            failed=ports.failed,
+            failed=interfaces.failed,
         )
 
     def start(self) -> None:
@@ -127,7 +127,7 @@ class FileChannel:
         try:
             message = messages.decode(payload, node_id)
         except PeerRefused as error:
-            self._ports.refuse(node_id, error)
+            self._interfaces.refuse(node_id, error)
             return
         if isinstance(message, REQUESTS):
             self.source.receive(node_id, message)
@@ -178,36 +178,36 @@ class FileChannel:
 
     def _sources(self) -> list[str]:
         """Return the peers to copy from.  The leader comes last, since it has the most work."""
-        group = self._group()
-        leader_id = group.raft.leader_id if group is not None else None
-        return sorted(self._ports.connected(), key=lambda node_id: node_id == leader_id)
+        replica = self._replica()
+        leader_id = replica.raft.leader_id if replica is not None else None
+        return sorted(self._interfaces.connected(), key=lambda node_id: node_id == leader_id)
 
     def _state_machine(self) -> StateMachine | None:
-        group = self._group()
-        return group.state_machine if group is not None else None
+        replica = self._replica()
+        return replica.state_machine if replica is not None else None
 
     async def _confirm(self) -> None:
         """Return when this node has all records that were acknowledged before the call.  Raises NoLeader, Overloaded."""
-        group = self._group()
-        if group is None:
+        replica = self._replica()
+        if replica is None:
             raise no_leader("this node is between two states")
-        await group.reads.wait()
+        await replica.reads.wait()
 
     def _applied_index(self) -> int:
-        group = self._group()
-        return group.raft.last_applied if group is not None else 0
+        replica = self._replica()
+        return replica.raft.last_applied if replica is not None else 0
 
     def _own_mark(self, topic_id: int) -> LogMark | None:
-        group = self._group()
-        topic = group.state_machine.topic_by_id(topic_id) if group is not None else None
+        replica = self._replica()
+        topic = replica.state_machine.topic_by_id(topic_id) if replica is not None else None
         return topic.log.mark() if topic is not None else None
 
     def _checkpoint_index(self) -> int:
-        group = self._group()
-        return group.checkpoints.index if group is not None else 0
+        replica = self._replica()
+        return replica.checkpoints.index if replica is not None else 0
 
     def _checkpoint_wanted(self, raft_index: int) -> None:
-        group = self._group()
-        if group is not None:
-            group.checkpoints.request(raft_index)
-            group.kick()
+        replica = self._replica()
+        if replica is not None:
+            replica.checkpoints.request(raft_index)
+            replica.kick()

@@ -31,16 +31,16 @@ from distlog.storage.journal.durability import Durability
 from distlog.storage.listing import SegmentListing, has_segment
 from distlog.storage.segment_files import SUFFIXES, list_segments, segment_path
 
-SWITCH_NAME, PROBE_NAME = "switch", "probe"
+INSTALL_MARKER_NAME, PROBE_NAME = "switch", "probe"
 # magic, raft index and term of the checkpoint, CRC32C of its file; then the CRC32C of these.
 SWITCH = struct.Struct("<8sQQI")
-SWITCH_CRC = struct.Struct("<I")
+INSTALL_MARKER_CRC = struct.Struct("<I")
 MAGIC = b"distlogS"
 # Segments by topic id.
 Listings = Mapping[int, Sequence[SegmentListing]]
 
 
-class CopyIncomplete(Exception):
+class SnapshotIncomplete(Exception):
     """A part of the new state is missing.  Copy it, and try again."""
 
 
@@ -55,7 +55,7 @@ def put_in_place(
     """Make a copied checkpoint the current one.  Blocks.  Logs and journal must be closed, and `open_state` must follow.
 
     listings: the segments of each changed topic, staged or in this node's own log.  durable_sequence: of its own journal.  Raises
-    CopyIncomplete, StorageFull and DiskFailed.  After CopyIncomplete nothing has changed.
+    SnapshotIncomplete, StorageFull and DiskFailed.  After SnapshotIncomplete nothing has changed.
     """
     disk = incoming.disk
     for topic_id, segments in listings.items():
@@ -67,30 +67,30 @@ def put_in_place(
     disk.sync_directory(incoming.topics_path)
     image = replace(image, durable_sequence=durable_sequence, syncs=())
     disk.make_directory(incoming.path)
-    _write_switch(disk, incoming, image)
+    _write_install_marker(disk, incoming, image)
     _require_links(disk, incoming)
     # From here on the new state counts.
     write_checkpoint(disk, checkpoint_path, image)
 
 
 def _require_links(disk: Disk, incoming: Incoming) -> None:
-    """Raise CopyIncomplete if the file system has no hard links: after the switch it would be too late."""
+    """Raise SnapshotIncomplete if the file system has no hard links: after the switch it would be too late."""
     probe = f"{incoming.path}/{PROBE_NAME}"
     if disk.exists(probe):
         disk.remove(probe)
     try:
-        disk.link(f"{incoming.path}/{SWITCH_NAME}", probe)
+        disk.link(f"{incoming.path}/{INSTALL_MARKER_NAME}", probe)
     except DiskFailed as error:
-        raise CopyIncomplete(f"its file system must have hard links: {error}") from error
+        raise SnapshotIncomplete(f"its file system must have hard links: {error}") from error
     disk.remove(probe)
 
 
 def _require_all(incoming: Incoming, topic_id: int, listings: Sequence[SegmentListing]) -> None:
-    """Raise CopyIncomplete unless a log will have exactly these segments in their range."""
+    """Raise SnapshotIncomplete unless a log will have exactly these segments in their range."""
     disk, own = incoming.disk, incoming.own_path(topic_id)
     for listing in listings:
         if not incoming.has(topic_id, listing) and not has_segment(disk, own, listing, exact=True):
-            raise CopyIncomplete(
+            raise SnapshotIncomplete(
                 f"topic {topic_id} lacks the segment of offset {listing.base_offset}"
             )
     if listings and disk.exists(own):
@@ -101,27 +101,27 @@ def _require_all(incoming: Incoming, topic_id: int, listings: Sequence[SegmentLi
                 problem = (
                     f"{own} has a segment at offset {base_offset}, where no other node has one"
                 )
-                raise CopyIncomplete(problem)
+                raise SnapshotIncomplete(problem)
 
 
-def _write_switch(disk: Disk, incoming: Incoming, image: CheckpointImage) -> None:
-    path = f"{incoming.path}/{SWITCH_NAME}"
+def _write_install_marker(disk: Disk, incoming: Incoming, image: CheckpointImage) -> None:
+    path = f"{incoming.path}/{INSTALL_MARKER_NAME}"
     if disk.exists(path):
         disk.remove(path)
     checksum = crc32c(b"".join(encode_checkpoint(image)))
     file = disk.open(path, create=True)
     try:
-        file.write_at(0, [encode_switch(image.raft_index, image.term, checksum)])
+        file.write_at(0, [encode_install_marker(image.raft_index, image.term, checksum)])
         file.sync()
     finally:
         file.close()
     disk.sync_directory(incoming.path)
 
 
-def encode_switch(raft_index: int, term: int, checksum: int) -> bytes:
+def encode_install_marker(raft_index: int, term: int, checksum: int) -> bytes:
     """Return the bytes of `switch`, for a checkpoint at this entry whose file has this CRC-32C."""
     data = SWITCH.pack(MAGIC, raft_index, term, checksum)
-    return data + SWITCH_CRC.pack(crc32c(data))
+    return data + INSTALL_MARKER_CRC.pack(crc32c(data))
 
 
 def _checksum(disk: Disk, path: str) -> int:
@@ -147,7 +147,7 @@ def open_state(
 
     disk: where the group writes.  tell(words): called with the progress, on this thread.
     """
-    is_switching = _settle(incoming, checkpoint_path, disk)
+    is_installing = _settle(incoming, checkpoint_path, disk)
     recovered = recover(
         disk,
         journal_path=journal_path,
@@ -155,22 +155,22 @@ def open_state(
         topics_path=topics_path,
         journal_file_size_max=journal_file_size_max,
         durability=durability,
-        is_checkpoint_copied=is_switching,
+        is_checkpoint_copied=is_installing,
         tell=tell,
     )
-    if is_switching:
+    if is_installing:
         _end(incoming)
     return recovered
 
 
 def _settle(incoming: Incoming, checkpoint_path: str, disk: Disk) -> bool:
     """Link staged segments into their logs if their checkpoint is the current one.  Returns whether it is."""
-    path = f"{incoming.path}/{SWITCH_NAME}"
+    path = f"{incoming.path}/{INSTALL_MARKER_NAME}"
     if not disk.exists(path):
         return False
     # A killed process may have left the new checkpoint without a durable name.
     disk.sync_directory(checkpoint_path.rpartition("/")[0] or ".")
-    found = _read_switch(disk, path)
+    found = _read_install_marker(disk, path)
     if (
         found is None
         or not disk.exists(checkpoint_path)
@@ -181,25 +181,25 @@ def _settle(incoming: Incoming, checkpoint_path: str, disk: Disk) -> bool:
             # The switch is older than the current checkpoint.  Its segments may have two names, so they must not be changed.
             _end(incoming)
         else:
-            _forget_switch(incoming)
+            _remove_install_marker(incoming)
         return False
     _link_staged(incoming, disk)
     return True
 
 
-def _read_switch(disk: Disk, path: str) -> tuple[int, int, int] | None:
+def _read_install_marker(disk: Disk, path: str) -> tuple[int, int, int] | None:
     file = disk.open(path, writable=False)
     try:
-        return decode_switch(file.read_at(0, SWITCH.size + SWITCH_CRC.size))
+        return decode_install_marker(file.read_at(0, SWITCH.size + INSTALL_MARKER_CRC.size))
     finally:
         file.close()
 
 
-def decode_switch(data: bytes) -> tuple[int, int, int] | None:
+def decode_install_marker(data: bytes) -> tuple[int, int, int] | None:
     """Return Raft index, term and checksum of a checkpoint; None if a crash interrupted the write."""
-    if len(data) < SWITCH.size + SWITCH_CRC.size:
+    if len(data) < SWITCH.size + INSTALL_MARKER_CRC.size:
         return None
-    if SWITCH_CRC.unpack_from(data, SWITCH.size)[0] != crc32c(data[: SWITCH.size]):
+    if INSTALL_MARKER_CRC.unpack_from(data, SWITCH.size)[0] != crc32c(data[: SWITCH.size]):
         return None
     magic, raft_index, term, checksum = SWITCH.unpack_from(data)
     return (raft_index, term, checksum) if magic == MAGIC else None
@@ -229,11 +229,11 @@ def _end(incoming: Incoming) -> None:
     incoming.clear()
     # A staged file that came back without `switch` would be taken for a separate file.
     incoming.disk.sync_directory(incoming.path)
-    _forget_switch(incoming)
+    _remove_install_marker(incoming)
 
 
-def _forget_switch(incoming: Incoming) -> None:
-    for name in (PROBE_NAME, SWITCH_NAME):
+def _remove_install_marker(incoming: Incoming) -> None:
+    for name in (PROBE_NAME, INSTALL_MARKER_NAME):
         if incoming.disk.exists(f"{incoming.path}/{name}"):
             incoming.disk.remove(f"{incoming.path}/{name}")
     incoming.disk.sync_directory(incoming.path)

@@ -145,15 +145,15 @@ def segments_of(number: int, listings: list[SegmentListing], is_last: bool) -> S
     return Segments(number, segments, is_last, unindexed_counts if any(unindexed_counts) else [])
 
 
-def listings_of(answer: Segments) -> list[SegmentListing]:
+def listings_of(response: Segments) -> list[SegmentListing]:
     """Return the segments that a peer has listed.  The caller checks them."""
-    counts = chain(answer.unindexed_counts, repeat(0))
+    counts = chain(response.unindexed_counts, repeat(0))
     return [
-        SegmentListing(*each, count) for each, count in zip(answer.segments, counts, strict=False)
+        SegmentListing(*each, count) for each, count in zip(response.segments, counts, strict=False)
     ]
 
 
-class NotCopied(Exception):
+class TransferFailed(Exception):
     """A peer did not provide the requested data.  Ask another one, or ask again."""
 
     def __init__(self, peer: str, reason: Reason | None, problem: str) -> None:
@@ -177,32 +177,32 @@ class Requests:
         return self._count
 
     async def ask(self, peer: str, request: Request, expected: type[Expected]) -> Expected:
-        """Send a request and return its answer.  Raises NotCopied."""
+        """Send a request and return its answer.  Raises TransferFailed."""
         future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self._waiting[request.number] = (peer, future)
         try:
             if not self._send(peer, encode(request)):
-                raise NotCopied(peer, None, "it is not connected, or too much waits for it")
+                raise TransferFailed(peer, None, "it is not connected, or too much waits for it")
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                answer = await future
+                response = await future
         except TimeoutError as error:
-            raise NotCopied(peer, None, f"no answer within {ANSWER_TIMEOUT_S:g} s") from error
+            raise TransferFailed(peer, None, f"no answer within {ANSWER_TIMEOUT_S:g} s") from error
         finally:
             del self._waiting[request.number]
-        if isinstance(answer, FileRefusal):
-            raise NotCopied(peer, answer.reason, answer.problem)
-        if not isinstance(answer, expected):
-            raise NotCopied(peer, None, f"it answered with {type(answer).__name__}")
-        return answer
+        if isinstance(response, FileRefusal):
+            raise TransferFailed(peer, response.reason, response.problem)
+        if not isinstance(response, expected):
+            raise TransferFailed(peer, None, f"it answered with {type(response).__name__}")
+        return response
 
-    def receive(self, peer: str, answer: Answer) -> None:
+    def receive(self, peer: str, response: Answer) -> None:
         """Take an answer.  It is ignored if nobody waits for it any more."""
-        waiting = self._waiting.get(answer.number)
+        waiting = self._waiting.get(response.number)
         if waiting is not None and waiting[0] == peer and not waiting[1].done():
-            waiting[1].set_result(answer)
+            waiting[1].set_result(response)
 
     def drop(self, peer: str) -> None:
         """Fail the requests to a peer whose connection is closed."""
         for name, future in list(self._waiting.values()):
             if name == peer and not future.done():
-                future.set_exception(NotCopied(peer, None, "its connection is gone"))
+                future.set_exception(TransferFailed(peer, None, "its connection is gone"))

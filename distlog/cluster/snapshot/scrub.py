@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from distlog.base.disk import Disk
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.snapshot.background import Background
-from distlog.cluster.snapshot.messages import NotCopied
+from distlog.cluster.snapshot.messages import TransferFailed
 from distlog.cluster.snapshot.transfer import Progress, SegmentFetcher, Staging
 from distlog.errors import DescriptorsExhausted, DiskFailed, StorageFull
 from distlog.state.machine import StateMachine
@@ -34,7 +34,7 @@ logger = logging.getLogger("distlog.catch_up.scrub")
 # Bytes that are checked in one step.
 STEP_SIZE = 2 << 20
 # The interval at which the damage that reads have found is collected.
-LOOK_INTERVAL_S = 1.0
+POLL_INTERVAL_S = 1.0
 # The longest delay before the first pass after a start, and the interval between two attempts to repair known damage.
 FIRST_DELAY_MAX_S = 600.0
 REPAIR_INTERVAL_S = 10.0
@@ -119,9 +119,9 @@ class Scrub:
 
     async def _run(self) -> None:
         while not self._is_closed:
-            await asyncio.sleep(LOOK_INTERVAL_S)
-            self._look_at_set_aside()
-            await self._look_at_damaged()
+            await asyncio.sleep(POLL_INTERVAL_S)
+            self._check_set_aside()
+            await self._check_damaged()
             now = self._clock.monotonic()
             if self._settings.interval_s and now >= self._next_pass_at:
                 await self._pass()
@@ -156,7 +156,7 @@ class Scrub:
                         segment.problem,
                     )
 
-    def _look_at_set_aside(self) -> None:
+    def _check_set_aside(self) -> None:
         """Collect the segments that a start has set aside, once for each state of this node."""
         machine = self._state_machine()
         if machine is None or machine is self._looked_at:
@@ -168,7 +168,7 @@ class Scrub:
             if target.set_aside:
                 self._note(target, target.set_aside)
 
-    async def _look_at_damaged(self) -> None:
+    async def _check_damaged(self) -> None:
         """Check the segments in which reads have found damage."""
         machine = self._state_machine()
         paths = machine.take_damaged() if machine is not None else set()
@@ -265,7 +265,7 @@ class Scrub:
                 async with self._staging.lock:
                     await self._replace(fetch, target)
                 return
-            except NotCopied as error:
+            except TransferFailed as error:
                 problem = str(error)
             except (StorageFull, DescriptorsExhausted) as error:
                 problem = str(error)

@@ -41,7 +41,7 @@ WAITING_MAX = 256
 READ_AHEAD = 4
 # No further answer is created while more bytes wait for the peer, since its Raft messages queue behind them.
 QUEUED_SIZE_MAX = 2 << 20
-LOOK_INTERVAL_S = 0.002
+POLL_INTERVAL_S = 0.002
 # The bytes of a checkpoint are kept for so long after the last request.
 CHECKPOINT_KEPT_S = 30.0
 # After a pause, the bytes of so much time may be sent at once.
@@ -75,7 +75,7 @@ class Source:
         self._topics_path = topics_path
         self._worker = worker
         self._clock = clock
-        self._pace = Pace(clock, rate_max)
+        self._pace = RateLimiter(clock, rate_max)
         self._send = send
         self._waiting_size = waiting_size
         self._checkpoint_index = checkpoint_index
@@ -117,15 +117,15 @@ class Source:
             elif self._waiting_size(self._answers[0][0]) > QUEUED_SIZE_MAX:
                 # Another peer may have room for its answer.
                 self._answers.rotate(-1)
-                await asyncio.sleep(LOOK_INTERVAL_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
             else:
                 await self._send_answer(*self._answers.popleft())
 
     async def _send_answer(
-        self, sender: str, request: Request, answer: asyncio.Future[bytes]
+        self, sender: str, request: Request, response: asyncio.Future[bytes]
     ) -> None:
         try:
-            payload = await answer
+            payload = await response
         except DistlogError as error:
             # The file is missing or unreadable.  The peer asks another node, or for a newer checkpoint.
             logger.debug("nothing to copy peer=%s problem=%s", sender, error)
@@ -211,7 +211,7 @@ class Source:
         return Part(request.number, memoryview(data))
 
 
-class Pace:
+class RateLimiter:
     """The rate at which this node sends copies, to all peers together: a budget that fills with time."""
 
     def __init__(self, clock: Clock, rate_max: int) -> None:

@@ -20,13 +20,13 @@ from distlog.cluster.snapshot.messages import (
     PART_SIZE_MAX,
     CheckpointPart,
     CheckpointRequest,
-    NotCopied,
     Part,
     PartRequest,
     Reason,
     Requests,
     Segments,
     SegmentsRequest,
+    TransferFailed,
     listings_of,
 )
 from distlog.errors import CorruptBatch, CorruptCheckpoint, FormatUnsupported
@@ -59,7 +59,7 @@ class Progress:
 
 
 @dataclass(frozen=True, slots=True)
-class Copied:
+class TransferredSnapshot:
     """The result of a round: everything that a switch needs."""
 
     image: CheckpointImage
@@ -96,15 +96,15 @@ class SegmentFetcher:
         self._request_slots = asyncio.Semaphore(REQUESTS_AT_ONCE)
 
     async def listing_of(self, topic_id: int, mark: LogMark) -> list[SegmentListing]:
-        """Return the segments of a topic up to a mark.  Raises NotCopied."""
+        """Return the segments of a topic up to a mark.  Raises TransferFailed."""
         listing: list[SegmentListing] = []
         while True:
             from_base = listing[-1].next_offset if listing else 0
             request = SegmentsRequest(self.requests.next_number(), topic_id, (*mark,), from_base)
-            answer = await self.requests.ask(self.peer, request, Segments)
-            more = listings_of(answer)
+            response = await self.requests.ask(self.peer, request, Segments)
+            more = listings_of(response)
             listing += more
-            if answer.is_last:
+            if response.is_last:
                 break
             if not more or more[0].base_offset < from_base:
                 raise self.nonsense(f"a list of the segments of topic {topic_id} that has no end")
@@ -113,12 +113,12 @@ class SegmentFetcher:
             raise self.nonsense(f"of the segments of topic {topic_id}: {problem}")
         return listing
 
-    def nonsense(self, problem: str) -> NotCopied:
+    def nonsense(self, problem: str) -> TransferFailed:
         """Return the error for an impossible answer."""
-        return NotCopied(self.peer, Reason.DAMAGED, f"it sent {problem}")
+        return TransferFailed(self.peer, Reason.DAMAGED, f"it sent {problem}")
 
     async def segment(self, topic_id: int, listing: SegmentListing) -> None:
-        """Stage a complete, checked segment.  Raises NotCopied, StorageFull, DescriptorsExhausted, DiskFailed."""
+        """Stage a complete, checked segment.  Raises TransferFailed, StorageFull, DescriptorsExhausted, DiskFailed."""
         table = await self._table(topic_id, listing)
         problem = ""
         # Data that this node had is checked with the rest.  If the check fails, that data may be the damaged part, so the second attempt
@@ -141,7 +141,7 @@ class SegmentFetcher:
             except CorruptBatch as error:
                 self.progress.done_size -= sum(listing.sizes)
                 problem = error.problem
-        raise NotCopied(self.peer, Reason.DAMAGED, f"what it sent is not whole: {problem}")
+        raise TransferFailed(self.peer, Reason.DAMAGED, f"what it sent is not whole: {problem}")
 
     async def _table(self, topic_id: int, listing: SegmentListing) -> bytes:
         size = listing.sizes[2]
@@ -168,8 +168,8 @@ class SegmentFetcher:
                     end = min(size, position + PART_SIZE_MAX)
                     task = tasks.create_task(self._piece(part, place, position, end))
                     task.add_done_callback(lambda _: self._request_slots.release())
-        except BaseExceptionGroup as group:
-            raise _cause(group) from None
+        except BaseExceptionGroup as replica:
+            raise _cause(replica) from None
 
     async def _piece(self, part: SegmentPart, place: int, position: int, end: int) -> None:
         while position < end:
@@ -214,17 +214,18 @@ class Round:
         self._checked = checked
         self._segment_slots = asyncio.Semaphore(SEGMENTS_AT_ONCE)
 
-    async def run(self, index_min: int) -> Copied:
+    async def run(self, index_min: int) -> TransferredSnapshot:
         """Copy everything that a checkpoint at `index_min` or later needs.
 
-        Raises NotCopied if the peer does not provide it, StorageFull, DescriptorsExhausted, and DiskFailed, which must stop the process.
+        Raises TransferFailed if the peer does not provide it, StorageFull, DescriptorsExhausted, and DiskFailed, which must stop the
+        process.
         """
         image = await self._checkpoint(index_min)
         self._fetch.progress.source, self._fetch.progress.raft_index = (
             self._fetch.peer,
             image.raft_index,
         )
-        copied = Copied(image)
+        copied = TransferredSnapshot(image)
         for topic in image.topics:
             # An empty log has nothing to copy, and may have no directory.
             if topic.mark != EMPTY_MARK and self._own_mark(topic.topic_id) != topic.mark:
@@ -260,7 +261,7 @@ class Round:
         except (CorruptCheckpoint, FormatUnsupported) as error:
             raise self._fetch.nonsense(str(error)) from error
         if image.raft_index < max(2, index_min):
-            raise NotCopied(
+            raise TransferFailed(
                 self._fetch.peer, Reason.TOO_OLD, f"its checkpoint is at {image.raft_index}"
             )
         return image
@@ -278,8 +279,8 @@ class Round:
                         await self._segment_slots.acquire()
                         task = tasks.create_task(self._segment(topic_id, listing))
                         task.add_done_callback(lambda _: self._segment_slots.release())
-        except BaseExceptionGroup as group:
-            raise _cause(group) from None
+        except BaseExceptionGroup as replica:
+            raise _cause(replica) from None
 
     async def _segment(self, topic_id: int, listing: SegmentListing) -> None:
         if await self._fetch.check_worker.submit(self._is_here, topic_id, listing):
@@ -299,12 +300,13 @@ class Round:
         return False
 
 
-def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def _cause(replica: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the error that has ended a group of tasks.
 
     If the caller is cancelled at the same moment, it gets this error instead of the cancellation, so it must remember the latter.
     """
     # An error that must stop the process comes first.
     return next(
-        (each for each in group.exceptions if not isinstance(each, NotCopied)), group.exceptions[0]
+        (each for each in replica.exceptions if not isinstance(each, TransferFailed)),
+        replica.exceptions[0],
     )

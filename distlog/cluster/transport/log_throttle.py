@@ -21,7 +21,7 @@ STRANGER = ""
 logger = logging.getLogger("distlog.peer")
 
 
-class Complaints:
+class LogThrottle:
     """Decides which complaints are logged."""
 
     def __init__(self, clock: Clock, passing: tuple[str, ...] = ()) -> None:

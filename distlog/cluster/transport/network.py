@@ -41,7 +41,7 @@ from distlog.cluster.transport.handshake import (
     version_problem,
 )
 from distlog.cluster.transport.limits import Channel, PeerLimits
-from distlog.cluster.transport.log_throttle import STRANGER, Complaints
+from distlog.cluster.transport.log_throttle import STRANGER, LogThrottle
 from distlog.cluster.transport.pairing import Pairing
 from distlog.errors import AddressUnavailable, PeerRefused
 
@@ -129,7 +129,7 @@ class PeerNetwork:
         self._events = events
         self._is_expected = is_expected
         self._limits = limits
-        self._complaints = Complaints(clock, passing)
+        self._log_throttle = LogThrottle(clock, passing)
         # `start` sets it: before, the owner cannot tell its identity yet.
         self._own_id = ""
         # Distinguishes the greetings of this process from those of an earlier one on the same data directory.
@@ -226,7 +226,7 @@ class PeerNetwork:
             stream.silent_beat_count = 0 if stream.heard else stream.silent_beat_count + 1
             if stream.silent_beat_count >= BEAT_COUNT:
                 self.counters["connections_silent"] += 1
-                self._complain(
+                self._log_throttled(
                     logging.WARNING,
                     "peer silent: see whether its machine and the network are well",
                     stream,
@@ -440,11 +440,13 @@ class PeerNetwork:
         elif isinstance(event, Refused):
             self.counters["refused_by_peer"] += 1
             self._settle_as_refused(stream)
-            self._complain(logging.ERROR, "this node was refused by a peer", stream, event.problem)
+            self._log_throttled(
+                logging.ERROR, "this node was refused by a peer", stream, event.problem
+            )
             self._drop(stream)
         elif isinstance(event, Violated):
             self.counters["protocol_violations"] += 1
-            self._complain(
+            self._log_throttled(
                 logging.WARNING,
                 "peer broke the protocol: see who is at that address",
                 stream,
@@ -530,7 +532,7 @@ class PeerNetwork:
     def _tell_refusal(self, stream: Stream, problem: str, claimed_id: str) -> None:
         self.counters["peers_refused"] += 1
         self._settle_as_refused(stream)
-        self._complain(logging.WARNING, "peer refused", stream, f"{claimed_id}: {problem}")
+        self._log_throttled(logging.WARNING, "peer refused", stream, f"{claimed_id}: {problem}")
         stream.write(stream.connection.refuse(problem))
 
     def _hang_up(self, stream: Stream) -> None:
@@ -546,7 +548,7 @@ class PeerNetwork:
         self._note_process(stream)
         self._cancel_deadline(stream)
         stream.finished_at = asyncio.get_running_loop().time()
-        self._complaints.forget(stream.node_id)
+        self._log_throttle.forget(stream.node_id)
         if stream.connection.phase is Phase.OPEN:
             self.counters["connections_opened"] += 1
             logger.info("peer connected peer=%s address=%s", stream.node_id, stream.address)
@@ -574,7 +576,7 @@ class PeerNetwork:
 
     def _handshake_expired(self, stream: Stream) -> None:
         self.counters["handshakes_expired"] += 1
-        self._complain(
+        self._log_throttled(
             logging.WARNING,
             "peer handshake not finished in time: see who is at that address",
             stream,
@@ -618,10 +620,12 @@ class PeerNetwork:
             lived = asyncio.get_running_loop().time() - stream.finished_at >= LIFE_MIN_S
             if stream.was_open:
                 # Nodes without a cluster close their connections to greet again.  That is not worth a line.
-                self._complain(logging.INFO, "peer connection lost", stream, problem)
+                self._log_throttled(logging.INFO, "peer connection lost", stream, problem)
             peer.backoff.succeeded() if lived else peer.backoff.failed()
         elif stream.dialled_id is not None:
-            self._complain(logging.INFO, "peer hung up before it said who it is", stream, problem)
+            self._log_throttled(
+                logging.INFO, "peer hung up before it said who it is", stream, problem
+            )
             peer.backoff.failed()
 
     # --- peers -----------------------------------------------------------------------------------
@@ -663,17 +667,17 @@ class PeerNetwork:
 
     def _dial_failed(self, node_id: str, problem: str) -> None:
         self.counters["dials_failed"] += 1
-        self._complaints.log(
+        self._log_throttle.log(
             logging.WARNING,
             "peer not reached: see that it runs, and that the network lets this node through",
             node_id,
             problem,
         )
 
-    def _complain(self, level: int, event: str, stream: Stream, problem: str) -> None:
+    def _log_throttled(self, level: int, event: str, stream: Stream, problem: str) -> None:
         peer = self._peer_of(stream)
         name = peer.node_id if peer else STRANGER
-        self._complaints.log(level, event, name, f"{stream.address}: {problem}")
+        self._log_throttle.log(level, event, name, f"{stream.address}: {problem}")
 
 
 @dataclass(slots=True, eq=False)

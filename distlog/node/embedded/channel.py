@@ -48,14 +48,14 @@ class InProcessChannel:
             context = CallContext(self._peer, metadata)
             try:
                 async with asyncio.timeout(timeout):
-                    answer = await found.unary_unary(request_serializer(request), context)
+                    response = await found.unary_unary(request_serializer(request), context)
             except TimeoutError:
                 raise failure(
                     grpc.StatusCode.DEADLINE_EXCEEDED, "the node did not answer in time"
                 ) from None
             except grpc.aio.AbortError:
                 raise context.refusal() from None
-            return response_deserializer(found.response_serializer(answer))
+            return response_deserializer(found.response_serializer(response))
 
         return call
 
@@ -162,14 +162,14 @@ class InProcessStream:
         await self._requests.write(request)
 
     async def read(self) -> Any:
-        answer = await self._answers.read()
+        response = await self._answers.read()
         if self._is_cancelled:
             raise asyncio.CancelledError
-        if answer is not grpc.aio.EOF:
-            return self._deserialize(answer) if self._deserialize else answer
+        if response is not grpc.aio.EOF:
+            return self._deserialize(response) if self._deserialize else response
         if self._failure is not None:
             raise self._failure
-        return answer
+        return response
 
     def cancel(self) -> None:
         if not self._task.done():
@@ -197,10 +197,10 @@ class InProcessStream:
 class StreamContext(CallContext):
     """The context of a streaming call."""
 
-    def __init__(self, peer: str, requests: Pipe, answers: Pipe, serialize: Any) -> None:
+    def __init__(self, peer: str, requests: Pipe, responses: Pipe, serialize: Any) -> None:
         """serialize: of the answers; None if the handler writes bytes."""
         super().__init__(peer)
-        self._requests, self._answers = requests, answers
+        self._requests, self._answers = requests, responses
         self._serialize = serialize
 
     async def send_initial_metadata(self, _metadata: Metadata) -> None:
@@ -209,8 +209,8 @@ class StreamContext(CallContext):
     async def read(self) -> Any:
         return await self._requests.read()
 
-    async def write(self, answer: Any) -> None:
-        await self._answers.write(self._serialize(answer) if self._serialize else answer)
+    async def write(self, response: Any) -> None:
+        await self._answers.write(self._serialize(response) if self._serialize else response)
 
 
 class Pipe:

@@ -19,7 +19,7 @@ from distlog.node.config import ServeConfig
 from distlog.node.embedded.address import ADDRESS
 from distlog.node.embedded.channel import InProcessChannel
 from distlog.node.node import Node
-from distlog.node.real import node_settings, real_ports
+from distlog.node.real import node_settings, real_interfaces
 from distlog.node.settings import NodeSettings, stored_configuration
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.services import Services
@@ -72,7 +72,7 @@ class EmbeddedNode:
         try:
             # Creates and syncs files, which would block the event loop.
             settings = await worker.submit(prepare, node_settings(config))
-            node = Node(settings, replace(real_ports(), network=NoNetwork(settings.data_dir)))
+            node = Node(settings, replace(real_interfaces(), network=NoNetwork(settings.data_dir)))
         except BaseException:
             worker.close()
             raise
@@ -92,8 +92,8 @@ class EmbeddedNode:
         except BaseException:
             await opened.close()
             raise
-        assert node.group is not None, "a node that is alone forms its cluster at its start"
-        node.group.stalls.are_logged = False
+        assert node.replica is not None, "a node that is alone forms its cluster at its start"
+        node.replica.stalls.are_logged = False
         return opened
 
     def channel(self) -> InProcessChannel:

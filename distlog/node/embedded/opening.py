@@ -48,14 +48,14 @@ class OpenLog:
     def _opened(self) -> SyncClient:
         with self._lock:
             if self._sync_client is None:
-                self._sync_client = _SyncClient(ADDRESS, carrier=self._carrier()).__enter__()
+                self._sync_client = _SyncClient(ADDRESS, carrier=self._in_process()).__enter__()
             return self._sync_client
 
-    def _carrier(self) -> NodeCarrier:
-        return NodeCarrier(self._path, self._durability)
+    def _in_process(self) -> NodeTransport:
+        return NodeTransport(self._path, self._durability)
 
     async def __aenter__(self) -> Client:
-        self._client = await Client(ADDRESS, carrier=self._carrier()).__aenter__()
+        self._client = await Client(ADDRESS, carrier=self._in_process()).__aenter__()
         return self._client
 
     async def __aexit__(
@@ -90,7 +90,7 @@ def open(path: str | PathLike, *, durability: Literal["fsync", "os"] = "fsync") 
     return OpenLog(path if isinstance(path, str) else path.__fspath__(), durability)
 
 
-class NodeCarrier:
+class NodeTransport:
     """Starts the node when the client is entered, and stops it when the client is closed."""
 
     def __init__(self, path: str, durability: str) -> None:

@@ -28,7 +28,7 @@ from distlog.cluster.transport.network import PeerNetwork
 from distlog.errors import DistlogError
 from distlog.node.membership.known_peers import KnownPeers
 from distlog.node.membership.node_discovery import NodeDiscovery
-from distlog.node.settings import AskMembers, NodePorts, NodeSettings
+from distlog.node.settings import AskMembers, NodeInterfaces, NodeSettings
 from distlog.storage.data_directory import DataDirectory
 
 logger = logging.getLogger("distlog.membership.joining")
@@ -68,13 +68,13 @@ class JoinProcess:
     def __init__(
         self,
         settings: NodeSettings,
-        ports: NodePorts,
+        interfaces: NodeInterfaces,
         formation: Formation,
         known_peers: KnownPeers,
         discovery: NodeDiscovery,
     ) -> None:
         self._settings = settings
-        self._ports = ports
+        self._interfaces = interfaces
         self._formation = formation
         self._known_peers = known_peers
         self._discovery = discovery
@@ -124,9 +124,9 @@ class JoinProcess:
         return NodeFinder(
             self._settings.node_id,
             self._discovery.places,
-            self._ports.ask_node,
+            self._interfaces.ask_node,
             self._known_peers.peers,
-            self._ports.random,
+            self._interfaces.random,
             judge=self._known_peers.judge_found,
             is_finished=self._known_peers.is_in_touch,
             looked_around=self._looked_around,
@@ -153,7 +153,7 @@ class JoinProcess:
     def _join(
         self, addresses: Callable[[], Sequence[tuple[str, int]]]
     ) -> Coroutine[Any, Any, None]:
-        ask, random = self._ports.ask_members, self._ports.random
+        ask, random = self._interfaces.ask_members, self._interfaces.random
         peers, knows_all = self._known_peers.peers, self._known_peers.knows_all
         return JoinRequester(addresses, ask, peers, random, knows_all).run()
 
@@ -282,14 +282,14 @@ class NodeFinder:
         delay_s = SEARCH_DELAY_MIN_S
         while not self._is_finished():
             addresses = self._addresses()
-            answers = await asyncio.gather(*(self._meet(each) for each in addresses))
+            responses = await asyncio.gather(*(self._meet(each) for each in addresses))
             self.members = tuple(
                 address
-                for address, each in zip(addresses, answers, strict=True)
+                for address, each in zip(addresses, responses, strict=True)
                 if each is not None and each.cluster_id
             )
             if addresses:
-                self._looked_around([each for each in answers if each is not None])
+                self._looked_around([each for each in responses if each is not None])
             await asyncio.sleep(delay_s * self._random.uniform(0.75, 1.0))
             delay_s = min(2 * delay_s, SEARCH_DELAY_MAX_S)
 

@@ -16,11 +16,11 @@ from distlog.base.addresses import address_text, host_and_port
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.replica.formation import OLD_COPY, PASSING, REMOVED, Formation
-from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replica import Replica
 from distlog.cluster.transport.handshake import Hello
 from distlog.cluster.transport.network import PeerEvents, PeerNetwork
 from distlog.errors import InvalidRequest, PeerRefused
-from distlog.node.settings import NodePorts, NodeSettings
+from distlog.node.settings import NodeInterfaces, NodeSettings
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.configuration import NOWHERE, Addresses, Configuration
 
@@ -33,18 +33,18 @@ class KnownPeers:
     def __init__(
         self,
         settings: NodeSettings,
-        ports: NodePorts,
+        interfaces: NodeInterfaces,
         *,
         directory_id: str,
         formation: Formation,
-        group: Callable[[], Group | None],
+        replica: Callable[[], Replica | None],
         events: PeerEvents,
     ) -> None:
         """group(): the running group; None: the cluster is not formed.  events: receives the events of the connections in `peers`."""
         self._settings = settings
         self._directory_id = directory_id
         self._formation = formation
-        self._group = group
+        self._replica = replica
         # The directory id and the addresses in the last hello of each node.
         self._heard: dict[str, tuple[str, Addresses]] = {}
         # Returns the addresses that discovery sees for a live member; NOWHERE if there are none.
@@ -56,15 +56,15 @@ class KnownPeers:
         self._is_listening = False
         # The members of the last committed configuration that was applied here.
         self._committed_members: Mapping[str, str] = {}
-        self.peers = self._peer_network(ports, events)
+        self.peers = self._peer_network(interfaces, events)
 
-    def _peer_network(self, ports: NodePorts, events: PeerEvents) -> PeerNetwork:
+    def _peer_network(self, interfaces: NodeInterfaces, events: PeerEvents) -> PeerNetwork:
         settings = self._settings
         host, port = settings.peer_listen
         return PeerNetwork(
-            network=ports.network,
-            clock=ports.clock,
-            random=ports.random,
+            network=interfaces.network,
+            clock=interfaces.clock,
+            random=interfaces.random,
             identity=self.hello,
             listen_host=host,
             listen_port=port,
@@ -89,7 +89,7 @@ class KnownPeers:
 
     def hello(self) -> Hello:
         """Return the hello of this node."""
-        base, group = self._formation.configuration, self._group()
+        base, replica = self._formation.configuration, self._replica()
         agreement = self._formation.agreement if base is None else None
         addresses = self._own_addresses()
         return Hello(
@@ -97,10 +97,10 @@ class KnownPeers:
             directory_id=self._directory_id,
             cluster_id=base.cluster_id if base is not None else "",
             voters=dict(base.voters) if base is not None else {},
-            members=group.membership.committed.members if group is not None else {},
-            configuration_index=group.configuration.raft_index if group is not None else 0,
+            members=replica.membership.committed.members if replica is not None else {},
+            configuration_index=replica.configuration.raft_index if replica is not None else 0,
             joins=self._formation.joins,
-            durable_index=group.journal.promisable_index if group is not None else 0,
+            durable_index=replica.journal.acknowledgeable_index if replica is not None else 0,
             client_address=addresses.client,
             peer_address=addresses.peer,
             expect=agreement.expect if agreement is not None else 0,
@@ -127,9 +127,9 @@ class KnownPeers:
     @property
     def configuration(self) -> Configuration:
         """Return the present configuration.  There must be a group."""
-        group = self._group()
-        assert group is not None, "there are members only after the cluster is formed"
-        return group.configuration
+        replica = self._replica()
+        assert replica is not None, "there are members only after the cluster is formed"
+        return replica.configuration
 
     def heard_at(self, node_id: str) -> Addresses | None:
         """Return the addresses in the last hello of a member; None if that came from another data directory."""
@@ -147,35 +147,37 @@ class KnownPeers:
         if node_id == self._settings.node_id:
             # A cluster of one does not listen for peers.
             return Addresses("", self.client_address)
-        return self.configuration.addresses_of(node_id) if self._group() is not None else NOWHERE
+        return self.configuration.addresses_of(node_id) if self._replica() is not None else NOWHERE
 
     def knows_all(self) -> bool:
         """Tell whether this node belongs to a cluster and knows the addresses of all members."""
-        group = self._group()
-        if group is None:
+        replica = self._replica()
+        if replica is None:
             return False
-        return all(self.addresses_of(each).peer for each in group.raft.replicas.others)
+        return all(self.addresses_of(each).peer for each in replica.raft.replicas.others)
 
     def is_in_touch(self) -> bool:
         """Tell whether this node need not search for members: it leads, has a leader, or is connected to all members."""
-        group = self._group()
-        if group is None or not self.knows_all():
+        replica = self._replica()
+        if replica is None or not self.knows_all():
             return False
-        raft = group.raft
+        raft = replica.raft
         connected = set(self.peers.connected_ids)
         has_leader = raft.is_ready_leader or raft.leader_id in connected
         return has_leader or connected >= raft.replicas.others
 
     def judge_found(self, found: NodeDescription) -> str | None:
         """Return None if a node belongs together with this one; otherwise the reason, or "" if it may belong later."""
-        base, group = self._formation.configuration, self._group()
+        base, replica = self._formation.configuration, self._replica()
         agreement = self._formation.agreement
         if base is not None:
             if found.cluster_id not in ("", base.cluster_id):
                 return (
                     f"it belongs to cluster {found.cluster_id}, but this node to {base.cluster_id}"
                 )
-            known = group.configuration.directory_of(found.node_id) if group is not None else None
+            known = (
+                replica.configuration.directory_of(found.node_id) if replica is not None else None
+            )
             return None if known == found.directory_id else ""
         if found.cluster_id or agreement is None or found.expect == agreement.expect:
             return None
@@ -186,27 +188,27 @@ class KnownPeers:
     @property
     def has_others(self) -> bool:
         """Tell whether the cluster of this node has other members."""
-        group = self._group()
-        return group is not None and (
-            bool(group.raft.replicas.others)
-            or self._settings.node_id not in group.configuration.members
+        replica = self._replica()
+        return replica is not None and (
+            bool(replica.raft.replicas.others)
+            or self._settings.node_id not in replica.configuration.members
         )
 
     # --- Connections ------------------------------------------------------------------------------
 
     def judge(self, hello: Hello) -> PeerRefused | None:
         """Return why a peer may not connect to this node; None: it may."""
-        refused, group = self._formation.judge(hello), self._group()
-        if refused is not None or group is None:
+        refused, replica = self._formation.judge(hello), self._replica()
+        if refused is not None or replica is None:
             return refused
-        raft = group.raft
-        is_voter = group.membership.committed.voters.get(hello.node_id) == hello.directory_id
+        raft = replica.raft
+        is_voter = replica.membership.committed.voters.get(hello.node_id) == hello.directory_id
         # Every voter has synced all entries below that index, so this one has lost some.
         end = hello.durable_index
         if is_voter and end is not None and end < raft.retain_from - 1:
             return PeerRefused(peer=hello.node_id, problem=OLD_COPY)
-        if hello.level < group.level.reached:
-            return _too_old(hello, group.level.reached)
+        if hello.level < replica.level.reached:
+            return _too_old(hello, replica.level.reached)
         return None
 
     def admit(self, hello: Hello) -> bool:
@@ -214,21 +216,21 @@ class KnownPeers:
         if self.judge(hello) is not None:
             return False
         addresses = Addresses(hello.peer_address, hello.client_address)
-        group = self._group()
-        if group is not None and group.configuration.directory_of(hello.node_id) is None:
+        replica = self._replica()
+        if replica is not None and replica.configuration.directory_of(hello.node_id) is None:
             if hello.joins and not hello.cluster_id:
-                group.membership.ask(hello.node_id, hello.directory_id, addresses, hello.level)
+                replica.membership.ask(hello.node_id, hello.directory_id, addresses, hello.level)
         else:
             self._heard[hello.node_id] = (hello.directory_id, addresses)
         return True
 
     def level_raised(self) -> None:
         """Disconnect peers that do not support the new cluster level, so that they copy nothing that needs it."""
-        group = self._group()
+        replica = self._replica()
         for node_id in self.peers.connected_ids:
             hello = self.peers.connected_hello(node_id)
-            if group is not None and hello.level < group.level.reached:
-                self.peers.refuse(node_id, _too_old(hello, group.level.reached))
+            if replica is not None and hello.level < replica.level.reached:
+                self.peers.refuse(node_id, _too_old(hello, replica.level.reached))
 
     def kafka_address_of(self, node_id: str) -> str:
         """Return the address of a node for Kafka clients; "" if it has none or is not connected."""
@@ -247,8 +249,8 @@ class KnownPeers:
 
     def found_again(self) -> None:
         """Dial members at the addresses that discovery sees now."""
-        group = self._group()
-        for node_id in group.configuration.members if group is not None else ():
+        replica = self._replica()
+        for node_id in replica.configuration.members if replica is not None else ():
             place = host_and_port(self.found(node_id).peer)
             if place is not None:
                 self.peers.locate(node_id, place)

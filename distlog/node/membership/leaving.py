@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 from distlog.base.addresses import host_and_port
 from distlog.cluster.raft.read_index import no_leader
-from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import MemberStatus
 from distlog.errors import (
@@ -30,7 +30,7 @@ from distlog.errors import (
     Unreachable,
 )
 from distlog.node.membership.node_discovery import NodeDiscovery
-from distlog.node.settings import MemberIdentity, NodePorts, NodeSettings
+from distlog.node.settings import MemberIdentity, NodeInterfaces, NodeSettings
 
 logger = logging.getLogger("distlog.membership.leaving")
 
@@ -46,17 +46,17 @@ class LeaveProcess:
     def __init__(
         self,
         settings: NodeSettings,
-        ports: NodePorts,
+        interfaces: NodeInterfaces,
         log: ReplicatedLog,
         discovery: NodeDiscovery,
-        group: Callable[[], Group | None],
+        replica: Callable[[], Replica | None],
     ) -> None:
         """group(): the running group; None: this node belongs to no cluster."""
         self._settings = settings
-        self._ports = ports
+        self._interfaces = interfaces
         self._log = log
         self._discovery = discovery
-        self._group = group
+        self._replica = replica
         # Done when this node is no longer a member and should stop.
         self.left: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         # Whether the outcome of a request is unknown, and how many requests are under way.
@@ -72,19 +72,19 @@ class LeaveProcess:
         member.
         Raises OutcomeUnknown if the node may have been removed.  It keeps running, and the caller can try again.
         """
-        group = self._group()
-        if group is None:
+        replica = self._replica()
+        if replica is None:
             raise no_leader("this node belongs to no cluster: stop it instead")
         node_id = self._settings.node_id
         last: DistlogError = no_leader("an election is under way")
-        if group.configuration.voters.keys() == {node_id}:
+        if replica.configuration.voters.keys() == {node_id}:
             problem = "it is the only voter: stop it instead"
             raise MembershipChangeRefused(node_id=node_id, problem=problem)
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
                     try:
-                        await self._ask_the_leader(group)
+                        await self._ask_the_leader(replica)
                         break
                     except MemberNotFound:
                         # It was removed already, perhaps by an earlier request of this node.
@@ -111,7 +111,7 @@ class LeaveProcess:
             if not self.left.done():
                 self.left.set_result(None)
 
-    async def _ask_the_leader(self, group: Group) -> None:
+    async def _ask_the_leader(self, replica: Replica) -> None:
         log = self._log
         if log.is_leader:
             await log.transfer_leadership()
@@ -120,11 +120,13 @@ class LeaveProcess:
         if place is None or log.is_leader:
             raise no_leader("an election is under way")
         member = MemberIdentity(
-            group.configuration.cluster_id, self._settings.node_id, group.raft.replicas.directory_id
+            replica.configuration.cluster_id,
+            self._settings.node_id,
+            replica.raft.replicas.directory_id,
         )
         self._asking_count += 1
         try:
-            await self._ports.remove_member(place, member)
+            await self._interfaces.remove_member(place, member)
         except (*REFUSED, MembershipChangeRefused):
             raise
         except BaseException:

@@ -30,11 +30,11 @@ from distlog.cluster.discovery.view import (
     Liveness,
     NodeDescription,
 )
-from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replica import Replica
 from distlog.cluster.transport.limits import Channel
 from distlog.cluster.transport.network import PeerNetwork
 from distlog.node.membership.known_peers import KnownPeers
-from distlog.node.settings import NodePorts, NodeSettings
+from distlog.node.settings import NodeInterfaces, NodeSettings
 from distlog.state.configuration import NOWHERE, Addresses
 
 logger = logging.getLogger("distlog.membership.node_discovery")
@@ -42,7 +42,7 @@ logger = logging.getLogger("distlog.membership.node_discovery")
 
 def make_discovery(
     settings: NodeSettings,
-    ports: NodePorts,
+    interfaces: NodeInterfaces,
     own: NodeDescription,
     *,
     run: int,
@@ -54,7 +54,7 @@ def make_discovery(
     own, run: the description and the run number of this node.  connected(), send: the peers that take part in gossip.
     Raises InvalidRequest if the description is too long for the other nodes.
     """
-    chosen, clock, random = settings.discovery, ports.clock, ports.random
+    chosen, clock, random = settings.discovery, interfaces.clock, interfaces.random
     match chosen.backend:
         case Backend.GOSSIP:
             return GossipDiscovery(
@@ -65,8 +65,8 @@ def make_discovery(
                 own,
                 chosen.host,
                 chosen.port,
-                resolve=ports.resolve,
-                ask=ports.ask_node,
+                resolve=interfaces.resolve,
+                ask=interfaces.ask_node,
                 clock=clock,
                 random=random,
                 run=run,
@@ -75,19 +75,19 @@ def make_discovery(
             peers = {node_id: address_text(*address) for node_id, address in settings.peers.items()}
             return StaticDiscovery(own, peers, clock=clock, run=run)
         case Backend.SERF:
-            agent = _agent(settings, ports, gossip_name(own.node_id, run))
+            agent = _agent(settings, interfaces, gossip_name(own.node_id, run))
             return SerfDiscovery(
-                own, agent, join=chosen.serf.join, network=ports.network, clock=clock, run=run
+                own, agent, join=chosen.serf.join, network=interfaces.network, clock=clock, run=run
             )
 
 
-def _agent(settings: NodeSettings, ports: NodePorts, name: str) -> Agent:
+def _agent(settings: NodeSettings, interfaces: NodeInterfaces, name: str) -> Agent:
     """Return the Serf agent in the settings: an external one, or one named `name` that the node starts."""
     chosen, options = settings.discovery, settings.discovery.serf
     if chosen.host:
         address = AgentAddress(chosen.host, chosen.port, options.rpc_auth)
-        return ExternalAgent(address, ports.network)
-    assert ports.programs is not None, "a node that starts an agent needs a port for programs"
+        return ExternalAgent(address, interfaces.network)
+    assert interfaces.programs is not None, "a node that starts an agent needs a port for programs"
     host, port = options.listen
     return ManagedAgent(
         AgentSettings(
@@ -99,11 +99,11 @@ def _agent(settings: NodeSettings, ports: NodePorts, name: str) -> Agent:
             directory=f"{settings.data_dir}/serf",
             encrypt_key=options.encrypt_key,
         ),
-        programs=ports.programs,
-        network=ports.network,
-        clock=ports.clock,
-        random=ports.random,
-        random_bytes=ports.random_bytes,
+        programs=interfaces.programs,
+        network=interfaces.network,
+        clock=interfaces.clock,
+        random=interfaces.random,
+        random_bytes=interfaces.random_bytes,
     )
 
 
@@ -113,15 +113,15 @@ class NodeDiscovery:
     def __init__(
         self,
         settings: NodeSettings,
-        ports: NodePorts,
+        interfaces: NodeInterfaces,
         known_peers: KnownPeers,
-        group: Callable[[], Group | None],
+        replica: Callable[[], Replica | None],
     ) -> None:
         """group(): the running group; None: the cluster is not formed."""
         self._settings = settings
-        self._ports = ports
+        self._interfaces = interfaces
         self._known_peers = known_peers
-        self._group = group
+        self._replica = replica
         # Called when the view has changed.
         self.changed: Callable[[], None] = lambda: None
         # None before `start`, because the addresses of this node are not known yet.
@@ -143,9 +143,9 @@ class NodeDiscovery:
         self._announced = self._description()
         self._backend = make_discovery(
             self._settings,
-            self._ports,
+            self._interfaces,
             self._announced,
-            run=self._ports.clock.wall_ms(),
+            run=self._interfaces.clock.wall_ms(),
             connected=self._gossiping,
             send=self._send,
         )
@@ -224,7 +224,7 @@ class NodeDiscovery:
         """Return the present view."""
         if self._backend is None:
             return NOTHING_SEEN
-        now = self._ports.clock.monotonic()
+        now = self._interfaces.clock.monotonic()
         return DiscoverySnapshot(self._backend.members(), self._backend.age_s(), now)
 
     def places(self) -> Sequence[tuple[str, int]]:
@@ -263,10 +263,10 @@ class NodeDiscovery:
 
     def _found(self, node_id: str) -> Addresses:
         """Return the addresses of a member if it is alive, in this cluster, and has the data directory of the configuration."""
-        member, group = self.members().get(node_id), self._group()
-        if member is None or group is None or node_id == self._settings.node_id:
+        member, replica = self.members().get(node_id), self._replica()
+        if member is None or replica is None or node_id == self._settings.node_id:
             return NOWHERE
-        description, configuration = member.description, group.configuration
+        description, configuration = member.description, replica.configuration
         is_meant = (
             member.status is Liveness.ALIVE
             and description.cluster_id == configuration.cluster_id
@@ -278,8 +278,8 @@ class NodeDiscovery:
 
     def _forget_removed(self) -> None:
         """Mark removed members that are silent as left, so that nobody waits for them."""
-        group = self._group()
-        removed = group.membership.committed.removed if group is not None else ()
+        replica = self._replica()
+        removed = replica.membership.committed.removed if replica is not None else ()
         for node_id, member in self.members().items():
             identity = (node_id, member.description.directory_id)
             if member.status is Liveness.FAILED and identity in removed:

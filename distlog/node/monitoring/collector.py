@@ -25,14 +25,14 @@ from distlog.base.histogram import Histogram
 from distlog.base.tracing.process import SpanCounts
 from distlog.cluster.discovery.view import Liveness
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
-from distlog.cluster.replica.replica import Group
+from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.status import STATES
 from distlog.errors import DistlogError, GroupNotFound
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring import metrics
 from distlog.node.node import Node
 from distlog.server.common.limits import ServerLimits
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import Calls, CallStats
 from distlog.server.kafka.connection import ApiStats
 from distlog.server.kafka.error_codes import Code
@@ -61,7 +61,7 @@ class CallCounters(Protocol):
     @property
     def limits(self) -> ServerLimits: ...
     @property
-    def room(self) -> WriteRoom: ...
+    def room(self) -> WriteBudget: ...
     @property
     def tail_count(self) -> int: ...
     @property
@@ -205,16 +205,16 @@ class NodeCollector(Collector):
             _kafka(samples, self._sources.kafka)
         _peers(samples, self._sources.node)
         _disk(samples, self._sources.node)
-        group = self._sources.node.group
-        if group is not None:
-            _records(samples, self._sources.node, group.state_machine)
-            self._topics.put(samples, list(group.state_machine.topics()))
+        replica = self._sources.node.replica
+        if replica is not None:
+            _records(samples, self._sources.node, replica.state_machine)
+            self._topics.put(samples, list(replica.state_machine.topics()))
             self._groups.put(samples, self._sources.node.replicated_log.groups)
-            _on_their_way(samples, self._sources.node, group)
-            _consensus(samples, self._sources.node, group)
-            _journal(samples, self._sources.node, group)
+            _on_their_way(samples, self._sources.node, replica)
+            _consensus(samples, self._sources.node, replica)
+            _journal(samples, self._sources.node, replica)
             _clock(samples, self._sources.node)
-            _loop(samples, group)
+            _loop(samples, replica)
         _files(samples, self._sources.node)
         return samples.families()
 
@@ -342,13 +342,13 @@ class TopicTotals:
             samples.put("topic_records", high_watermark - start_offset, name)
         if len(topics) > TOPIC_COUNT_MAX:
             others = topics[TOPIC_COUNT_MAX:]
-            self._look_at_some([partition for topic in others for partition in topic.partitions])
+            self._refresh_some([partition for topic in others for partition in topic.partitions])
         if len(topics) > TOPIC_COUNT_MAX and self._others is not None:
             size, record_count = self._others
             samples.put("topic_size_bytes", size, OTHERS)
             samples.put("topic_records", record_count, OTHERS)
 
-    def _look_at_some(self, partitions: list[Topic]) -> None:
+    def _refresh_some(self, partitions: list[Topic]) -> None:
         """Look at the next of the others: at all of ten thousand each time would hold up the node."""
         looked_at = partitions[self._position : self._position + LOOK_COUNT]
         logs = [partition.log for partition in looked_at]
@@ -362,7 +362,7 @@ class TopicTotals:
             self._position, self._adding = 0, (0, 0)
 
 
-def _on_their_way(samples: MetricSamples, node: Node, group: Group) -> None:
+def _on_their_way(samples: MetricSamples, node: Node, replica: Replica) -> None:
     log = node.replicated_log
     proposals = log.proposals
     samples.put("tails_waiting", log.tails.count)
@@ -372,13 +372,13 @@ def _on_their_way(samples: MetricSamples, node: Node, group: Group) -> None:
     samples.put("entry_commands", proposals.counts)
     samples.put("entry_size_bytes", proposals.sizes)
     samples.put("commit_duration_seconds", proposals.durations)
-    samples.put("inbox_messages", len(group.inbox))
-    samples.put("inbox_bytes", group.inbox.size)
-    samples.put("inbox_max_bytes", group.inbox.size_max)
+    samples.put("inbox_messages", len(replica.inbox))
+    samples.put("inbox_bytes", replica.inbox.size)
+    samples.put("inbox_max_bytes", replica.inbox.size_max)
 
 
-def _consensus(samples: MetricSamples, node: Node, group: Group) -> None:
-    raft, configuration = group.raft, group.configuration
+def _consensus(samples: MetricSamples, node: Node, replica: Replica) -> None:
+    raft, configuration = replica.raft, replica.configuration
     own = raft.replicas.node_id
     samples.put("recovery_target_index", raft.catch_up_target)
     samples.put("raft_term", raft.term)
@@ -387,15 +387,15 @@ def _consensus(samples: MetricSamples, node: Node, group: Group) -> None:
     samples.put("raft_is_voter", own in configuration.voters)
     samples.put("raft_commit_index", raft.commit_index)
     samples.put("raft_applied_index", raft.last_applied)
-    samples.put("raft_last_index", group.journal.last_index)
-    samples.put("raft_checkpoint_index", group.checkpoints.index)
+    samples.put("raft_last_index", replica.journal.last_index)
+    samples.put("raft_checkpoint_index", replica.checkpoints.index)
     samples.put("raft_elections_total", raft.campaign_count)
-    samples.put("raft_leader_changes_total", group.leader_change_count)
+    samples.put("raft_leader_changes_total", replica.leader_change_count)
     voter_count = len(configuration.voters)
     samples.put("members", voter_count, "voter")
     samples.put("members", len(configuration.members) - voter_count, "learner")
-    samples.put("membership_changes_planned", len(group.membership.planned()))
-    samples.put("cluster_level", group.state_machine.level)
+    samples.put("membership_changes_planned", len(replica.membership.planned()))
+    samples.put("cluster_level", replica.state_machine.level)
     samples.put("member_level_max", HIGHEST_LEVEL, own)
     for member in configuration.members:
         if member == own:
@@ -406,16 +406,16 @@ def _consensus(samples: MetricSamples, node: Node, group: Group) -> None:
         samples.put("peer_queue_bytes", node.peers.waiting_size(member), member)
         if raft.is_leader:
             known = raft.followers.last_matched.get(member, 0)
-            samples.put("raft_follower_lag_entries", group.journal.last_index - known, member)
+            samples.put("raft_follower_lag_entries", replica.journal.last_index - known, member)
 
 
-def _journal(samples: MetricSamples, node: Node, group: Group) -> None:
-    samples.put("journal_sync_duration_seconds", group.journal_sync.durations)
-    samples.put("journal_write_size_bytes", group.journal_sync.sizes)
-    samples.put("journal_size_bytes", group.journal.size)
+def _journal(samples: MetricSamples, node: Node, replica: Replica) -> None:
+    samples.put("journal_sync_duration_seconds", replica.journal_sync.durations)
+    samples.put("journal_write_size_bytes", replica.journal_sync.sizes)
+    samples.put("journal_size_bytes", replica.journal.size)
     samples.put("journal_max_size_bytes", node.settings.replicated_log.journal_size_max)
-    samples.put("journal_unsynced_bytes", group.journal.unsynced_size)
-    samples.put("storage_full", group.space.is_full)
+    samples.put("journal_unsynced_bytes", replica.journal.unsynced_size)
+    samples.put("storage_full", replica.space.is_full)
 
 
 def _disk(samples: MetricSamples, node: Node) -> None:
@@ -472,11 +472,11 @@ def _clock(samples: MetricSamples, node: Node) -> None:
     samples.put("clock_distrusted", clock.is_distrusted)
 
 
-def _loop(samples: MetricSamples, group: Group) -> None:
-    report = group.stalls.report()
+def _loop(samples: MetricSamples, replica: Replica) -> None:
+    report = replica.stalls.report()
     samples.put("loop_stalls_total", report.count)
     samples.put("loop_stall_max_seconds", report.longest_s)
-    samples.put("step_duration_seconds", group.stalls.steps)
+    samples.put("step_duration_seconds", replica.stalls.steps)
 
 
 # --- Consumer groups ------------------------------------------------------------------------------
@@ -510,7 +510,7 @@ class GroupTotals:
         for cause, count in groups.lifetime.deleted_counts.items():
             samples.put("group_deletions_total", count, str(cause))
         try:
-            self._look(groups)
+            self._refresh(groups)
         except DistlogError:
             # Only the leader knows the groups.
             self._left, self._found = [], None
@@ -523,20 +523,20 @@ class GroupTotals:
         for lag, name in lags:
             samples.put("group_lag_records", lag, name)
 
-    def _look(self, groups: GroupCoordinator) -> None:
+    def _refresh(self, groups: GroupCoordinator) -> None:
         if not self._left:
             self._left = list(groups.names())
             self._begin()
         offset_count = 0
         for _ in range(min(GROUP_LOOK_COUNT, len(self._left))):
-            offset_count += self._look_at(groups, self._left.pop())
+            offset_count += self._read_group(groups, self._left.pop())
             if offset_count >= OFFSET_COUNT:
                 break
         if not self._left:
             greatest = heapq.nlargest(LAG_COUNT_MAX, self._lags)
             self._found = self._states, self._member_count, greatest
 
-    def _look_at(self, groups: GroupCoordinator, name: str) -> int:
+    def _read_group(self, groups: GroupCoordinator, name: str) -> int:
         """Read a group; return the number of its partitions."""
         try:
             view = groups.describe(name)

@@ -14,7 +14,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from distlog import __version__
 from distlog.base.runtime import Clock, Network
 from distlog.base.tracing.process import SpanCounts
-from distlog.cluster.replica.status import NodeReport, Standing, TopicDescription, describe
+from distlog.cluster.replica.status import NodeReport, Readiness, TopicDescription, describe
 from distlog.errors import DistlogError
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring.collector import (
@@ -91,7 +91,7 @@ class Monitor:
 
     # --- The content of the pages ---------------------------------------------------------------
 
-    def standing(self) -> Standing:
+    def standing(self) -> Readiness:
         return self._node.replicated_log.standing()
 
     def status(self) -> NodeReport:
@@ -123,8 +123,8 @@ class Monitor:
 
     def extras(self) -> dict[str, Any]:
         """Return further content of /status for JSON."""
-        group = self._node.group
-        topics = group.state_machine.topics() if group is not None else ()
+        replica = self._node.replica
+        topics = replica.state_machine.topics() if replica is not None else ()
         # The topics are in the order of their creation.
         shown = sorted(islice(topics, TOPIC_COUNT_MAX), key=lambda topic: topic.name)
         return {

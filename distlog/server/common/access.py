@@ -16,7 +16,7 @@ from distlog.cluster.replica.access import ReplicatedPolicy
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import InvalidRequest
 from distlog.security.authorizer import Authorizer
-from distlog.security.enforcer import PolicyDecider
+from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.passwords import Credential, Mechanism
 from distlog.security.policy import (
     ANY,
@@ -81,7 +81,7 @@ class PolicyChanges:
             not policy.rules
             or policy.problem
             or subject in self._authorizer.administrators
-            or PolicyDecider(policy).decide(subject, Action.ADMINISTER, ANY)
+            or PolicyEnforcer(policy).decide(subject, Action.ADMINISTER, ANY)
         ):
             return
         who = subject or "a caller without a certificate, as this one,"

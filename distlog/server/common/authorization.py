@@ -16,7 +16,7 @@ from distlog.errors import ConfigurationInvalid, DistlogError
 from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog
 from distlog.security.authorizer import Authorizer
 from distlog.security.certificates import names_in_pem
-from distlog.security.enforcer import PolicyDecider
+from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.files import FileReader
 from distlog.security.lockout import watch_for_lockout
 from distlog.security.logins import KnownUsers, Logins
@@ -103,7 +103,7 @@ class Authorization:
         else:
             if self._policy.current.rules:
                 raise ConfigurationInvalid(key="--acl-policy", problem=BOTH)
-            self._policy.changed.append(self._complain_of_both)
+            self._policy.changed.append(self._warn_about_both)
             self._tasks.append(loop.create_task(self._watch(self._file)))
         logins, is_encrypted = self.gate.logins, self._settings.is_encrypted
         if logins is not None and not self._settings.takes_certificates:
@@ -157,7 +157,7 @@ class Authorization:
             self._has_warned = True
             logger.warning(OPEN_WARNING)
 
-    def _complain_of_both(self) -> None:
+    def _warn_about_both(self) -> None:
         if self._policy.current.rules:
             logger.error("%s; until then the file counts here", BOTH)
 
@@ -187,7 +187,7 @@ async def follow_policy(
         is_member = bool(authorizer.file) or policy.began_as_member
         authorizer.is_behind = not (policy.has_caught_up or (seems_open and is_member))
         authorizer.is_joining = authorizer.is_behind and seems_open
-        authorizer.replace(None if authorizer.file else PolicyDecider(policy.current))
+        authorizer.replace(None if authorizer.file else PolicyEnforcer(policy.current))
 
     def use_until_caught_up() -> None:
         if not policy.has_caught_up:

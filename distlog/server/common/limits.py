@@ -41,7 +41,7 @@ class ServerLimits:
     # Open ConsumeStream and ConsumeBatch calls.  Overloaded.
     tail_count_max: int = 10_000
     # Members of consumer groups that wait for news on the leader.  Overloaded.
-    attending_count_max: int = 10_000
+    heartbeat_count_max: int = 10_000
     # Bytes that tails have read and their clients have not: of one connection, and of all.  Each takes four or five bytes of memory.  A
     # hundred tails of one connection have room for a usual read each, and every connection may have one read.  A tail waits
     # `unread_timeout_s` for room.  Overloaded.
@@ -49,7 +49,7 @@ class ServerLimits:
     unread_size_max: int = 64 * MIB
     unread_timeout_s: float = 30.0
     # Tails of clients that read all partitions look for new ones at this interval while nothing is written.
-    partitions_look_interval_s: float = 30.0
+    partitions_refresh_interval_s: float = 30.0
     # From the start of a connection to its first frames.  gRPC closes it.
     handshake_timeout_s: float = 10.0
     # All open calls, tails included.  RESOURCE_EXHAUSTED from gRPC, before a handler runs.

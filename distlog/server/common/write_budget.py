@@ -5,7 +5,7 @@ Connections get room in the order in which they ask for it, one message at a tim
 its own answers, so a client with many writes under way gets no more than the others.  Small messages have room of their own that large ones
 cannot take.
 
-    connection --ask--> RoomShare of small or of large messages --granted--> read, propose --answered--> release
+    connection --ask--> BudgetShare of small or of large messages --granted--> read, propose --answered--> release
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ FIRST_SIZE = 1 << 20
 READ_TIME_MAX_S = 0.2
 
 
-class RoomShare:
+class BudgetShare:
     """Room for messages of one kind, and the connections that wait for some."""
 
     def __init__(self, size_max: int) -> None:
@@ -68,12 +68,12 @@ class RoomShare:
         return self.size + size <= self.size_max or not self.size
 
 
-class WriteRoom:
+class WriteBudget:
     """The room of one node."""
 
     def __init__(self, small_size_max: int, large_size_max: int) -> None:
-        self.small = RoomShare(small_size_max)
-        self.large = RoomShare(large_size_max)
+        self.small = BudgetShare(small_size_max)
+        self.large = BudgetShare(large_size_max)
         self.size_max = small_size_max + large_size_max
         # Connections with unanswered messages.
         self.holder_count = 0
@@ -97,12 +97,12 @@ class WriteRoom:
         """Tell whether `size` bytes of unanswered messages are more than one connection's equal part of the room."""
         return size * self.holder_count > self.size_max
 
-    def share_of(self, size: int) -> RoomShare:
+    def share_of(self, size: int) -> BudgetShare:
         """Return where a message of `size` bytes is counted."""
         return self.small if size <= SMALL_SIZE_MAX else self.large
 
 
-class StreamRoom:
+class StreamBudget:
     """The room that one gRPC call holds.
 
     gRPC tells the size of a message only after it has received all of it, so a stream asks for as much as its last message had.
@@ -110,7 +110,7 @@ class StreamRoom:
 
     def __init__(
         self,
-        room: WriteRoom,
+        room: WriteBudget,
         first_size: int = FIRST_SIZE,
         read_time_max_s: float | None = None,
         *,

@@ -185,14 +185,14 @@ class Calls:
                 if is_always_checked or not gate.admits_all:
                     access = await self._admit(name, request, context, is_stream=is_stream)
                 if access is not None:
-                    answer = await _checked(access, handler, request, context)
+                    response = await _checked(access, handler, request, context)
                 else:
                     was_open = is_read and gate.is_open
-                    answer = await handler(request, None if takes_access else context)
+                    response = await handler(request, None if takes_access else context)
                     if was_open and not gate.is_open:
                         raise NoLeader("the first access rules have just arrived", RETRY_DELAY_S)
                 code, outcome = CODE_OK, DONE
-                return answer
+                return response
             except DistlogError as error:
                 refusal = as_named(error)
                 if type(refusal) not in CODES:
@@ -283,9 +283,9 @@ async def _checked(access: Access, handler: Handler, request: Any, context: Any)
     if method in WITH_ACCESS:
         context = access
     if not access.is_stream:
-        answer = await handler(request, context)
+        response = await handler(request, context)
         access.check_answer()
-        return answer
+        return response
     async with access.watched():
         return await handler(request, context)
 

@@ -16,7 +16,7 @@ from grpc._cython import cygrpc
 
 logger = logging.getLogger("distlog.server.connections")
 
-LOOK_INTERVAL_S = 5.0
+POLL_INTERVAL_S = 5.0
 # Between two warnings while the limit is reached.
 WARNING_INTERVAL_S = 60.0
 # Sockets that are listed in one step of the event loop: less than a millisecond.
@@ -36,18 +36,18 @@ class ConnectionWatch:
 
     def start(self) -> None:
         if self._server_ids:
-            self._task = asyncio.get_running_loop().create_task(self._look_for_ever())
+            self._task = asyncio.get_running_loop().create_task(self._poll_for_ever())
 
     def stop(self) -> None:
         if self._task is not None:
             self._task.cancel()
 
-    async def _look_for_ever(self) -> None:
+    async def _poll_for_ever(self) -> None:
         while True:
-            is_full = await self.look()
-            await asyncio.sleep(WARNING_INTERVAL_S if is_full else LOOK_INTERVAL_S)
+            is_full = await self.refresh()
+            await asyncio.sleep(WARNING_INTERVAL_S if is_full else POLL_INTERVAL_S)
 
-    async def look(self) -> bool:
+    async def refresh(self) -> bool:
         """Tell whether gRPC closes new connections, and warn if so."""
         counts = [await self._count(server_id) for server_id in self._server_ids]
         if max(counts) < self._count_max // self._server_count:

@@ -38,7 +38,7 @@ from distlog.server.common.deadlines import read_deadline
 from distlog.server.common.gate import DEFAULT_TOPIC
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.calls import OpenStreams
-from distlog.server.grpc.read_budget import Reader, Unread
+from distlog.server.grpc.read_budget import ReadBudget, Reader
 from distlog.server.grpc.requests import log_of
 from distlog.storage.stored_batch import StoredBatch
 
@@ -75,7 +75,7 @@ class ConsumeCalls:
         self._limits = limits
         self._streams = streams
         self._kafka = KafkaRecords(worker)
-        self.unread = Unread(limits)
+        self.unread = ReadBudget(limits)
 
     async def consume(
         self, request: log_pb2.ConsumeRequest, context: Any
@@ -314,7 +314,7 @@ class BatchTail:
     async def _wait(self, offset: int) -> None:
         """Return when the log may be longer, and tell the client about new partitions."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.partitions_look_interval_s):
+            async with asyncio.timeout(self._limits.partitions_refresh_interval_s):
                 await self._log.wait_for(self._name, offset)
         await self._tell_partition_count()
 

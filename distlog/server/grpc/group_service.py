@@ -29,7 +29,7 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.requests import check_count, check_topic
 from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.consumer_protocol import Partition
-from distlog.state.groups.cooperative import AttendRequest
+from distlog.state.groups.cooperative import HeartbeatRequest
 from distlog.state.groups.limits import SESSIONS
 from distlog.state.groups.stored import NAME_SIZE_MAX, OUTSIDE, StoredMember, is_group_name
 
@@ -46,7 +46,7 @@ class GroupService:
         self._log = log
         self._limits = limits
         # Members that wait for news.
-        self._attending_count = 0
+        self._heartbeat_count = 0
 
     # --- Members ---
 
@@ -60,7 +60,7 @@ class GroupService:
                 raise InvalidRequest(field, problem)
         check_count("topics", request.topics)
         session_s = request.session_timeout_ms / 1000
-        asked = AttendRequest(
+        asked = HeartbeatRequest(
             request.member_id,
             request.number,
             request.generation,
@@ -72,17 +72,17 @@ class GroupService:
             frozenset(_partitions(request.held)),
             request.is_at_end,
         )
-        if self._attending_count >= self._limits.attending_count_max:
-            limit = self._limits.attending_count_max
+        if self._heartbeat_count >= self._limits.heartbeat_count_max:
+            limit = self._limits.heartbeat_count_max
             raise Overloaded("consumers that wait for news of their group", limit)
-        self._attending_count += 1
+        self._heartbeat_count += 1
         try:
             # The group itself answers earlier.
             timeout_s = SESSIONS.parked_part * session_s + self._limits.read_timeout_s
             async with read_deadline(timeout_s):
-                answer = await self._log.groups.attend(request.group, asked)
+                answer = await self._log.groups.member_heartbeat(request.group, asked)
         finally:
-            self._attending_count -= 1
+            self._heartbeat_count -= 1
         return log_pb2.AttendGroupResponse(
             generation=answer.generation,
             partitions=_messages(answer.partitions),

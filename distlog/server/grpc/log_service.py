@@ -13,7 +13,7 @@ from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.server.common.deadlines import read_deadline, write_deadline
 from distlog.server.common.gate import DEFAULT_TOPIC, Access
 from distlog.server.common.limits import ServerLimits
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.consume import ConsumeCalls, consistency_of
 from distlog.server.grpc.produce import ProduceCalls
@@ -32,7 +32,7 @@ class LogService:
         log: ReplicatedLog,
         limits: ServerLimits,
         streams: OpenStreams,
-        room: WriteRoom,
+        room: WriteBudget,
         refused: Counter[str] | None = None,
         tracer: Tracer = NO_TRACER,
         worker: Worker | None = None,

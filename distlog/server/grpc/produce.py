@@ -42,7 +42,7 @@ from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTES_KNOWN, Block
 from distlog.server.common.deadlines import confirmed_refusal, not_confirmed
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import MIB, ServerLimits
-from distlog.server.common.write_budget import SMALL_SIZE_MAX, StreamRoom, WriteRoom
+from distlog.server.common.write_budget import SMALL_SIZE_MAX, StreamBudget, WriteBudget
 from distlog.server.grpc.blocks import (
     LeaderTime,
     block_of,
@@ -80,7 +80,7 @@ class ProduceCalls:
         log: ReplicatedLog,
         limits: ServerLimits,
         streams: OpenStreams,
-        room: WriteRoom,
+        room: WriteBudget,
         refused: Counter[str] | None = None,
         tracer: Tracer = NO_TRACER,
         worker: Worker | None = None,
@@ -179,7 +179,7 @@ class RequestStream(Generic[Outcome]):
         self._context = context
         self._stats = calls.streams.stats_of(access.method)
         limits = calls.limits
-        self._room = StreamRoom(
+        self._room = StreamBudget(
             calls.room,
             unanswered_count_max=limits.stream_in_flight_count_max,
             unanswered_size_max=limits.stream_in_flight_size_max,
@@ -419,7 +419,7 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
     """
 
     def __init__(
-        self, handlers: grpc.GenericRpcHandler, room: WriteRoom, limits: ServerLimits
+        self, handlers: grpc.GenericRpcHandler, room: WriteBudget, limits: ServerLimits
     ) -> None:
         self._handlers = handlers
         self._room = room
@@ -445,7 +445,7 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
 
     def _reading(self, handler: Callable[[bytes, Any], Any], size: int) -> Callable[..., Any]:
         async def read_and_handle(_requests: Iterable[bytes], context: Any) -> None:
-            room = StreamRoom(self._room, size, READ_TIME_MAX_S)
+            room = StreamBudget(self._room, size, READ_TIME_MAX_S)
             try:
                 data = await room.read(context)
                 if data is not grpc.aio.EOF:

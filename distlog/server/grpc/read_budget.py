@@ -14,7 +14,7 @@ from distlog.errors import Overloaded
 from distlog.server.common.limits import ServerLimits
 
 
-class Unread:
+class ReadBudget:
     """The memory that all connections of a node hold."""
 
     def __init__(self, limits: ServerLimits) -> None:
@@ -101,7 +101,7 @@ class _ConnectionMemory:
 class Reader:
     """The memory that one tail holds."""
 
-    def __init__(self, unread: Unread, connection: _ConnectionMemory) -> None:
+    def __init__(self, unread: ReadBudget, connection: _ConnectionMemory) -> None:
         self._unread = unread
         self._connection = connection
         self._size = 0

@@ -29,8 +29,8 @@ class Reflection:
     async def server_reflection_info(self, _access: None, context: Any) -> None:
         """Answer each request, whoever calls."""
         async with self._streams.open():
-            async for answer in self._servicer.ServerReflectionInfo(requests(context), context):
-                await context.write(answer)
+            async for response in self._servicer.ServerReflectionInfo(requests(context), context):
+                await context.write(response)
 
 
 async def requests(context: Any) -> AsyncIterator[Any]:

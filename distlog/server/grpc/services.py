@@ -22,7 +22,7 @@ from distlog.server.common.access import PolicyCalls
 from distlog.server.common.deadlines import catch_up
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.about import NOTHING_KNOWN, About
 from distlog.server.grpc.calls import Calls, CallStats, OpenStreams
 from distlog.server.grpc.cluster_service import ClusterService
@@ -58,7 +58,9 @@ class Services:
         """Call this while the event loop runs.  The parameters are those of `Listener`."""
         self.limits = limits or ServerLimits()
         # Also for the writes of Kafka clients.
-        self.room = WriteRoom(self.limits.small_writes_size_max, self.limits.large_writes_size_max)
+        self.room = WriteBudget(
+            self.limits.small_writes_size_max, self.limits.large_writes_size_max
+        )
         self._streams = OpenStreams(self.limits.tail_count_max)
         gate = gate or Gate(Authorizer.open_to_all(), NoAudit(), random_bytes)
         self.calls = Calls(

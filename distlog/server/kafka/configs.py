@@ -43,8 +43,8 @@ from distlog.server.kafka.topic_changes import TopicChanges, TopicRefused, toget
 from distlog.state.settings import (
     NO_CHANGE,
     STORE_SIZE_RANGE,
+    ExplicitConfigs,
     SettingsChange,
-    Stated,
     TopicConfiguration,
 )
 
@@ -93,7 +93,7 @@ class Config:
 
     name: str
     kind: ConfigKind
-    stated: Stated
+    explicit: ExplicitConfigs
     documentation: str
     # Return its value in a configuration as text, and its default.
     value_of: Callable[[TopicConfiguration, ClusterFacts], str]
@@ -110,7 +110,7 @@ class ConfigEntry(NamedTuple):
     value: str
     # The default.
     usual_value: str
-    is_stated: bool
+    is_explicit: bool
     kind: ConfigKind
     documentation: str
     is_read_only: bool = False
@@ -118,7 +118,7 @@ class ConfigEntry(NamedTuple):
     @property
     def source(self) -> int:
         """Where the value comes from, by Kafka's number."""
-        return SET_FOR_TOPIC if self.is_stated else USUAL
+        return SET_FOR_TOPIC if self.is_explicit else USUAL
 
 
 # --- Values ---
@@ -172,7 +172,7 @@ def _copy_count(text: str, cluster: ClusterFacts) -> SettingsChange:
         raise ValueError(
             f"is at most {cluster.majority}: a record is acknowledged when {members} have it"
         )
-    return SettingsChange(copy_count_min=count)
+    return SettingsChange(min_insync_replicas=count)
 
 
 CONFIGS: Mapping[str, Config] = {
@@ -181,7 +181,7 @@ CONFIGS: Mapping[str, Config] = {
         Config(
             "cleanup.policy",
             ConfigKind.LIST,
-            Stated.CLEANUP_POLICY,
+            ExplicitConfigs.CLEANUP_POLICY,
             "Old records are deleted; topics are not compacted.",
             lambda found, cluster: "delete",
             _only("delete", "distlog does not compact topics"),
@@ -190,7 +190,7 @@ CONFIGS: Mapping[str, Config] = {
         Config(
             "compression.type",
             ConfigKind.STRING,
-            Stated.COMPRESSION_TYPE,
+            ExplicitConfigs.COMPRESSION_TYPE,
             "Records are stored as their producers have compressed them.",
             lambda found, cluster: "producer",
             _only("producer", "records are stored as their producers have compressed them"),
@@ -199,7 +199,7 @@ CONFIGS: Mapping[str, Config] = {
         Config(
             "max.message.bytes",
             ConfigKind.INT,
-            Stated.MAX_MESSAGE_BYTES,
+            ExplicitConfigs.MAX_MESSAGE_BYTES,
             "The largest batch that a producer may send, compressed as it is.",
             lambda found, cluster: str(found.settings.record_size_max or cluster.batch_size_max),
             _batch_size,
@@ -208,7 +208,7 @@ CONFIGS: Mapping[str, Config] = {
         Config(
             "message.timestamp.type",
             ConfigKind.STRING,
-            Stated.MESSAGE_TIMESTAMP_TYPE,
+            ExplicitConfigs.MESSAGE_TIMESTAMP_TYPE,
             "Records keep the time that their producers gave them.",
             lambda found, cluster: "CreateTime",
             _only("CreateTime", "records keep the time that their producers gave them"),
@@ -217,16 +217,16 @@ CONFIGS: Mapping[str, Config] = {
         Config(
             "min.insync.replicas",
             ConfigKind.INT,
-            Stated.MIN_INSYNC_REPLICAS,
+            ExplicitConfigs.MIN_INSYNC_REPLICAS,
             "A record is acknowledged when a majority of the members has it, whatever this says.",
-            lambda found, cluster: str(found.settings.copy_count_min or cluster.majority),
+            lambda found, cluster: str(found.settings.min_insync_replicas or cluster.majority),
             _copy_count,
-            SettingsChange(copy_count_min=0),
+            SettingsChange(min_insync_replicas=0),
         ),
         Config(
             "retention.bytes",
             ConfigKind.LONG,
-            Stated.RETENTION_BYTES,
+            ExplicitConfigs.RETENTION_BYTES,
             "Each partition keeps at least its newest records up to this size; -1: all.",
             lambda found, cluster: _kept_text(found.retention.size),
             lambda text, cluster: SettingsChange(retention_size=_kept(text)),
@@ -235,7 +235,7 @@ CONFIGS: Mapping[str, Config] = {
         Config(
             "retention.ms",
             ConfigKind.LONG,
-            Stated.RETENTION_MS,
+            ExplicitConfigs.RETENTION_MS,
             "Records younger than this are kept, by the time at which the leader took them; -1: all.",
             lambda found, cluster: _kept_text(found.retention.age_ms),
             lambda text, cluster: SettingsChange(retention_age_ms=_kept(text)),
@@ -244,7 +244,7 @@ CONFIGS: Mapping[str, Config] = {
         Config(
             "segment.bytes",
             ConfigKind.INT,
-            Stated.SEGMENT_BYTES,
+            ExplicitConfigs.SEGMENT_BYTES,
             "The size of one file of records; retention removes whole files.",
             lambda found, cluster: str(found.limits.store_size_max),
             lambda text, cluster: SettingsChange(segment_size_max=_number(text, STORE_SIZE_RANGE)),
@@ -338,7 +338,7 @@ def _change_of_one(change: ConfigChange, cluster: ClusterFacts) -> SettingsChang
         known = ", ".join(CONFIGS)
         raise TopicRefused(Code.INVALID_CONFIG, f"{name} is not supported: {known} are")
     if operation == ConfigOperation.DELETE:
-        return replace(config.reset, unstated=config.stated)
+        return replace(config.reset, no_longer_explicit=config.explicit)
     if operation not in (ConfigOperation.SET, ConfigOperation.APPEND) or (
         operation == ConfigOperation.APPEND and config.kind != ConfigKind.LIST
     ):
@@ -346,7 +346,7 @@ def _change_of_one(change: ConfigChange, cluster: ClusterFacts) -> SettingsChang
     if value is None:
         raise TopicRefused(Code.INVALID_CONFIG, f"{name} needs a value")
     try:
-        return replace(config.change_of(value, cluster), stated=config.stated)
+        return replace(config.change_of(value, cluster), explicit=config.explicit)
     except ValueError as error:
         raise TopicRefused(Code.INVALID_CONFIG, f"{name} {error}") from None
 
@@ -365,7 +365,7 @@ def joined(first: SettingsChange, second: SettingsChange) -> SettingsChange:
     values: dict[str, Any] = {}
     for field in fields(SettingsChange):
         one, other = getattr(first, field.name), getattr(second, field.name)
-        is_mask = isinstance(one, Stated)
+        is_mask = isinstance(one, ExplicitConfigs)
         values[field.name] = one | other if is_mask else other if one is None else one
     return SettingsChange(**values)
 
@@ -377,8 +377,10 @@ def topic_entries(configuration: TopicConfiguration, cluster: ClusterFacts) -> l
         value, usual = (
             config.value_of(each, cluster) for each in (configuration, TopicConfiguration())
         )
-        is_stated = config.stated in configuration.settings.stated or value != usual
-        entry = ConfigEntry(config.name, value, usual, is_stated, config.kind, config.documentation)
+        is_explicit = config.explicit in configuration.settings.explicit or value != usual
+        entry = ConfigEntry(
+            config.name, value, usual, is_explicit, config.kind, config.documentation
+        )
         entries.append(entry)
     return entries
 
@@ -545,8 +547,8 @@ class ConfigService:
         async def change() -> None:
             # Raises TopicNotFound before anything else.
             self._log.configuration(resource.name)
-            is_whole = request.api.key == apis.ALTER_CONFIGS
-            wanted = (whole_change_of if is_whole else change_of)(resource.changes, cluster)
+            is_intact = request.api.key == apis.ALTER_CONFIGS
+            wanted = (whole_change_of if is_intact else change_of)(resource.changes, cluster)
             if not request.body.validate_only and wanted != NO_CHANGE:
                 await self._log.change_settings_by_leader(resource.name, wanted)
 
@@ -568,7 +570,7 @@ def _entry(request: Request, entry: ConfigEntry) -> bytes:
     parts = [encoding.text(entry.name), encoding.text(entry.value)]
     # Nothing here is secret.
     parts += bytes((entry.is_read_only,)), INT8.pack(entry.source), b"\0"
-    sources = [(entry.value, entry.source)] if entry.is_stated else []
+    sources = [(entry.value, entry.source)] if entry.is_explicit else []
     sources.append((entry.usual_value, USUAL))
     sources = sources if body.has_synonyms else []
     parts.append(encoding.count(len(sources)))

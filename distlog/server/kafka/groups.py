@@ -61,10 +61,10 @@ from distlog.server.kafka.topic_changes import together
 from distlog.state.groups.classic import (
     GroupProblem,
     GroupState,
-    JoinAnswer,
     JoinRequest,
+    JoinResponse,
     MemberRefused,
-    SyncAnswer,
+    SyncResponse,
 )
 from distlog.state.groups.consumer_protocol import Partition
 from distlog.state.groups.limits import SESSIONS
@@ -122,7 +122,7 @@ class MembersService:
                 access.check_answer()
             code = await self.code_of(body.group, joined.problem)
         except DistlogError as error:
-            code, joined = group_code_of(error), JoinAnswer(GroupProblem.NONE, body.member_id)
+            code, joined = group_code_of(error), JoinResponse(GroupProblem.NONE, body.member_id)
         return _joined(request, request.note(code), joined)
 
     async def sync(self, request: Request) -> Sequence[bytes]:
@@ -136,7 +136,7 @@ class MembersService:
                 access.check_answer()
             code = await self.code_of(body.group, synced.problem)
         except DistlogError as error:
-            code, synced = group_code_of(error), SyncAnswer(GroupProblem.NONE)
+            code, synced = group_code_of(error), SyncResponse(GroupProblem.NONE)
         return _synced(request, request.note(code), synced)
 
     async def heartbeat(self, request: Request) -> Sequence[bytes]:
@@ -213,7 +213,7 @@ def _head(request: Request, has_throttle: bool) -> tuple[bytes, ...]:
     return (*head, NO_THROTTLE) if has_throttle else head
 
 
-def _joined(request: Request, code: int, joined: JoinAnswer) -> Sequence[bytes]:
+def _joined(request: Request, code: int, joined: JoinResponse) -> Sequence[bytes]:
     """Return the answer to a JoinGroup."""
     encoding, version = request.encoding, request.version
     text = encoding.text_or_null if version >= 7 else encoding.text
@@ -229,7 +229,7 @@ def _joined(request: Request, code: int, joined: JoinAnswer) -> Sequence[bytes]:
     return (b"".join((*parts, encoding.end)),)
 
 
-def _synced(request: Request, code: int, synced: SyncAnswer) -> Sequence[bytes]:
+def _synced(request: Request, code: int, synced: SyncResponse) -> Sequence[bytes]:
     """Return the answer to a SyncGroup."""
     encoding, version = request.encoding, request.version
     parts = [*_head(request, version >= 1), INT16.pack(code)]

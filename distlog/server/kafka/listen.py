@@ -22,7 +22,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import AddressUnavailable, DistlogError
 from distlog.server.common.deadlines import FIRST_CATCH_UP_S, catch_up
 from distlog.server.common.gate import Gate
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka import apis, traced
 from distlog.server.kafka.acls import AclsService
 from distlog.server.kafka.administration import AdministrationService
@@ -50,11 +50,11 @@ logger = logging.getLogger("distlog.kafka.listen")
 
 SCRATCH_SIZE = 1 << 16
 # Between two checks for slow clients.
-LOOK_INTERVAL_S = 1.0
+POLL_INTERVAL_S = 1.0
 STOP_TIMEOUT_S = 4.0
 INCIDENT_ID_SIZE = 6
 # Between two log lines about connections that the node has closed.
-COMPLAINT_INTERVAL_S = 5.0
+LOG_INTERVAL_S = 5.0
 # The records in an answer to a Fetch while clients leave too many answers unread.
 SMALL_FETCH_SIZE = 64 << 10
 
@@ -73,7 +73,7 @@ class KafkaListener:
         *,
         node_id: str,
         gate: Gate,
-        room: WriteRoom,
+        room: WriteBudget,
         clock: Clock,
         worker: Worker,
         random_bytes: Callable[[int], bytes],
@@ -125,7 +125,7 @@ class KafkaListener:
         self._connections: set[KafkaConnection] = set()
         self._server: asyncio.AbstractServer | None = None
         self._looking: asyncio.Task[None] | None = None
-        self._complained_at_s = float("-inf")
+        self._logged_at_s = float("-inf")
         # Set while there are no connections.
         self._is_empty = asyncio.Event()
 
@@ -166,7 +166,7 @@ class KafkaListener:
     async def _look(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(LOOK_INTERVAL_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             now_s = loop.time()
             for connection in tuple(self._connections):
                 connection.look(now_s)
@@ -195,8 +195,8 @@ class KafkaListener:
     def refused(self, caller: Caller | None, why: str, problem: str) -> None:
         self.refusals[why] += 1
         now_s = self._clock.monotonic()
-        if now_s - self._complained_at_s >= COMPLAINT_INTERVAL_S:
-            self._complained_at_s = now_s
+        if now_s - self._logged_at_s >= LOG_INTERVAL_S:
+            self._logged_at_s = now_s
             address = "an unknown address" if caller is None else caller.address
             logger.warning("Kafka client disconnected address=%s problem=%s", address, problem)
 

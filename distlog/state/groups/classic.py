@@ -74,7 +74,7 @@ class JoinRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class JoinAnswer:
+class JoinResponse:
     """The answer to a JoinRequest: the new generation, or a problem."""
 
     problem: GroupProblem
@@ -89,7 +89,7 @@ class JoinAnswer:
 
 
 @dataclass(frozen=True, slots=True)
-class SyncAnswer:
+class SyncResponse:
     """The answer with the assignment of a member."""
 
     problem: GroupProblem
@@ -98,8 +98,8 @@ class SyncAnswer:
     assignment: bytes = b""
 
 
-JoinReply = Callable[[JoinAnswer], None]
-SyncReply = Callable[[SyncAnswer], None]
+JoinReply = Callable[[JoinResponse], None]
+SyncReply = Callable[[SyncResponse], None]
 
 
 @dataclass(slots=True, eq=False)
@@ -163,7 +163,7 @@ class ClassicGroup:
     _stored_generation: int = 0
     _has_stored_members: bool = False
     # Static members that came back with a new id, by that id.  Their answers wait until the id is stored.
-    _replaced: dict[str, tuple[JoinReply, JoinAnswer]] = field(default_factory=dict)
+    _replaced: dict[str, tuple[JoinReply, JoinResponse]] = field(default_factory=dict)
 
     def restore(self, stored: StoredGroup, now_s: float) -> None:
         """Continue after a change of the cluster's leader, with new sessions."""
@@ -197,10 +197,10 @@ class ClassicGroup:
             member_id = self.new_member_id(request.client_id)
             promise_s = min(request.session_s, self.sessions.promise_s_max)
             self._promised_ids[member_id] = now_s + promise_s
-            reply(JoinAnswer(problem, member_id))
+            reply(JoinResponse(problem, member_id))
             return
         if problem:
-            reply(JoinAnswer(problem, request.member_id))
+            reply(JoinResponse(problem, request.member_id))
             return
         if member is None:
             member = self._new_member(request)
@@ -217,7 +217,7 @@ class ClassicGroup:
             return
         _end_sync(member, GroupProblem.REBALANCE_IN_PROGRESS)
         if member.join_reply is not None:
-            member.join_reply(JoinAnswer(GroupProblem.UNKNOWN_MEMBER_ID, member.member_id))
+            member.join_reply(JoinResponse(GroupProblem.UNKNOWN_MEMBER_ID, member.member_id))
         member.protocols = request.protocols
         member.session_s, member.rebalance_s = request.session_s, request.rebalance_s
         member.join_reply = reply
@@ -237,7 +237,7 @@ class ClassicGroup:
         if not problem and self.state is GroupState.PREPARING:
             problem = GroupProblem.REBALANCE_IN_PROGRESS
         if problem:
-            reply(SyncAnswer(problem))
+            reply(SyncResponse(problem))
             return
         member = self.members[member_id]
         self._alive(member, now_s)
@@ -358,9 +358,9 @@ class ClassicGroup:
         """Continue after a majority has stored the result of `take_to_store`."""
         self._stored_generation, self._has_stored_members = group.generation, bool(group.members)
         for each in group.members:
-            reply, answer = self._replaced.pop(each.member_id, (None, None))
-            if reply is not None and answer is not None:
-                reply(answer)
+            reply, response = self._replaced.pop(each.member_id, (None, None))
+            if reply is not None and response is not None:
+                reply(response)
         if self.state is not GroupState.COMPLETING or group.generation < self.generation:
             return
         self.state = GroupState.STABLE
@@ -388,10 +388,10 @@ class ClassicGroup:
         """Refuse all waiting requests after another node has become the leader of the cluster.  The members will find it."""
         for member in self.members.values():
             if member.join_reply is not None:
-                member.join_reply(JoinAnswer(GroupProblem.NOT_COORDINATOR, member.member_id))
+                member.join_reply(JoinResponse(GroupProblem.NOT_COORDINATOR, member.member_id))
             _end_sync(member, GroupProblem.NOT_COORDINATOR)
-        for reply, answer in self._replaced.values():
-            reply(JoinAnswer(GroupProblem.NOT_COORDINATOR, answer.member_id))
+        for reply, response in self._replaced.values():
+            reply(JoinResponse(GroupProblem.NOT_COORDINATOR, response.member_id))
 
     @property
     def is_idle(self) -> bool:
@@ -471,7 +471,7 @@ class ClassicGroup:
         joined = member.join_reply
         if joined is not None:
             member.join_reply = None
-            joined(JoinAnswer(GroupProblem.FENCED_INSTANCE_ID, old_id))
+            joined(JoinResponse(GroupProblem.FENCED_INSTANCE_ID, old_id))
         _end_sync(member, GroupProblem.FENCED_INSTANCE_ID)
         self._end_replacement(old_id, GroupProblem.FENCED_INSTANCE_ID)
         member.member_id = self.new_member_id(request.instance_id)
@@ -488,21 +488,21 @@ class ClassicGroup:
         member.client_id, member.client_host = request.client_id, request.client_host
         member.session_s, member.rebalance_s = request.session_s, request.rebalance_s
         self._alive(member, now_s)
-        answer = self._joined(member)
+        response = self._joined(member)
         if is_leader:
             # It must not assign partitions, so older clients are told that another member leads.
             skips = request.can_skip_assignment
-            answer = JoinAnswer(
+            response = JoinResponse(
                 GroupProblem.NONE,
                 member.member_id,
                 self.generation,
                 self.protocol_type,
                 self.protocol,
                 member.member_id if skips else old_id,
-                answer.members if skips else (),
+                response.members if skips else (),
                 skips,
             )
-        self._replaced[member.member_id] = reply, answer
+        self._replaced[member.member_id] = reply, response
         self._store()
         return True
 
@@ -517,7 +517,7 @@ class ClassicGroup:
         del self.members[member.member_id]
         self._statics.pop(member.instance_id, None)
         if member.join_reply is not None:
-            member.join_reply(JoinAnswer(GroupProblem.UNKNOWN_MEMBER_ID, member.member_id))
+            member.join_reply(JoinResponse(GroupProblem.UNKNOWN_MEMBER_ID, member.member_id))
         _end_sync(member, GroupProblem.UNKNOWN_MEMBER_ID)
         self._end_replacement(member.member_id, GroupProblem.UNKNOWN_MEMBER_ID)
 
@@ -525,7 +525,7 @@ class ClassicGroup:
         """Answer a static member that came back and waits until its new id is stored."""
         reply, _ = self._replaced.pop(member_id, (None, None))
         if reply is not None:
-            reply(JoinAnswer(problem, member_id))
+            reply(JoinResponse(problem, member_id))
 
     # --- Rebalances ---
 
@@ -611,13 +611,13 @@ class ClassicGroup:
                 _end_sync(member, problem)
         self._prepare(now_s)
 
-    def _joined(self, member: ClassicMember) -> JoinAnswer:
+    def _joined(self, member: ClassicMember) -> JoinResponse:
         is_leader = member.member_id == self.leader_id
         members = [
             (each.member_id, each.instance_id, each.metadata(self.protocol))
             for each in (self.members.values() if is_leader else ())
         ]
-        return JoinAnswer(
+        return JoinResponse(
             GroupProblem.NONE,
             member.member_id,
             self.generation,
@@ -627,8 +627,8 @@ class ClassicGroup:
             members,
         )
 
-    def _synced(self, member: ClassicMember) -> SyncAnswer:
-        return SyncAnswer(GroupProblem.NONE, self.protocol_type, self.protocol, member.assignment)
+    def _synced(self, member: ClassicMember) -> SyncResponse:
+        return SyncResponse(GroupProblem.NONE, self.protocol_type, self.protocol, member.assignment)
 
 
 def _size_of(protocols: Sequence[tuple[str, bytes]]) -> int:
@@ -643,4 +643,4 @@ def _common(members: Sequence[ClassicMember]) -> set[str]:
 def _end_sync(member: ClassicMember, problem: GroupProblem) -> None:
     reply, member.sync_reply = member.sync_reply, None
     if reply is not None:
-        reply(SyncAnswer(problem))
+        reply(SyncResponse(problem))

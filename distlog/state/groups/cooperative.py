@@ -50,7 +50,7 @@ END_WAIT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class AttendRequest:
+class HeartbeatRequest:
     """A member reports its partitions, and waits for changes."""
 
     # A random id that the member has chosen.
@@ -72,7 +72,7 @@ class AttendRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class AttendAnswer:
+class HeartbeatResponse:
     """The answer: all partitions that the member should read from now on."""
 
     # 0 if the cluster has not stored the member yet; then it must ask again.
@@ -82,7 +82,7 @@ class AttendAnswer:
     is_finished: bool = False
 
 
-Reply = Callable[[AttendAnswer | DistlogError], None]
+Reply = Callable[[HeartbeatResponse | DistlogError], None]
 # The topics and the owned partitions, by member id.
 Members = dict[str, tuple[tuple[str, ...], frozenset[Partition]]]
 
@@ -101,7 +101,7 @@ class CooperativeMember:
     owned: frozenset[Partition] = frozenset()
     held: frozenset[Partition] = frozenset()
     # The last answer, and the number of the last request.
-    told: AttendAnswer | None = None
+    told: HeartbeatResponse | None = None
     number: int = 0
     # The callback of a waiting request, and the time of the latest answer.
     reply: Reply | None = None
@@ -175,7 +175,7 @@ class CooperativeGroup:
 
     # --- Requests ---
 
-    def attend(self, request: AttendRequest, now_s: float, reply: Reply) -> None:
+    def member_heartbeat(self, request: HeartbeatRequest, now_s: float, reply: Reply) -> None:
         """Take part in the group.  The answer comes when the member should change its partitions, or after a part of its session."""
         member = self.members.get(request.member_id)
         refused = self._refusal_of(request, member)
@@ -393,7 +393,7 @@ class CooperativeGroup:
     # --- The next generation ---
 
     def _refusal_of(
-        self, request: AttendRequest, member: CooperativeMember | None
+        self, request: HeartbeatRequest, member: CooperativeMember | None
     ) -> DistlogError | None:
         sessions = self.sessions
         if not sessions.session_s_min <= request.session_s <= sessions.session_s_max:
@@ -542,11 +542,11 @@ class CooperativeGroup:
             ),
         )
 
-    def _news_of(self, member: CooperativeMember) -> AttendAnswer:
+    def _news_of(self, member: CooperativeMember) -> HeartbeatResponse:
         if member.member_id not in self._last:
-            return AttendAnswer(0, frozenset())
+            return HeartbeatResponse(0, frozenset())
         partitions = (each for each in member.owned if self._wanted.get(each) == member.member_id)
-        return AttendAnswer(self.generation, frozenset(partitions), member.is_finished)
+        return HeartbeatResponse(self.generation, frozenset(partitions), member.is_finished)
 
     def _answer(self, member: CooperativeMember) -> None:
         """Send the present assignment to a waiting member."""

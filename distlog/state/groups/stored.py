@@ -390,7 +390,7 @@ class GroupTable:
             return None
         return InvalidRequest("lifetime_ms", f"must be at most {self._limits.lifetime_ms_max}")
 
-    def check_forget(self, name: str, partitions: Sequence[tuple[int, int]]) -> DistlogError | None:
+    def check_delete(self, name: str, partitions: Sequence[tuple[int, int]]) -> DistlogError | None:
         """Return why offsets cannot be deleted, or None.  Without partitions: the whole group."""
         found = self._groups.get(name)
         if found is None:

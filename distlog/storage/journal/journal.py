@@ -7,8 +7,8 @@
     finish_sync(ticket)                     loop: the ticket's operations become promisable
 
 Operations are numbered by `sequence`.  An operation is *promisable* once the node may send a vote or an acknowledgement that depends on
-it.  A sender notes the current `sequence`, and waits until `promisable_sequence` reaches it.  Truncation is an operation too, so one sync
-covers all changes in order.  After a power cut the journal holds a prefix of its operations, at least up to `durable_sequence`
+it.  A sender notes the current `sequence`, and waits until `acknowledgeable_sequence` reaches it.  Truncation is an operation too, so one
+sync covers all changes in order.  After a power cut the journal holds a prefix of its operations, at least up to `durable_sequence`
 (recovery.py).
 
 With durability FSYNC, promisable means durable.  With durability OS it means written to the page cache, which survives a kill of the
@@ -129,8 +129,8 @@ class Journal:
         self.durable_index = 0
         # The last promisable operation, and the last promisable entry that has not been truncated since.  Invariant: every term and vote up
         # to promisable_sequence is durable.
-        self.promisable_sequence = 0
-        self.promisable_index = 0
+        self.acknowledgeable_sequence = 0
+        self.acknowledgeable_index = 0
         # The size of the retained files, including queued operations.
         self.size = 0
         # Bytes that are written but not yet synced.
@@ -231,8 +231,8 @@ class Journal:
         self._files.extend(reader.files)
         self.size = sum(file.size for file in reader.files)
         self.recovery = reader.notes
-        self.sequence = self.durable_sequence = self.promisable_sequence = reader.sequence
-        self.durable_index = self.promisable_index = self.last_index
+        self.sequence = self.durable_sequence = self.acknowledgeable_sequence = reader.sequence
+        self.durable_index = self.acknowledgeable_index = self.last_index
         self._writer.crc32c = reader.crc32c or 0
 
     # --- Entries --------------------------------------------------------------------------------
@@ -303,7 +303,7 @@ class Journal:
         # not cover them.
         last_index = self.last_index
         self.durable_index = min(self.durable_index, last_index)
-        self.promisable_index = min(self.promisable_index, last_index)
+        self.acknowledgeable_index = min(self.acknowledgeable_index, last_index)
         self._syncing_index = min(self._syncing_index, last_index)
         self._flushing_index = min(self._flushing_index, last_index)
 
@@ -381,14 +381,14 @@ class Journal:
         """Mark a ticket's operations as promisable, and as durable if it synced.  Call only after its I/O has completed."""
         assert ticket is self._under_way
         self._under_way = None
-        self.promisable_sequence = ticket.sequence
-        self.promisable_index = self._syncing_index
+        self.acknowledgeable_sequence = ticket.sequence
+        self.acknowledgeable_index = self._syncing_index
         if ticket.syncs:
             self.durable_sequence, self.durable_index = ticket.sequence, self._syncing_index
             self.unsynced_size = 0
         else:
             self.unsynced_size += self._syncing_size
-        self._table.evict(self._cache_size_max, self.promisable_index + 1)
+        self._table.evict(self._cache_size_max, self.acknowledgeable_index + 1)
 
     def begin_flush(self) -> Flush | None:
         """Return a flush for the written but unsynced operations, or None if there are none.  No other sync may be in progress.
@@ -398,8 +398,8 @@ class Journal:
         assert self._flush is None, "a sync is under way, or failed: then the process must stop"
         if not self.unsynced_size:
             return None
-        self._flush = Flush(self._writer.file, self.promisable_sequence)
-        self._flushing_index, self._flushing_size = self.promisable_index, self.unsynced_size
+        self._flush = Flush(self._writer.file, self.acknowledgeable_sequence)
+        self._flushing_index, self._flushing_size = self.acknowledgeable_index, self.unsynced_size
         return self._flush
 
     def finish_flush(self, flush: Flush) -> None:

@@ -54,7 +54,7 @@ class JournalFile:
     size: int
 
 
-class _NotWhole(Exception):
+class _NotIntact(Exception):
     """The bytes at `position` are not a whole operation."""
 
     def __init__(self, position: int, problem: str) -> None:
@@ -146,7 +146,7 @@ class OperationReader:
                     yield operation
                     if operation.sequence + 1 == following:
                         return
-            except _NotWhole as end:
+            except _NotIntact as end:
                 position, problem = end.position, end.problem
             if following is not None:
                 missing = f"operation {self.sequence + 1}, which was durable: {problem}"
@@ -198,7 +198,7 @@ class OperationReader:
 
 
 def _whole_operations(file: DiskFile, file_sequence: int, size: int) -> Iterator[Operation]:
-    """Yield the operations of a file until it ends.  Raises _NotWhole at anything else."""
+    """Yield the operations of a file until it ends.  Raises _NotIntact at anything else."""
     position = 0
     # The bytes [start, start + len(window)) of the file.
     window, start = b"", 0
@@ -213,7 +213,7 @@ def _whole_operations(file: DiskFile, file_sequence: int, size: int) -> Iterator
                 window, start = file.read_at(position, max(operation_end, READ_SIZE)), position
         operation = decode_operation(window, position - start, file_sequence, position)
         if isinstance(operation, str):
-            raise _NotWhole(position, operation)
+            raise _NotIntact(position, operation)
         yield operation
         position += operation_size(len(operation.payload))
 

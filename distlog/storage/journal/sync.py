@@ -40,7 +40,7 @@ class JournalSync:
         worker: Worker,
         *,
         guarded: Callable[[Callable[[], object]], None],
-        promisable: Callable[[], None],
+        acknowledgeable: Callable[[], None],
         finished: Callable[[], None],
         now: Callable[[], float],
     ) -> None:
@@ -52,7 +52,7 @@ class JournalSync:
         self._journal = journal
         self._worker = worker
         self._guarded = guarded
-        self._promisable = promisable
+        self._acknowledgeable = acknowledgeable
         self._finished = finished
         self._now = now
         self._loop = asyncio.get_running_loop()
@@ -153,7 +153,7 @@ class JournalSync:
         self.sizes.add(ticket.size)
         if ticket.syncs:
             self.durations.add(self._now() - self._began_at)
-        self._promisable()
+        self._acknowledgeable()
         if not ticket.syncs:
             self._flush_in_time()
 
@@ -197,7 +197,7 @@ class JournalSync:
 
     async def flush(self) -> None:
         """Wait until all operations that are promisable now are durable."""
-        sequence = self._journal.promisable_sequence
+        sequence = self._journal.acknowledgeable_sequence
         while self._journal.durable_sequence < sequence and not self._is_closed:
             self._begin_flush()
             await self._ended()

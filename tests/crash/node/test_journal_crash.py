@@ -218,7 +218,7 @@ class JournalMachine(RuleBasedStateMachine):
         """Go on with a journal that was just opened."""
         self.history = History(journal)
         self.durable: set[JournalEntry] = set(self.history.now.entries)
-        self.promisable = set(self.durable)
+        self.acknowledgeable = set(self.durable)
         self.ticket: SyncTicket | None = None
         self.covered: set[JournalEntry] = set()
         self.flush: Flush | None = None
@@ -251,7 +251,7 @@ class JournalMachine(RuleBasedStateMachine):
     )
     @rule()
     def begin_sync(self) -> None:
-        has_news = self.journal.sequence > self.journal.promisable_sequence
+        has_news = self.journal.sequence > self.journal.acknowledgeable_sequence
         self.ticket = self.journal.begin_sync()
         assert (self.ticket is not None) == has_news
         self.covered = set(self.history.now.entries)
@@ -262,8 +262,8 @@ class JournalMachine(RuleBasedStateMachine):
         assert self.ticket is not None
         carry_out(self.ticket)
         self.journal.finish_sync(self.ticket)
-        assert self.journal.promisable_sequence == self.ticket.sequence
-        self.promisable |= self.covered
+        assert self.journal.acknowledgeable_sequence == self.ticket.sequence
+        self.acknowledgeable |= self.covered
         if self.ticket.syncs:
             assert self.journal.durable_sequence == self.ticket.sequence
             self.durable |= self.covered
@@ -290,14 +290,14 @@ class JournalMachine(RuleBasedStateMachine):
 
     @rule()
     def kill(self) -> None:
-        promisable_sequence = self.journal.promisable_sequence
+        acknowledgeable_sequence = self.journal.acknowledgeable_sequence
         self.reopen(self.disk.kill())
-        assert self.journal.sequence >= promisable_sequence
+        assert self.journal.sequence >= acknowledgeable_sequence
 
     def reopen(self, disk: SimulatedDisk) -> None:
         durable_sequence = self.journal.durable_sequence
         vote = (self.journal.term, self.journal.vote)
-        is_vote_promised = self.journal.vote_sequence <= self.journal.promisable_sequence
+        is_vote_promised = self.journal.vote_sequence <= self.journal.acknowledgeable_sequence
         self.disk = disk
         recovered = Journal.open(
             disk,
@@ -335,9 +335,9 @@ class JournalMachine(RuleBasedStateMachine):
     @invariant()
     def what_may_be_promised_is_what_a_finished_ticket_saw(self) -> None:
         entries = self.history.now.entries
-        promisable = [entry.raft_index for entry in entries if entry in self.promisable]
-        assert self.journal.promisable_index == max(promisable, default=0)
-        assert self.journal.promisable_sequence >= self.journal.durable_sequence
+        acknowledgeable = [entry.raft_index for entry in entries if entry in self.acknowledgeable]
+        assert self.journal.acknowledgeable_index == max(acknowledgeable, default=0)
+        assert self.journal.acknowledgeable_sequence >= self.journal.durable_sequence
 
 
 class UnsyncedJournalMachine(JournalMachine):
@@ -350,10 +350,10 @@ class UnsyncedJournalMachine(JournalMachine):
     )
     @rule()
     def begin_flush(self) -> None:
-        has_news = self.journal.promisable_sequence > self.journal.durable_sequence
+        has_news = self.journal.acknowledgeable_sequence > self.journal.durable_sequence
         self.flush = self.journal.begin_flush()
         assert (self.flush is not None) == has_news
-        self.flushed = set(self.promisable)
+        self.flushed = set(self.acknowledgeable)
 
     @precondition(lambda self: self.flush is not None)
     @rule()
@@ -369,7 +369,7 @@ class UnsyncedJournalMachine(JournalMachine):
     def every_vote_that_may_be_promised_is_durable(self) -> None:
         journal = self.journal
         assert (
-            journal.vote_sequence > journal.promisable_sequence
+            journal.vote_sequence > journal.acknowledgeable_sequence
             or journal.vote_sequence <= journal.durable_sequence
         )
 

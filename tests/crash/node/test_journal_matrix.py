@@ -86,7 +86,7 @@ class Life:
         journal = self.history.journal
         recovered = open_journal(disk, self.through, journal.durable_sequence)
         self.history.check_recovered(recovered, durable_sequence=self.kept_sequence)
-        if journal.vote_sequence <= journal.promisable_sequence:
+        if journal.vote_sequence <= journal.acknowledgeable_sequence:
             # Whatever the entries, who was told of this term or got this vote relies on it.
             assert (recovered.term, recovered.vote) == (journal.term, journal.vote)
         bare = disk.crash_keeping([])
@@ -137,7 +137,7 @@ class KilledLife(UnsyncedLife):
 
     @property
     def kept_sequence(self) -> int:
-        return self.history.journal.promisable_sequence
+        return self.history.journal.acknowledgeable_sequence
 
 
 def cut_journal(life: Life, seed: int, *, full: bool) -> int:

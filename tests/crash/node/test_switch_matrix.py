@@ -90,13 +90,13 @@ def test_a_file_system_without_hard_links_is_found_before_the_moment(
 
     life = SwitchLife()
     monkeypatch.setattr(SimulatedDisk, "link", refuse)
-    with pytest.raises(switch.CopyIncomplete, match="hard links"):
+    with pytest.raises(switch.SnapshotIncomplete, match="hard links"):
         life.live(0)
     life.check(life.disk)
 
 
 def test_a_switch_without_its_note_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(switch, "_write_switch", lambda *_: None)
+    monkeypatch.setattr(switch, "_write_install_marker", lambda *_: None)
     monkeypatch.setattr(switch, "_require_links", lambda *_: None)
     with pytest.raises(AssertionError):
         kill_everywhere(SwitchLife(), 0)

@@ -161,7 +161,9 @@ class Client:
         ):
             group = f"joined-{draw.random.getrandbits(32):x}"
             join = (
-                self.join(group, syncs=name != "SyncGroup") if name in KAFKA else self.attend(group)
+                self.join(group, syncs=name != "SyncGroup")
+                if name in KAFKA
+                else self.member_heartbeat(group)
             )
             draw.member = await join or draw.member
         if name not in KAFKA:
@@ -215,7 +217,7 @@ class Client:
 
     # --- gRPC ---
 
-    async def attend(self, group: str) -> Member | None:
+    async def member_heartbeat(self, group: str) -> Member | None:
         """As `join`, by gRPC."""
         asked = log_pb2.AttendGroupRequest(
             group=group,

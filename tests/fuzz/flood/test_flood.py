@@ -279,7 +279,9 @@ def test_throwaway_groups_keep_nobody_out(run: Run, group_count_max: int) -> Non
             visits = [come_and_go(each, f"probe-{turn}-{n}") for n, each in enumerate(clients)]
             await flood.wave("throwaway groups", *visits)
         assert await Client(leader).join("real"), "a Kafka client cannot join a new group"
-        assert await Client(leader).attend("native"), "a gRPC client cannot join a new group"
+        assert await Client(leader).member_heartbeat("native"), (
+            "a gRPC client cannot join a new group"
+        )
 
     run(body, 0)
 

@@ -8,7 +8,7 @@ from random import Random
 
 import google_crc32c
 
-from distlog.cluster.snapshot.install import decode_switch
+from distlog.cluster.snapshot.install import decode_install_marker
 from distlog.errors import (
     CorruptBatch,
     CorruptCheckpoint,
@@ -220,7 +220,11 @@ def group_parsers() -> list[Parser[bytes]]:
             "journal", [golden[JOURNAL_FILE]], read_journal, (CorruptJournal,), journal_field, 15
         ),
         Parser(
-            "switch", [golden["switch"]], decode_switch, (), sealed(lambda d: d[:-4] + crc(d[:-4]))
+            "switch",
+            [golden["switch"]],
+            decode_install_marker,
+            (),
+            sealed(lambda d: d[:-4] + crc(d[:-4])),
         ),
     ]
 

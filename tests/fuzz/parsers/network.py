@@ -24,12 +24,12 @@ from distlog.cluster.discovery.gossip_table import MalformedGossip, check_readab
 from distlog.cluster.discovery.serf.tags import TaggedNode, node_of, tags_of
 from distlog.cluster.discovery.serf.values import (
     coordinate_of,
-    key_answer_of,
+    key_response_of,
     members_of,
     record_of,
     stats_of,
 )
-from distlog.cluster.discovery.serf.wire import AnswerDecoder, AnswerMalformed
+from distlog.cluster.discovery.serf.wire import MalformedResponse, ResponseDecoder
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.raft import messages
 from distlog.cluster.snapshot import messages as catch_up
@@ -84,7 +84,7 @@ BODIES: tuple[Any, ...] = (
 READERS: tuple[Callable[[object], object], ...] = (
     members_of,
     record_of,
-    key_answer_of,
+    key_response_of,
     stats_of,
     coordinate_of,
 )
@@ -326,17 +326,17 @@ def client_parsers() -> list[Parser[bytes]]:
 
 def read_answers(data: bytes) -> object:
     """Read what an agent sends, every body as everything that a body can be."""
-    answers = list(AnswerDecoder(lambda seq, _error: seq != 0).receive(data))
+    answers = list(ResponseDecoder(lambda seq, _error: seq != 0).receive(data))
     values = [value for answer in answers for read in READERS for value in taken(read, answer.body)]
     if answers and not values:
-        raise AnswerMalformed("a body that is none")
+        raise MalformedResponse("a body that is none")
     return values
 
 
 def taken(read: Callable[[object], object], body: object) -> list[object]:
     try:
         return [read(body)]
-    except AnswerMalformed:
+    except MalformedResponse:
         return []
 
 
@@ -391,7 +391,9 @@ def finding_parsers() -> list[Parser[bytes]]:
     said = example(log_pb2.MembersResponse)
     answers = [packed({"Seq": 1, "Error": ""}) + packed(body) for body in BODIES]
     return [
-        Parser("answers of a Serf agent", answers, read_answers, (AnswerMalformed,), answer_field),
+        Parser(
+            "answers of a Serf agent", answers, read_answers, (MalformedResponse,), answer_field
+        ),
         Parser(
             "tags of a Serf agent",
             [json.dumps(tags_of(TaggedNode(OWN, 5))).encode()],

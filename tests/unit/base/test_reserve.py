@@ -33,7 +33,7 @@ def ballast(disk: SimulatedDisk, *, left: int = 0) -> None:
 def full_disk() -> tuple[SimulatedDisk, Reserve, ReservedDisk]:
     disk = SimulatedDisk(capacity=100 * BLOCK_SIZE)
     reserve = Reserve(disk, "/reserve", SIZE)
-    assert reserve.is_whole
+    assert reserve.is_intact
     ballast(disk)
     return disk, reserve, ReservedDisk(disk, reserve)
 
@@ -42,7 +42,7 @@ def test_a_disk_with_space_fills_the_reserve_and_leaves_it_alone() -> None:
     disk = SimulatedDisk(capacity=100 * BLOCK_SIZE)
     reserve = Reserve(disk, "/reserve", SIZE)
     ReservedDisk(disk, reserve).open("/a", create=True).write_at(0, [bytes(SIZE)])
-    assert reserve.is_whole
+    assert reserve.is_intact
     assert disk.used == 2 * SIZE
 
 
@@ -51,7 +51,7 @@ def test_a_write_that_finds_no_space_takes_what_it_needs_from_the_reserve() -> N
     file = reserved.open("/a", create=True)
     file.write_at(0, [b"x" * BLOCK_SIZE, b"y"])
     assert file.read_at(0, SIZE) == b"x" * BLOCK_SIZE + b"y"
-    assert not reserve.is_whole
+    assert not reserve.is_intact
     assert reserve.held == SIZE - 2 * BLOCK_SIZE
 
 
@@ -84,7 +84,7 @@ def test_a_reserve_comes_back_when_there_is_space_and_a_margin() -> None:
     assert not reserve.restore(), "just enough would be gone with the next write"
     disk.remove("/ballast")
     assert reserve.restore()
-    assert reserve.is_whole
+    assert reserve.is_intact
 
 
 def test_a_reserve_takes_back_a_part_where_there_is_no_space_for_all_of_it() -> None:
@@ -128,7 +128,7 @@ def test_a_reserve_that_was_copied_as_a_hole_has_its_blocks_after_a_start(tmp_pa
         file.truncate(1 << 20)
     assert blocks_of(path) == 0
     reserve = Reserve(RealDisk(), str(path), 1 << 20)
-    assert reserve.is_whole
+    assert reserve.is_intact
     assert blocks_of(path) >= 1 << 20
     reserve.close()
 
@@ -145,27 +145,27 @@ def test_a_hole_that_a_full_disk_cannot_fill_holds_nothing(monkeypatch: pytest.M
     monkeypatch.setattr(file, "reserve", refuse)
     monkeypatch.setattr(disk, "open", lambda path: file)
     reserve = Reserve(disk, "/reserve", SIZE)
-    assert (reserve.held, reserve.is_whole) == (0, False)
+    assert (reserve.held, reserve.is_intact) == (0, False)
 
 
 def test_where_files_get_no_space_before_they_are_written_the_reserve_counts_what_is_free() -> None:
     disk = SparseDisk(capacity=100 * BLOCK_SIZE)
     reserve = Reserve(disk, "/reserve", SIZE)
     assert not reserve.is_allocated
-    assert (reserve.held, reserve.is_whole) == (SIZE, True)
+    assert (reserve.held, reserve.is_intact) == (SIZE, True)
     other = disk.open("/other", create=True)
     other.write_at(0, [bytes(disk.free_space("/") - 2 * SIZE)])
-    reserve.look()
-    assert reserve.is_whole
+    reserve.refresh()
+    assert reserve.is_intact
     other.write_at(other.size(), [bytes(BLOCK_SIZE)])
-    reserve.look()
-    assert (reserve.held, reserve.is_whole) == (SIZE - BLOCK_SIZE, False)
+    reserve.refresh()
+    assert (reserve.held, reserve.is_intact) == (SIZE - BLOCK_SIZE, False)
     assert not reserve.restore()
     other.truncate(other.size() - 2 * BLOCK_SIZE)
     assert not reserve.restore(), "just enough would be gone with the next write"
     disk.remove("/other")
     assert reserve.restore()
-    assert reserve.is_whole
+    assert reserve.is_intact
 
 
 def test_a_reserve_finds_out_what_it_is_worth_when_there_is_space() -> None:
@@ -173,7 +173,7 @@ def test_a_reserve_finds_out_what_it_is_worth_when_there_is_space() -> None:
     ballast = disk.open("/ballast", create=True)
     ballast.write_at(0, [bytes(100 * BLOCK_SIZE)])
     reserve = Reserve(disk, "/reserve", SIZE)
-    assert (reserve.held, reserve.is_whole) == (0, False)
+    assert (reserve.held, reserve.is_intact) == (0, False)
     disk.remove("/ballast")
     assert reserve.restore()
     assert not reserve.is_allocated
@@ -200,7 +200,7 @@ def test_a_file_system_without_reservations_is_one_that_holds_no_space(
 def test_a_node_starts_on_a_full_disk_without_a_whole_reserve() -> None:
     disk = SimulatedDisk(capacity=SIZE // 4)
     reserve = Reserve(disk, "/reserve", SIZE)
-    assert (reserve.is_whole, reserve.held) == (False, 0)
+    assert (reserve.is_intact, reserve.held) == (False, 0)
     assert not reserve.give_up(1)
 
 

@@ -9,7 +9,7 @@ from random import Random
 from distlog.base.disk import RealDisk
 from distlog.cli.main import main
 from distlog.cli.offline.import_seed import adopt
-from distlog.cli.offline.stopped_node import look_at
+from distlog.cli.offline.stopped_node import survey_directory
 from distlog.cluster.replica.checkpoints import recover
 from distlog.errors import DataDirectoryUnusable
 from distlog.storage.data_directory import DataDirectory
@@ -102,11 +102,11 @@ def test_a_power_cut_at_any_operation_of_an_import_leaves_all_of_it_or_nothing_t
     outcomes = set()
     for survivor in survivors:
         try:
-            look_at(survivor, "/n1", deep=False)
+            survey_directory(survivor, "/n1", deep=False)
         except DataDirectoryUnusable:
             outcomes.add("refused")
             continue
-        look = look_at(survivor, "/n1", deep=True)
+        look = survey_directory(survivor, "/n1", deep=True)
         assert look.all_faults() == []
         assert [topic.log.next_offset for topic in look.topics] == [8]
         outcomes.add("whole")

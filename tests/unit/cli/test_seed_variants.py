@@ -23,7 +23,7 @@ import pytest
 from distlog.base.disk import Disk, RealDisk
 from distlog.cli.main import main
 from distlog.cli.offline.import_seed import adopt
-from distlog.cli.offline.stopped_node import look_at
+from distlog.cli.offline.stopped_node import survey_directory
 from distlog.cli.offline.stored_records import record_of
 from distlog.storage.log import Log, SegmentLimits
 from tests.support.directories import RECORDS, SEED, Capture, tree
@@ -71,7 +71,7 @@ def expect(
     assert main(["inspect", str(seed), "--json"]) == 0
     (topic,) = json.loads(capsys.readouterr().out)["topics"]
     assert (topic["start_offset"], topic["next_offset"]) == (first, first + len(records))
-    survey = look_at(RealDisk(), str(seed), deep=False).topics[0].log
+    survey = survey_directory(RealDisk(), str(seed), deep=False).topics[0].log
     for row in range(0, len(records), 1 + len(records) // 50):
         assert record_of(RealDisk(), survey, first + row).value == records[row]
     assert imported_records(RealDisk(), str(seed), f"{tmp_path}/adopted") == records
@@ -163,7 +163,7 @@ def test_a_store_that_is_cut_at_any_byte_keeps_the_records_before() -> None:
         whole = [record for record, end in zip(RECORDS, ends, strict=True) if end <= size]
         log = Log.open(disk, "/seed", LIMITS)
         assert [log.read_record(offset) for offset in range(log.next_offset)] == whole
-        look = look_at(disk, "/seed", deep=True)
+        look = survey_directory(disk, "/seed", deep=True)
         assert (look.all_faults(), look.topics[0].log.next_offset) == ([], len(whole))
         torn = size < ends[-1] and files[f"{NAME}.log"][([0, *ends])[len(whole)] : size].strip(
             b"\0"
@@ -310,7 +310,7 @@ def test_any_damage_to_a_store_leaves_a_run_of_records_that_all_ways_agree_on(nu
         disk.open(f"/seed/{name}", create=True).write_at(0, [bytes(data)])
     log = Log.open(disk, "/seed", LIMITS)
     opened = [log.read_record(offset) for offset in range(log.next_offset)]
-    survey = look_at(disk, "/seed", deep=True).topics[0].log
+    survey = survey_directory(disk, "/seed", deep=True).topics[0].log
     assert survey.next_offset == log.next_offset
     assert [record_of(disk, survey, offset).value for offset in range(log.next_offset)] == opened
     assert imported_records(disk, "/seed", "/adopted") == opened

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import islice
 from random import Random
 
-from distlog.cli.offline.stopped_node import DirectorySurvey, look_at
+from distlog.cli.offline.stopped_node import DirectorySurvey, survey_directory
 from distlog.cluster.replica.checkpoints import recover
 from distlog.errors import DataDirectoryUnusable
 from distlog.records.block import Block
@@ -99,11 +99,11 @@ def test_a_power_cut_at_any_operation_leaves_no_fault() -> None:
     outcomes = {"nobody's": 0, "whole": 0, "synced ahead": 0}
     for survivor in survivors_of(disk, lambda: live(disk, Random(1)), Random(7)):
         try:
-            look_at(survivor, PATH, deep=False)
+            survey_directory(survivor, PATH, deep=False)
         except DataDirectoryUnusable:
             outcomes["nobody's"] += 1
             continue
-        look = look_at(survivor, PATH, deep=True)
+        look = survey_directory(survivor, PATH, deep=True)
         assert look.all_faults() == []
         outcomes["whole"] += 1
         outcomes["synced ahead"] += is_synced_ahead(survivor, look)
@@ -118,12 +118,14 @@ def test_a_power_cut_while_a_start_cuts_leaves_no_fault() -> None:
     lived = survivors_of(disk, lambda: live(disk, Random(1)), random)
     later = lived[len(lived) // 4 :]
     random.shuffle(later)
-    with_cuts = (each for each in later if is_synced_ahead(each, look_at(each, PATH, deep=False)))
+    with_cuts = (
+        each for each in later if is_synced_ahead(each, survey_directory(each, PATH, deep=False))
+    )
     cut = 0
     for before in (*later[:2], *islice(with_cuts, 3)):
-        ahead = is_synced_ahead(before, look_at(before, PATH, deep=False))
+        ahead = is_synced_ahead(before, survey_directory(before, PATH, deep=False))
         for survivor in survivors_of(before, partial(start, before), random):
-            look = look_at(survivor, PATH, deep=True)
+            look = survey_directory(survivor, PATH, deep=True)
             assert look.all_faults() == []
             cut += ahead and not is_synced_ahead(survivor, look)
     assert cut, "no start had anything to cut"

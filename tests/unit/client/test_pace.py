@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from distlog.client.producing.window import PACE_MIN, ProducerPace
+from distlog.client.producing.window import PACE_MIN, AdaptiveLimit
 
 MIB = 1 << 20
 
@@ -22,7 +22,7 @@ MIB = 1 << 20
 )
 def test_it_follows_the_rate_of_the_cluster(rate: int, least: int, most: int) -> None:
     now = 0.0
-    pace = ProducerPace(MIB, 32 * MIB, lambda: now)
+    pace = AdaptiveLimit(MIB, 32 * MIB, lambda: now)
     on_their_way: deque[tuple[int, float]] = deque()
     for _ in range(500):
         while sum(size for size, _ in on_their_way) < pace.size:
@@ -36,7 +36,7 @@ def test_it_follows_the_rate_of_the_cluster(rate: int, least: int, most: int) ->
 
 def test_it_keeps_the_limits_of_its_caller() -> None:
     now = 0.0
-    pace = ProducerPace(100, 1000, lambda: now)
+    pace = AdaptiveLimit(100, 1000, lambda: now)
     pace.acknowledged(100, 0.0)
     assert (pace.size, pace.batch_size) == (1000, 100)
     now = 60.0

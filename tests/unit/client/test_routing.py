@@ -130,7 +130,7 @@ def test_a_node_that_began_a_cluster_of_its_own_is_left_out() -> None:
 def test_a_client_in_use_goes_on_when_one_node_comes_back_as_another_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(routing, "LOOK_AGE_MAX_S", 0.0)
+    monkeypatch.setattr(routing, "POLL_AGE_MAX_S", 0.0)
 
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as lost, FakeCluster(node_count=2) as cluster:
@@ -171,8 +171,8 @@ def test_a_client_notices_that_another_cluster_is_at_its_addresses() -> None:
 def test_nobody_writes_to_another_cluster_that_took_the_addresses_while_the_client_was_idle(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(routing, "LOOK_INTERVAL_S", 1000.0)
-    monkeypatch.setattr(routing, "LOOK_AGE_MAX_S", 0.0)
+    monkeypatch.setattr(routing, "POLL_INTERVAL_S", 1000.0)
+    monkeypatch.setattr(routing, "POLL_AGE_MAX_S", 0.0)
 
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
@@ -189,8 +189,8 @@ def test_nobody_writes_to_another_cluster_that_took_the_addresses_while_the_clie
 def test_the_looks_of_a_client_that_nobody_uses_come_more_and_more_seldom(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(routing, "LOOK_INTERVAL_S", 0.01)
-    monkeypatch.setattr(routing, "LOOK_PAUSE_FACTOR", 0.0)
+    monkeypatch.setattr(routing, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(routing, "POLL_PAUSE_FACTOR", 0.0)
 
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:

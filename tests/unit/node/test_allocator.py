@@ -11,7 +11,7 @@ from distlog.runtime import ThreadWorker
 import os
 import time
 
-allocator.LOOK_INTERVAL_S = 0.01
+allocator.POLL_INTERVAL_S = 0.01
 allocator.IDLE_SHARE = 1.0
 allocator.keep_buffers()
 

@@ -31,8 +31,8 @@ def test_the_largest_record_fits_an_entry_and_the_entry_a_frame(record_size_max:
     settings = node_settings(dataclasses.replace(ServeConfig(), record_size_max=record_size_max))
     block = Block.from_records([b"x" * record_size_max])
     entry_size = ENTRY_HEADER.size + command_size(Append(1, block, ProducerStamp(1, 0, 0)))
-    assert entry_size <= settings.group.raft.entry_size_max
-    entries = [(bytes(settings.group.raft.entry_size_max), 2, 1)]
+    assert entry_size <= settings.replica.raft.entry_size_max
+    entries = [(bytes(settings.replica.raft.entry_size_max), 2, 1)]
     message = messages.encode(AppendEntries(1, 1, 1, 1, 1, 1, entries))
     assert len(message) <= settings.peer_limits.raft.frame_size_max
 

@@ -22,7 +22,7 @@ from distlog.client.transport.attempts import read_error
 from distlog.client.transport.connections import channel_options
 from distlog.client.transport.routing import RemoteNode
 from distlog.errors import ConfigurationInvalid, Unreachable
-from distlog.node.real import real_ports
+from distlog.node.real import real_interfaces
 from distlog.security.certificates import CLIENT, TlsPaths
 from distlog.security.subject import subject_of
 from distlog.security.tls import Credentials
@@ -147,7 +147,7 @@ def test_a_node_is_asked_at_an_address_of_a_name_that_its_certificate_names(tmp_
     """As discovery by DNS does: certificates name hosts, and not the addresses that they have today."""
     pki = Pki(tmp_path)
     own = pki.credentials(pki.node("n2", hosts=["n2.example"]))
-    ask_node = real_ports(own).ask_node
+    ask_node = real_interfaces(own).ask_node
 
     async def scenario() -> None:
         async with listening(pki.credentials(pki.node("n1", hosts=["nodes.example"]))) as port:

@@ -15,8 +15,8 @@ from distlog.security.authorizer import ANSWER_COUNT_MAX, Authorizer
 from distlog.security.enforcer import (
     MODEL,
     SUBJECT_COUNT_MAX,
-    ModelDecider,
-    PolicyDecider,
+    ModelEnforcer,
+    PolicyEnforcer,
     enforcer,
 )
 from distlog.security.policy import Action, Permission, Policy, RoleMembership, Rule
@@ -76,12 +76,12 @@ POLICY = Policy(
     ],
 )
 def test_what_rules_mean(subject: str, action: str, topic: str, is_allowed: bool) -> None:
-    assert PolicyDecider(POLICY).decide(subject, Action(action), topic) is is_allowed
+    assert PolicyEnforcer(POLICY).decide(subject, Action(action), topic) is is_allowed
 
 
 def test_a_rule_for_a_group_names_no_topic_that_somebody_may_produce_to() -> None:
     policy = Policy((Permission("erin", "group:work*", "*"), Permission("erin", "orders", "*")))
-    assert [*Authorizer(PolicyDecider(policy)).topics("erin", Action.PRODUCE)] == ["orders"]
+    assert [*Authorizer(PolicyEnforcer(policy)).topics("erin", Action.PRODUCE)] == ["orders"]
 
 
 NAMES = st.sampled_from(["a", "b", "c", "d", "r", "s", "*"])
@@ -100,7 +100,7 @@ def test_the_rules_that_concern_a_subject_give_the_answers_of_all_rules(
     if policy.structure_problem or any(getattr(rule, "role", "") == subject for rule in rules):
         return
     everything = enforcer(MODEL, [rule.row for rule in policy.rules])
-    decider = PolicyDecider(policy)
+    decider = PolicyEnforcer(policy)
     for action in Action:
         assert decider.decide(subject, action, topic) is everything.enforce(
             subject, topic, str(action)
@@ -111,7 +111,7 @@ def test_without_rules_everybody_may_do_everything_and_with_one_nobody_else_may(
     authorizer = Authorizer.open_to_all()
     assert authorizer.is_open
     assert authorizer.is_allowed("", Action.ADMINISTER, "*")
-    authorizer.replace(PolicyDecider(Policy([Permission("root", "*", "*")])))
+    authorizer.replace(PolicyEnforcer(Policy([Permission("root", "*", "*")])))
     assert not authorizer.is_open
     assert not authorizer.is_allowed("", Action.DESCRIBE, "*")
     assert authorizer.is_allowed("root", Action.ADMINISTER, "*")
@@ -127,7 +127,7 @@ def test_a_policy_that_is_not_known_allows_nothing_but_to_the_administrators_of_
 def test_answers_are_remembered_up_to_a_limit_and_forgotten_when_the_policy_changes() -> None:
     asked = 0
 
-    class Counting(PolicyDecider):
+    class Counting(PolicyEnforcer):
         def decide(self, subject: str, action: Action, topic: str) -> bool:
             nonlocal asked
             asked += 1
@@ -145,7 +145,7 @@ def test_answers_are_remembered_up_to_a_limit_and_forgotten_when_the_policy_chan
 
 
 def test_long_names_are_not_kept() -> None:
-    authorizer = Authorizer(PolicyDecider(POLICY))
+    authorizer = Authorizer(PolicyEnforcer(POLICY))
     name = "group:" + "x" * 100_000
     reference_count = sys.getrefcount(name)
     assert not authorizer.is_allowed("nobody", Action.CONSUME, name)
@@ -153,7 +153,7 @@ def test_long_names_are_not_kept() -> None:
 
 
 def test_many_subjects_are_asked_about_and_few_are_kept_ready() -> None:
-    decider = PolicyDecider(POLICY)
+    decider = PolicyEnforcer(POLICY)
     for number in range(SUBJECT_COUNT_MAX + 10):
         assert not decider.decide(f"s{number}", Action.PRODUCE, "orders-1")
     assert len(decider._enforcers) == SUBJECT_COUNT_MAX
@@ -165,14 +165,14 @@ def test_a_model_of_the_operators_decides_in_its_own_way() -> None:
         "e = some(where (p.eft == allow)) && !some(where (p.eft == deny))",
     )
     rows = [("p", "*", "*", "consume", "allow"), ("p", "eve", "*", "consume", "deny")]
-    decider = ModelDecider(model, rows)
+    decider = ModelEnforcer(model, rows)
     assert decider.decide("alice", Action.CONSUME, "orders")
     assert not decider.decide("eve", Action.CONSUME, "orders")
 
 
 def test_topic_prefix_of_an_own_model_grants_no_group() -> None:
     rows = [("p", "alice", "gr*", "consume"), ("p", "alice", "group:a*", "consume")]
-    decider = ModelDecider(MODEL, rows)
+    decider = ModelEnforcer(MODEL, rows)
     assert decider.decide("alice", Action.CONSUME, "grapes")
     assert decider.decide("alice", Action.CONSUME, "group:apples")
     assert not decider.decide("alice", Action.CONSUME, "group:bills")
@@ -193,14 +193,14 @@ def test_a_model_or_rows_that_casbin_does_not_take_are_refused_in_words(
     model: str, rows: list[tuple[str, ...]]
 ) -> None:
     with pytest.raises(ConfigurationInvalid, match="--acl-"):
-        ModelDecider(model, rows)
+        ModelEnforcer(model, rows)
 
 
 def test_what_a_model_cannot_decide_is_not_allowed_and_said_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     model = MODEL.replace("keyMatch(r.obj, p.obj)", '(r.obj == "*" || regexMatch("x", r.obj))')
-    decider = ModelDecider(model, [("p", "*", "*", "*")])
+    decider = ModelEnforcer(model, [("p", "*", "*", "*")])
     assert decider.decide("a", Action.CONSUME, "x")
     for _ in range(3):
         assert not decider.decide("a", Action.CONSUME, "(")
@@ -215,7 +215,7 @@ def test_casbin_does_not_keep_the_names_that_it_is_asked_about(
     model = MODEL.replace("g = _, _", "g = _, _\ng2 = _, _").replace(
         "keyMatch(r.obj, p.obj)", "g2(r.obj, p.obj)"
     )
-    decider = ModelDecider(model, [("p", "*", "bills", "consume"), ("g2", "b1", "bills")])
+    decider = ModelEnforcer(model, [("p", "*", "bills", "consume"), ("g2", "b1", "bills")])
     names = [f"t{number}" for number in range(500)]
     counts_before = [sys.getrefcount(name) for name in names]
     for name in names:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from distlog.security.authorizer import Authorizer
-from distlog.security.enforcer import PolicyDecider
+from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.lockout import LOCKOUT_WARNING, watch_for_lockout
 from distlog.security.logins import Logins
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
@@ -41,7 +41,7 @@ def watch(*steps: Step, is_encrypted: bool = True, **settings: Any) -> None:
 
 def having(rules: Sequence[Rule], *names: str) -> Step:
     def step(authorizer: Authorizer, users: FakeUsers) -> None:
-        authorizer.replace(PolicyDecider(Policy(rules)))
+        authorizer.replace(PolicyEnforcer(Policy(rules)))
         for name in names:
             users.add(name, "password")
 

@@ -43,12 +43,12 @@ def test_new_files_are_read_when_two_looks_have_found_them_the_same(tmp_path: Pa
     pki = Pki(tmp_path)
     credentials, _ = made(pki)
     before = credentials.identity
-    credentials.look()
+    credentials.refresh()
     assert credentials.identity is before
     pki.node("n1", days=60)
-    credentials.look()
+    credentials.refresh()
     assert credentials.identity is before, "who writes may not be through"
-    credentials.look()
+    credentials.refresh()
     assert credentials.identity.chain == Path(f"{tmp_path}/n1.pem").read_bytes()
     assert credentials.seconds_until_expiry() == pytest.approx(60 * DAY_S, abs=60)
     assert credentials.renewed_count == 1
@@ -63,10 +63,10 @@ def test_a_certificate_whose_key_comes_later_is_taken_when_that_is_there(
     pki.node("n1", days=60)
     new_key = (tmp_path / "n1.key").read_bytes()
     (tmp_path / "n1.key").write_bytes(old_key)
-    credentials.look()
+    credentials.refresh()
     (tmp_path / "n1.key").write_bytes(new_key)
-    credentials.look()
-    credentials.look()
+    credentials.refresh()
+    credentials.refresh()
     assert credentials.renewed_count == 1
     assert [each for each in caplog.records if each.levelno >= logging.WARNING] == []
 
@@ -91,7 +91,7 @@ def test_a_bad_new_file_changes_nothing_and_is_said_once(
     else:
         (tmp_path / "pki" / "ca.pem").write_bytes(Path(Pki(tmp_path / "other").ca).read_bytes())
     for _ in range(5):
-        credentials.look()
+        credentials.refresh()
     assert credentials.identity is before
     assert credentials.peer_context(is_dialling=True) is context
     (said,) = [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
@@ -100,8 +100,8 @@ def test_a_bad_new_file_changes_nothing_and_is_said_once(
     assert (credentials.refused_count, credentials.renewed_count) == (1, 0)
     Path(pki.ca).write_bytes(pki.authority.issued.certificate)
     pki.node("n1", days=60)
-    credentials.look()
-    credentials.look()
+    credentials.refresh()
+    credentials.refresh()
     assert credentials.renewed_count == 1
 
 
@@ -137,13 +137,13 @@ def test_a_key_whose_mode_was_put_right_is_taken(
     credentials, _ = made(pki)
     key = Path(pki.node("n1", days=60).key)
     key.chmod(0o644)
-    credentials.look()
-    credentials.look()
+    credentials.refresh()
+    credentials.refresh()
     assert credentials.refused_count == 1
     assert "chmod 600" in caplog.text
     key.chmod(0o600)
-    credentials.look()
-    credentials.look()
+    credentials.refresh()
+    credentials.refresh()
     assert credentials.renewed_count == 1
 
 
@@ -161,10 +161,10 @@ def test_an_authority_is_trusted_from_the_day_when_it_is_valid(tmp_path: Path) -
     credentials, clock = made(pki, days=20)
     assert credentials.identity.authorities == first
     clock.days = 10
-    credentials.look()
+    credentials.refresh()
     assert credentials.identity.authorities == first + next_one
     assert credentials.renewed_count == 1
-    credentials.look()
+    credentials.refresh()
     assert credentials.renewed_count == 1, "nothing else is due"
 
 
@@ -176,10 +176,10 @@ def test_a_certificate_that_is_not_valid_yet_is_taken_when_it_is_and_said_once(
     pki.node("n1", begin_days=1, days=60)
     for days in (0, 0, 0.25, 0.5, 0.75):
         clock.days = days
-        credentials.look()
+        credentials.refresh()
     assert len(warnings(caplog)) == credentials.refused_count == 1
     clock.days = 1
-    credentials.look()
+    credentials.refresh()
     assert credentials.renewed_count == 1
 
 

@@ -15,12 +15,12 @@ from distlog.state.commands import (
     SetTopicSettings,
 )
 from distlog.state.settings import (
-    ALL_STATED,
+    ALL_EXPLICIT,
     CHANGE_HEAD,
     NO_CHANGE,
     SETTINGS,
+    ExplicitConfigs,
     SettingsChange,
-    Stated,
     TopicConfiguration,
     TopicSettings,
     decode_settings,
@@ -48,21 +48,23 @@ def segment_count(replica: Replica) -> int:
 
 def test_a_change_changes_what_it_names_in_all_partitions() -> None:
     replica = Replica()
-    settings = TopicSettings(5000, 2, Stated.RETENTION_MS | Stated.MAX_MESSAGE_BYTES)
+    settings = TopicSettings(
+        5000, 2, ExplicitConfigs.RETENTION_MS | ExplicitConfigs.MAX_MESSAGE_BYTES
+    )
     replica.apply(CreateTopic("orders", SegmentLimits(4096, 16), Retention(7, 8), 2, settings))
     (topic_id,) = (topic.topic_id for topic in replica.machine.topics() if topic.name == "orders")
     change = SettingsChange(
         retention_age_ms=9,
         segment_size_max=1 << 20,
         record_size_max=0,
-        stated=Stated.SEGMENT_BYTES,
-        unstated=Stated.MAX_MESSAGE_BYTES,
+        explicit=ExplicitConfigs.SEGMENT_BYTES,
+        no_longer_explicit=ExplicitConfigs.MAX_MESSAGE_BYTES,
     )
     replica.apply(SetTopicSettings(topic_id, change), AddPartitions(topic_id, 3))
     expected = TopicConfiguration(
         SegmentLimits(1 << 20, 16),
         Retention(7, 9),
-        TopicSettings(0, 2, Stated.RETENTION_MS | Stated.SEGMENT_BYTES),
+        TopicSettings(0, 2, ExplicitConfigs.RETENTION_MS | ExplicitConfigs.SEGMENT_BYTES),
     )
     for name in ("orders", "orders:1", "orders:2"):
         assert configuration_of(replica, name) == expected
@@ -72,10 +74,14 @@ def test_settings_outlive_a_checkpoint_and_a_restart() -> None:
     replica = Replica()
     # The leader sees to that.
     replica.apply(RaiseLevel(3))
-    replica.apply(SetTopicSettings(1, SettingsChange(record_size_max=5000, copy_count_min=2)))
+    replica.apply(SetTopicSettings(1, SettingsChange(record_size_max=5000, min_insync_replicas=2)))
     replica.checkpoint()
-    replica.apply(SetTopicSettings(1, SettingsChange(copy_count_min=1, stated=Stated.RETENTION_MS)))
-    expected = TopicSettings(5000, 1, Stated.RETENTION_MS)
+    replica.apply(
+        SetTopicSettings(
+            1, SettingsChange(min_insync_replicas=1, explicit=ExplicitConfigs.RETENTION_MS)
+        )
+    )
+    expected = TopicSettings(5000, 1, ExplicitConfigs.RETENTION_MS)
     for restarted in (replica.after_kill(), replica.after_crash(Random(1))):
         assert configuration_of(restarted).settings == expected
         assert restarted.state() == replica.state()
@@ -124,9 +130,9 @@ def test_a_topic_that_is_not_there_has_no_settings() -> None:
 
 
 def test_flags_of_a_newer_version_are_refused() -> None:
-    newer = ALL_STATED + 1
+    newer = ALL_EXPLICIT + 1
     with pytest.raises(EntryUnknown):
         decode_settings(SETTINGS.pack(0, 0, newer))
-    for stated, unstated in ((newer, 0), (0, newer)):
+    for explicit, no_longer_explicit in ((newer, 0), (0, newer)):
         with pytest.raises(EntryUnknown):
-            decode_settings_change(CHANGE_HEAD.pack(0, stated, unstated, 0))
+            decode_settings_change(CHANGE_HEAD.pack(0, explicit, no_longer_explicit, 0))

@@ -89,13 +89,13 @@ def test_a_map_is_paid_for_too() -> None:
 def test_spares_come_back_when_descriptors_are_free_again() -> None:
     _, spares, sparing = limited(limit=4, spare_count=3)
     files = [sparing.open(f"/top/{number}", create=True) for number in range(3)]
-    assert not spares.is_whole
+    assert not spares.is_intact
     assert spares.is_used_up
     assert not spares.refresh()
     for file in files:
         file.close()
     assert spares.refresh()
-    assert spares.is_whole
+    assert spares.is_intact
     assert not spares.is_used_up
 
 
@@ -124,7 +124,7 @@ def test_idle_files_are_closed_before_a_spare_is_given_up() -> None:
 def test_a_disk_that_has_room_for_no_spare_begins_without() -> None:
     disk, spares, _ = limited(limit=3, spare_count=10)
     assert spares.held == 3
-    assert not spares.is_whole
+    assert not spares.is_intact
     spares.close()
     assert disk.open_count == 0
 

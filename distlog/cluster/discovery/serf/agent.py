@@ -53,8 +53,8 @@ BACKOFF_MIN_S, BACKOFF_MAX_S = 0.2, 15.0
 # After this uptime, the agent counts as healthy, and its successor starts without a longer delay.
 SETTLED_AFTER_S = 30.0
 # Time between two checks whether the agent answers.  After this many failed checks in a row, the node kills it.
-LOOK_INTERVAL_S = 10.0
-SILENT_LOOKS_MAX = 3
+POLL_INTERVAL_S = 10.0
+SILENT_POLLS_MAX = 3
 AGAIN = "restarting the Serf agent: read its output if this repeats in_s=%.1f count=%d problem=%s"
 # The default port of Serf for gossip.
 GOSSIP_PORT = 7946
@@ -414,7 +414,7 @@ class ManagedAgent:
         silent_count = 0
         while True:
             try:
-                async with asyncio.timeout(LOOK_INTERVAL_S):
+                async with asyncio.timeout(POLL_INTERVAL_S):
                     return self._end_of(await running.wait())
             except TimeoutError:
                 silent_count = 0 if await self._answers() else silent_count + 1
@@ -425,7 +425,7 @@ class ManagedAgent:
                     "cannot shorten the output of the Serf agent: free space, or correct its directory problem=%s",
                     error,
                 )
-            if silent_count >= SILENT_LOOKS_MAX:
+            if silent_count >= SILENT_POLLS_MAX:
                 # The others still see the agent as alive, so only this node can notice.
                 running.kill()
                 await running.wait()

@@ -28,13 +28,13 @@ from distlog.cluster.discovery.serf.values import (
     AgentMember,
     Coordinate,
     DroppedRecords,
-    KeyAnswer,
+    KeyResponse,
     MapReader,
     QueryAcknowledged,
     QueryAnswered,
     Record,
     coordinate_of,
-    key_answer_of,
+    key_response_of,
     members_of,
     record_of,
     stats_of,
@@ -42,8 +42,8 @@ from distlog.cluster.discovery.serf.values import (
 from distlog.cluster.discovery.serf.wire import (
     OUT_OF_STEP,
     Answer,
-    AnswerDecoder,
-    AnswerMalformed,
+    MalformedResponse,
+    ResponseDecoder,
     encode_request,
 )
 from distlog.errors import DistlogError, InvalidRequest, Overloaded
@@ -95,7 +95,7 @@ class SerfClient(asyncio.Protocol):
     def __init__(self, address: AgentAddress) -> None:
         self._address = address
         self._transport: asyncio.Transport | None = None
-        self._decoder = AnswerDecoder(self._expects_body)
+        self._decoder = ResponseDecoder(self._expects_body)
         self._last_seq = 0
         # Requests without an answer, by Seq.
         self._requests: dict[int, _Request] = {}
@@ -152,8 +152,8 @@ class SerfClient(asyncio.Protocol):
     async def join(self, addresses: Iterable[str], *, replay: bool = False) -> int:
         """Make the agent join the members at these HOST:PORT; return how many it reached.  Raises AgentRefused if none."""
         body = {"Existing": list(addresses), "Replay": replay}
-        answer = await self._call("join", body, SLOW_TIMEOUT_S)
-        return self._read(lambda body: MapReader(body).count("Num"), answer)
+        response = await self._call("join", body, SLOW_TIMEOUT_S)
+        return self._read(lambda body: MapReader(body).count("Num"), response)
 
     async def leave(self) -> None:
         """Make the agent leave the gossip and exit, perhaps before it answers."""
@@ -226,26 +226,26 @@ class SerfClient(asyncio.Protocol):
 
     # --- Keys of the gossip ----------------------------------------------------------------------
 
-    async def install_key(self, key: str) -> KeyAnswer:
+    async def install_key(self, key: str) -> KeyResponse:
         return await self._change_keys("install-key", key)
 
-    async def use_key(self, key: str) -> KeyAnswer:
+    async def use_key(self, key: str) -> KeyResponse:
         return await self._change_keys("use-key", key)
 
-    async def remove_key(self, key: str) -> KeyAnswer:
+    async def remove_key(self, key: str) -> KeyResponse:
         return await self._change_keys("remove-key", key)
 
-    async def list_keys(self) -> KeyAnswer:
-        return self._read(key_answer_of, await self._call("list-keys", None, SLOW_TIMEOUT_S))
+    async def list_keys(self) -> KeyResponse:
+        return self._read(key_response_of, await self._call("list-keys", None, SLOW_TIMEOUT_S))
 
-    async def _change_keys(self, command: str, key: str) -> KeyAnswer:
+    async def _change_keys(self, command: str, key: str) -> KeyResponse:
         try:
-            answer = await self._call(command, {"Key": key}, SLOW_TIMEOUT_S)
+            response = await self._call(command, {"Key": key}, SLOW_TIMEOUT_S)
         except AgentRefused as refused:
             # The error may appear in logs, and a key must not.
             problem = refused.problem.replace(key, "[key]") if key else refused.problem
             raise AgentRefused(refused.address, command, problem) from None
-        return self._read(key_answer_of, answer)
+        return self._read(key_response_of, response)
 
     # --- Requests and answers --------------------------------------------------------------------
 
@@ -289,38 +289,38 @@ class SerfClient(asyncio.Protocol):
             return request.command in WITH_BODY and error not in OUT_OF_STEP
         if seq in self._streams:
             return True
-        raise AnswerMalformed("to an unknown request")
+        raise MalformedResponse("to an unknown request")
 
-    def _answered(self, answer: Answer) -> None:
-        request = self._requests.pop(answer.seq, None)
+    def _answered(self, response: Answer) -> None:
+        request = self._requests.pop(response.seq, None)
         if request is None:
-            self._stream_answered(answer)
+            self._stream_answered(response)
             return
-        if answer.error:
-            failure = self._refusal(request.command, answer.error)
+        if response.error:
+            failure = self._refusal(request.command, response.error)
             if not request.answered.done():
                 request.answered.set_exception(failure)
-            if answer.error in OUT_OF_STEP:
+            if response.error in OUT_OF_STEP:
                 self._fail(failure)
             return
         if request.stream is not None:
             # The stream has timed out and nobody reads it, so its records are dropped.
-            self._streams[answer.seq] = None if request.answered.done() else request.stream
+            self._streams[response.seq] = None if request.answered.done() else request.stream
         if not request.answered.done():
-            request.answered.set_result(answer.body)
+            request.answered.set_result(response.body)
 
-    def _stream_answered(self, answer: Answer) -> None:
-        stream = self._streams[answer.seq]
+    def _stream_answered(self, response: Answer) -> None:
+        stream = self._streams[response.seq]
         if stream is None:
             return
-        record = record_of(answer.body)
+        record = record_of(response.body)
         if isinstance(record, QueryAcknowledged | QueryAnswered) and not record.member:
             # When the time of a query is over, an agent may send answers of nobody until it says so.
             return
         if record is not None:
             stream.put(record)
             return
-        self._streams[answer.seq] = None
+        self._streams[response.seq] = None
         stream.end()
 
     def _refusal(self, command: str, problem: str) -> DistlogError:
@@ -332,7 +332,7 @@ class SerfClient(asyncio.Protocol):
     def _read(self, read: Callable[[object], Value], body: object) -> Value:
         try:
             return read(body)
-        except AnswerMalformed as error:
+        except MalformedResponse as error:
             failure = AgentAnswerInvalid(str(self._address), str(error))
             self._fail(failure)
             raise failure from None
@@ -364,11 +364,11 @@ class SerfClient(asyncio.Protocol):
         if self._failure is not None:
             return
         try:
-            for answer in self._decoder.receive(data):
-                self._answered(answer)
+            for response in self._decoder.receive(data):
+                self._answered(response)
                 if self._failure is not None:
                     return
-        except AnswerMalformed as error:
+        except MalformedResponse as error:
             self._fail(AgentAnswerInvalid(str(self._address), str(error)))
 
     def connection_lost(self, error: Exception | None) -> None:

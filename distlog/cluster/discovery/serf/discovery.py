@@ -99,7 +99,7 @@ class SerfDiscovery(DiscoveryBase):
         # Monotonic time of the last joins of seeds; None: the present agent has not joined them.
         self._joined_at: float | None = None
         # Set to start the next poll, or the next requests, early.
-        self._look_soon, self._errands_soon = asyncio.Event(), asyncio.Event()
+        self._check_soon, self._errands_soon = asyncio.Event(), asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._is_closing = False
         # The last logged problem, so that it is not logged again.
@@ -111,7 +111,7 @@ class SerfDiscovery(DiscoveryBase):
         """Start, or connect to, the agent.  Raises DistlogError if it does not start, or does not fit the settings."""
         self._show()
         await self._agent.start(tags_of(self._own))
-        self._agent.changed = self._look_soon.set
+        self._agent.changed = self._check_soon.set
         self._task = asyncio.create_task(self._run_for_ever())
         self._task.add_done_callback(log_mistake)
 
@@ -219,10 +219,10 @@ class SerfDiscovery(DiscoveryBase):
                             clients.append(client)
                         await self._follow(*clients)
                 except* DistlogError as group:
-                    self._complain(group.exceptions[0])
+                    self._log_throttled(group.exceptions[0])
             if not self._is_closing:
-                self._look_soon.clear()
-                await _set_within(self._look_soon, self._settings.retry_s)
+                self._check_soon.clear()
+                await _set_within(self._check_soon, self._settings.retry_s)
 
     async def _follow(self, looking: SerfClient, running: SerfClient) -> None:
         """Poll the members and send requests until a connection fails."""
@@ -231,17 +231,17 @@ class SerfDiscovery(DiscoveryBase):
         events = await looking.stream(EVENTS)
         async with RecoverableTaskGroup() as group:
             group.create_task(self._listen(events))
-            group.create_task(self._look(looking))
+            group.create_task(self._poll(looking))
             group.create_task(self._run_errands(running))
 
     async def _listen(self, events: SerfStream) -> None:
         async for _ in events:
-            self._look_soon.set()
+            self._check_soon.set()
 
-    async def _look(self, client: SerfClient) -> None:
+    async def _poll(self, client: SerfClient) -> None:
         while True:
             # Cleared before the poll: a change during the poll needs another one.
-            self._look_soon.clear()
+            self._check_soon.clear()
             members = await client.members()
             self._view.confirm()
             self._take(members)
@@ -250,9 +250,9 @@ class SerfDiscovery(DiscoveryBase):
                 logger.info("the Serf agent answers again")
                 self._problem = ""
             await asyncio.sleep(self._settings.pause_s)
-            await _set_within(self._look_soon, self._settings.interval_s)
+            await _set_within(self._check_soon, self._settings.interval_s)
 
-    def _complain(self, problem: BaseException) -> None:
+    def _log_throttled(self, problem: BaseException) -> None:
         """Log a problem, once."""
         if str(problem) != self._problem:
             logger.warning(
@@ -264,7 +264,7 @@ class SerfDiscovery(DiscoveryBase):
     # --- Requests --------------------------------------------------------------------------------
 
     async def _run_errands(self, client: SerfClient) -> None:
-        complained_at = -REPEAT_S
+        logged_at = -REPEAT_S
         while True:
             await self._errands_soon.wait()
             self._errands_soon.clear()
@@ -274,8 +274,8 @@ class SerfDiscovery(DiscoveryBase):
                 await self._rejoin(client)
             except (AgentRefused, AgentSilent) as problem:
                 # The connection is still usable, and the next poll finds again what is missing.
-                if self._clock.monotonic() - complained_at >= REPEAT_S:
-                    complained_at = self._clock.monotonic()
+                if self._clock.monotonic() - logged_at >= REPEAT_S:
+                    logged_at = self._clock.monotonic()
                     logger.warning(
                         "the Serf agent refused a request: read its log problem=%s",
                         problem,
@@ -289,7 +289,7 @@ class SerfDiscovery(DiscoveryBase):
         present = {name: value for name, value in member.tags.items() if name in ALL_TAGS}
         if present != wanted:
             await client.set_tags(wanted, sorted(present.keys() - wanted.keys()))
-            self._look_soon.set()
+            self._check_soon.set()
 
     def _own_member(self) -> AgentMember | None:
         return next((each for each in self._members if each.name == self._agent_name), None)
@@ -302,11 +302,11 @@ class SerfDiscovery(DiscoveryBase):
         for node_id in sorted(self._to_forget):
             for name in self._found.failed_names.get(node_id, []):
                 await client.force_leave(name)
-                self._look_soon.set()
+                self._check_soon.set()
             self._to_forget.discard(node_id)
         for name in self._found.superseded_names[:CLEAN_UP_COUNT_MAX]:
             await client.force_leave(name)
-            self._look_soon.set()
+            self._check_soon.set()
 
     async def _rejoin(self, client: SerfClient) -> None:
         """Join the seeds that are not alive, one after the other; more often while no other member is alive."""
@@ -325,7 +325,7 @@ class SerfDiscovery(DiscoveryBase):
         for each in missing:
             try:
                 await client.join([each])
-                self._look_soon.set()
+                self._check_soon.set()
             except (AgentRefused, AgentSilent) as refused:
                 problem = refused
         self._joined_at = self._clock.monotonic()

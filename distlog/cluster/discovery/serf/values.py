@@ -1,4 +1,4 @@
-"""The answers of an agent as values.  Each `*_of` raises AnswerMalformed for an invalid answer."""
+"""The answers of an agent as values.  Each `*_of` raises MalformedResponse for an invalid answer."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from distlog.cluster.discovery.serf.wire import AnswerMalformed, text_of
+from distlog.cluster.discovery.serf.wire import MalformedResponse, text_of
 
 
 class AgentStatus(StrEnum):
@@ -97,7 +97,7 @@ Record = (
 
 
 @dataclass(frozen=True, slots=True)
-class KeyAnswer:
+class KeyResponse:
     """The answers of the members to a change or a listing of encryption keys.  `repr` shows no key."""
 
     node_count: int
@@ -127,7 +127,7 @@ class MapReader:
 
     def __init__(self, raw: object) -> None:
         if not isinstance(raw, dict):
-            raise AnswerMalformed(f"a {type(raw).__name__} instead of a map")
+            raise MalformedResponse(f"a {type(raw).__name__} instead of a map")
         self._raw: dict[bytes, Any] = raw
 
     def __contains__(self, name: str) -> bool:
@@ -137,7 +137,7 @@ class MapReader:
         try:
             return self._raw[name.encode()]
         except KeyError:
-            raise AnswerMalformed(f"a map without {name}") from None
+            raise MalformedResponse(f"a map without {name}") from None
 
     def text(self, name: str) -> str:
         return text_of(self.value(name))
@@ -148,19 +148,19 @@ class MapReader:
         if value is None:
             return b""
         if not isinstance(value, bytes):
-            raise AnswerMalformed(f"{name} that is not bytes")
+            raise MalformedResponse(f"{name} that is not bytes")
         return value
 
     def count(self, name: str) -> int:
         value = self.value(name)
         if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-            raise AnswerMalformed(f"{name} that is not a count")
+            raise MalformedResponse(f"{name} that is not a count")
         return value
 
     def switch(self, name: str) -> bool:
         value = self.value(name)
         if not isinstance(value, bool):
-            raise AnswerMalformed(f"{name} that is neither true nor false")
+            raise MalformedResponse(f"{name} that is neither true nor false")
         return value
 
     def number(self, name: str) -> float:
@@ -171,7 +171,7 @@ class MapReader:
         if value is None:
             return []
         if not isinstance(value, list):
-            raise AnswerMalformed(f"{name} that is not a list")
+            raise MalformedResponse(f"{name} that is not a list")
         return value
 
     def map(self, name: str) -> dict[str, Any]:
@@ -194,7 +194,7 @@ def _member(raw: object) -> AgentMember:
     try:
         status = AgentStatus(fields.text("Status"))
     except ValueError:
-        raise AnswerMalformed("a member with an unknown status") from None
+        raise MalformedResponse("a member with an unknown status") from None
     return AgentMember(
         name=fields.text("Name"),
         host=_host(fields.octets("Addr")),
@@ -211,7 +211,7 @@ def _host(raw: bytes) -> str:
     try:
         address = ipaddress.ip_address(raw)
     except ValueError:
-        raise AnswerMalformed(f"an address of {len(raw)} bytes") from None
+        raise MalformedResponse(f"an address of {len(raw)} bytes") from None
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
     return str(mapped or address)
 
@@ -240,7 +240,7 @@ def record_of(body: object) -> Record | None:
             payload=fields.octets("Payload"),
             time=fields.count("LTime"),
         )
-    raise AnswerMalformed("an unknown event")
+    raise MalformedResponse("an unknown event")
 
 
 def _query_record(fields: MapReader) -> Record | None:
@@ -251,16 +251,16 @@ def _query_record(fields: MapReader) -> Record | None:
         return QueryAcknowledged(fields.text("From"))
     if kind == "response":
         return QueryAnswered(fields.text("From"), fields.octets("Payload"))
-    raise AnswerMalformed("an unknown kind of answer to a query")
+    raise MalformedResponse("an unknown kind of answer to a query")
 
 
-def key_answer_of(body: object) -> KeyAnswer:
+def key_response_of(body: object) -> KeyResponse:
     fields = MapReader(body)
     counts = fields.map("Keys")
     for count in counts.values():
         if not isinstance(count, int):
-            raise AnswerMalformed("a key with an invalid count")
-    return KeyAnswer(
+            raise MalformedResponse("a key with an invalid count")
+    return KeyResponse(
         node_count=fields.count("NumNodes"),
         answer_count=fields.count("NumResp"),
         error_count=fields.count("NumErr"),
@@ -290,5 +290,5 @@ def coordinate_of(body: object) -> Coordinate | None:
 
 def _number(value: object) -> float:
     if not isinstance(value, int | float) or isinstance(value, bool):
-        raise AnswerMalformed("an invalid number")
+        raise MalformedResponse("an invalid number")
     return float(value)

@@ -25,7 +25,7 @@ REQUEST_SIZE_MAX = 64 << 10
 OUT_OF_STEP = frozenset({"Authentication required", "Handshake required", "Unsupported command"})
 
 
-class AnswerMalformed(ValueError):
+class MalformedResponse(ValueError):
     """The answer is invalid.  The rest of the connection is unreadable."""
 
 
@@ -51,11 +51,11 @@ def encode_request(command: str, seq: int, body: Mapping[str, object] | None) ->
     return data
 
 
-class AnswerDecoder:
+class ResponseDecoder:
     """Decodes the bytes of one connection."""
 
     def __init__(self, expects_body: Callable[[int, str], bool]) -> None:
-        """expects_body: tells from the Seq and the Error of a header whether a body follows.  It may raise AnswerMalformed."""
+        """expects_body: tells from the Seq and the Error of a header whether a body follows.  It may raise MalformedResponse."""
         self._expects_body = expects_body
         # raw: tags and payloads need not be UTF-8, so each field is decoded separately.
         self._unpacker = msgpack.Unpacker(
@@ -75,16 +75,16 @@ class AnswerDecoder:
         self._header: tuple[int, str] | None = None
 
     def receive(self, data: bytes) -> Iterator[Answer]:
-        """Yield the answers that `data` completes.  Raises AnswerMalformed; then the connection is unreadable."""
+        """Yield the answers that `data` completes.  Raises MalformedResponse; then the connection is unreadable."""
         self._received_size += len(data)
         try:
             self._unpacker.feed(data)
         except msgpack.BufferFull:
-            raise AnswerMalformed(f"an answer of more than {ANSWER_SIZE_MAX} bytes") from None
+            raise MalformedResponse(f"an answer of more than {ANSWER_SIZE_MAX} bytes") from None
         while (item := self._next()) is not None:
-            answer = self._completed(item)
-            if answer is not None:
-                yield answer
+            response = self._completed(item)
+            if response is not None:
+                yield response
 
     def _next(self) -> Mapping[bytes, Any] | None:
         """Return the next map; None if it is not complete yet."""
@@ -92,13 +92,13 @@ class AnswerDecoder:
             item = self._unpacker.unpack()
         except msgpack.OutOfData:
             if self._received_size - self._end > ANSWER_SIZE_MAX:
-                raise AnswerMalformed(f"an answer of more than {ANSWER_SIZE_MAX} bytes") from None
+                raise MalformedResponse(f"an answer of more than {ANSWER_SIZE_MAX} bytes") from None
             return None
         except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
-            raise AnswerMalformed(f"bytes that are not msgpack ({error})") from None
+            raise MalformedResponse(f"bytes that are not msgpack ({error})") from None
         self._end = self._unpacker.tell()
         if not isinstance(item, dict):
-            raise AnswerMalformed(f"a {type(item).__name__} instead of a map")
+            raise MalformedResponse(f"a {type(item).__name__} instead of a map")
         return item
 
     def _completed(self, item: Mapping[bytes, Any]) -> Answer | None:
@@ -107,7 +107,7 @@ class AnswerDecoder:
             return Answer(*header, item)
         seq, raw_error = item.get(b"Seq"), item.get(b"Error")
         if not isinstance(seq, int) or isinstance(seq, bool) or not isinstance(raw_error, bytes):
-            raise AnswerMalformed("a map without Seq and Error instead of a header")
+            raise MalformedResponse("a map without Seq and Error instead of a header")
         error = text_of(raw_error)
         if self._expects_body(seq, error):
             self._header = (seq, error)
@@ -118,5 +118,5 @@ class AnswerDecoder:
 def text_of(raw: object) -> str:
     """Return the text of a field.  Bytes that are not UTF-8 survive a round trip through this text."""
     if not isinstance(raw, bytes):
-        raise AnswerMalformed(f"a {type(raw).__name__} instead of a text")
+        raise MalformedResponse(f"a {type(raw).__name__} instead of a text")
     return raw.decode("utf-8", "surrogateescape")

@@ -42,7 +42,7 @@ def produce(cluster: NodeCluster, tracer: FakeTracer) -> asyncio.Future[AppendRe
 
 def is_quiet(cluster: NodeCluster) -> bool:
     """Tell whether no node follows anything."""
-    groups = [place.group for place in cluster.places.values()]
+    groups = [place.replica for place in cluster.places.values()]
     return not any(group.traces.is_following for group in groups)
 
 

@@ -19,7 +19,7 @@ from opentelemetry.trace import format_trace_id
 from distlog.base.tracing.recording import tracer_of
 from distlog.client import Client
 from distlog.node.node import Node
-from distlog.node.real import real_ports
+from distlog.node.real import real_interfaces
 from distlog.node.settings import NodeSettings
 from distlog.server.grpc.listen import Listener
 from tests.support.process_cluster import NODE_IDS, free_ports, random_host, until
@@ -58,7 +58,7 @@ class Traced:
                 reserve_size=16 << 20,
             )
             tracer = tracer_of(self.provider(name))
-            node = self.nodes[name] = Node(settings, replace(real_ports(), tracer=tracer))
+            node = self.nodes[name] = Node(settings, replace(real_interfaces(), tracer=tracer))
             listener = self.listeners[name] = Listener(
                 node.replicated_log,
                 host="127.0.0.1",

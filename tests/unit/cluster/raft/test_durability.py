@@ -35,10 +35,10 @@ def test_an_entry_is_promisable_when_it_is_written_and_durable_when_that_is_sync
     disk = SimulatedDisk()
     journal = open_journal(disk)
     journal.append(b"late", 2, 1)
-    assert (journal.promisable_index, journal.durable_index) == (1, 1)
+    assert (journal.acknowledgeable_index, journal.durable_index) == (1, 1)
     sync(journal)
-    assert (journal.promisable_index, journal.durable_index) == (2, 1)
-    assert journal.promisable_sequence == journal.sequence == journal.durable_sequence + 1
+    assert (journal.acknowledgeable_index, journal.durable_index) == (2, 1)
+    assert journal.acknowledgeable_sequence == journal.sequence == journal.durable_sequence + 1
     assert (after_kill(disk).last_index, after_power_cut(disk).last_index) == (2, 1)
     flush(journal)
     assert (journal.durable_index, journal.durable_sequence) == (2, journal.sequence)
@@ -55,7 +55,7 @@ def test_a_vote_is_promisable_when_it_is_synced_with_everything_before_it() -> N
     journal.append(b"behind", 3, 2)
     assert journal.must_sync
     sync(journal)
-    assert journal.promisable_sequence == journal.durable_sequence == journal.sequence
+    assert journal.acknowledgeable_sequence == journal.durable_sequence == journal.sequence
     recovered = after_power_cut(disk)
     assert (recovered.term, recovered.vote, recovered.last_index) == (2, "n2", 3)
     journal.append(b"with no vote", 4, 2)
@@ -70,7 +70,7 @@ def test_a_vote_that_comes_while_entries_are_being_written_does_not_leave_with_t
     journal.set_term_vote(2, "n2")
     ticket.run()
     journal.finish_sync(ticket)
-    assert journal.durable_sequence < journal.promisable_sequence < journal.vote_sequence
+    assert journal.durable_sequence < journal.acknowledgeable_sequence < journal.vote_sequence
 
 
 def test_a_file_is_synced_to_its_end_before_the_next_one_begins() -> None:
@@ -110,13 +110,13 @@ def test_a_truncation_lowers_what_a_flush_under_way_makes_durable() -> None:
     flushed = journal.begin_flush()
     assert flushed is not None
     journal.truncate_from(2)
-    assert journal.promisable_index == 1
+    assert journal.acknowledgeable_index == 1
     for raft_index in (2, 3):
         journal.append(b"new", raft_index, 2)
     sync(journal)
     flushed.file.sync()
     journal.finish_flush(flushed)
-    assert (journal.durable_index, journal.promisable_index) == (1, 3)
+    assert (journal.durable_index, journal.acknowledgeable_index) == (1, 3)
     flush(journal)
     assert journal.durable_index == 3
 
@@ -165,7 +165,7 @@ def test_a_follower_acknowledges_what_it_has_written() -> None:
     cluster.tick("a")
     cluster.deliver("a", "b")
     journal = cluster["b"].journal
-    assert claimed(cluster) <= journal.promisable_index < journal.last_index
+    assert claimed(cluster) <= journal.acknowledgeable_index < journal.last_index
     cluster["b"].sync()
     assert claimed(cluster) == journal.last_index > journal.durable_index
 
@@ -223,7 +223,7 @@ def test_a_vote_leaves_only_when_no_power_cut_can_take_it() -> None:
         journal = cluster[voter].journal
         assert journal.vote == "c"
         assert not sent(cluster, voter, other, kind), "its term and its vote are not synced"
-        assert journal.durable_index < journal.promisable_index, "and entries neither"
+        assert journal.durable_index < journal.acknowledgeable_index, "and entries neither"
         cluster[voter].sync()
         assert sent(cluster, voter, other, kind)
         recovered = Journal.open(cluster[voter].disk.crash_keeping([]), "journal")

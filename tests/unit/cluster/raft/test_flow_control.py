@@ -89,7 +89,7 @@ def test_overload_is_refused_at_once_and_nothing_grows() -> None:
         leader, followers = cluster.leader, cluster.followers
         for place in cluster.places.values():
             # What is kept of the journal in memory has a limit of its own: let it be there soon.
-            place.group.journal._cache_size_max = 1 << 20
+            place.replica.journal._cache_size_max = 1 << 20
         sizes = []
         for _ in range(6):
             # The network holds everything back, until just before the leader would give up.
@@ -227,20 +227,20 @@ def test_a_paused_follower_catches_up_without_a_storm(pause_s: int) -> None:
         await cluster.append(100)
         await cluster.loop.pass_time(1)
         paused, leader = cluster.followers[0], cluster.leader
-        before = paused.group.journal.last_index
+        before = paused.replica.journal.last_index
         cluster.network.pause(paused.name)
         arrived[paused.name].clear()
         for _ in range(200):
             await cluster.append(*[RECORD_SIZE] * 5)
         await cluster.loop.pass_time(pause_s)
-        end = leader.group.journal.last_index
+        end = leader.replica.journal.last_index
         lacks = sum(
-            len(leader.group.journal.entry(index).payload) for index in range(before + 1, end + 1)
+            len(leader.replica.journal.entry(index).payload) for index in range(before + 1, end + 1)
         )
         assert lacks > 10_000_000 - RECORD_SIZE
         began_at = cluster.loop.time()
         cluster.network.resume(paused.name)
-        await cluster.loop.until(lambda: paused.group.raft.last_applied >= end, limit_s=20)
+        await cluster.loop.until(lambda: paused.replica.raft.last_applied >= end, limit_s=20)
         took_s = cluster.loop.time() - began_at
         counts = arrived[paused.name]
         assert counts["bytes"] <= 1.2 * lacks, f"{counts['bytes']} bytes for {lacks}"
@@ -266,7 +266,7 @@ def test_what_waits_for_a_peer_that_reads_nothing_is_bounded() -> None:
         assert most < 2 << 20, "a window, one message more, and heartbeats"
         cluster.network.resume(paused.name)
         await cluster.loop.until(
-            lambda: paused.group.raft.last_applied == leader.group.raft.last_applied, limit_s=20
+            lambda: paused.replica.raft.last_applied == leader.replica.raft.last_applied, limit_s=20
         )
         await cluster.stop()
 
@@ -295,16 +295,16 @@ def test_a_step_takes_a_part_of_what_has_arrived(monkeypatch: pytest.MonkeyPatch
     async def main() -> None:
         cluster = NodeCluster()
         await cluster.start()
-        group, sender = cluster.leader.group, cluster.followers[0].name
+        replica, sender = cluster.leader.replica, cluster.followers[0].name
         question = encode(LeadershipQuery(1, 1))
         for _ in range(50):
-            group.frame_received(sender, question)
-        waiting = len(group.inbox)
-        group.kick()
-        group._step()
-        taken = waiting - len(group.inbox)
+            replica.frame_received(sender, question)
+        waiting = len(replica.inbox)
+        replica.kick()
+        replica._step()
+        taken = waiting - len(replica.inbox)
         assert 100 <= taken * len(question) < 100 + len(question)
-        await cluster.loop.until(lambda: not len(group.inbox))
+        await cluster.loop.until(lambda: not len(replica.inbox))
         await cluster.stop()
 
     on_virtual_time(main)

@@ -40,10 +40,10 @@ class Held:
     path: str = "/reserve"
 
     @property
-    def is_whole(self) -> bool:
+    def is_intact(self) -> bool:
         return self.held >= self.size
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         return
 
     def refusal(self) -> DistlogError:

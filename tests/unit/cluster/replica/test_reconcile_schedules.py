@@ -18,12 +18,12 @@ from distlog.cluster.discovery.view import (
     NodeDescription,
 )
 from distlog.cluster.replica.members import (
-    Asking,
     Change,
-    Intention,
-    MemberStanding,
+    ClusterView,
+    MemberChange,
+    MemberView,
+    PendingJoin,
     ReplacementPolicy,
-    Situation,
     leaves_majority,
     plan,
 )
@@ -31,20 +31,20 @@ from distlog.state.configuration import Addresses, Configuration
 
 DETECTION_S, START_S = 6, 2
 ALIVE, FAILED, LEFT = Liveness.ALIVE, Liveness.FAILED, Liveness.LEFT
-Planner = Callable[[Situation, ReplacementPolicy], Intention | None]
+Planner = Callable[[ClusterView, ReplacementPolicy], MemberChange | None]
 
 
-def planned(situation: Situation, policy: ReplacementPolicy) -> Intention | None:
-    return plan(situation, policy).action
+def planned(cluster_view: ClusterView, policy: ReplacementPolicy) -> MemberChange | None:
+    return plan(cluster_view, policy).action
 
 
-def eager(situation: Situation, policy: ReplacementPolicy) -> Intention | None:
+def eager(cluster_view: ClusterView, policy: ReplacementPolicy) -> MemberChange | None:
     """Do as many do: remove a member as soon as it is seen to have failed."""
-    for node_id, seen in situation.view.members.items():
-        is_member = situation.configuration.directory_of(node_id) is not None
-        if is_member and seen.status is FAILED and node_id != situation.node_id:
-            return Intention(Change.REMOVE, node_id, "failed")
-    return planned(situation, policy)
+    for node_id, seen in cluster_view.view.members.items():
+        is_member = cluster_view.configuration.directory_of(node_id) is not None
+        if is_member and seen.status is FAILED and node_id != cluster_view.node_id:
+            return MemberChange(Change.REMOVE, node_id, "failed")
+    return planned(cluster_view, policy)
 
 
 class Machine:
@@ -157,16 +157,16 @@ class Life:
         for _ in range(seconds):
             self.now += 1
             self._empty_the_removed()
-            self._look()
+            self._check()
             leader = self.leader
             if leader is None:
                 self.unavailable_s += 1
                 continue
-            action = self.planner(self._situation(leader), self.policy)
+            action = self.planner(self._view(leader), self.policy)
             if action is not None and action.change is not Change.HAND_OVER:
                 self._carry_out(action, leader)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         """Let discovery see, and whoever lives remember how many voters there were."""
         for name, machine in self.machines.items():
             status = machine.status(self.now, is_lost=self.random.random() < self.loss)
@@ -190,20 +190,20 @@ class Life:
                 self.answering_since.pop(name, None)
             self.answering_since.setdefault(name, self.now)
 
-    def _situation(self, leader: str) -> Situation:
+    def _view(self, leader: str) -> ClusterView:
         configuration, up = self.configuration, self.up
         asking = {
-            name: Asking(machine.directory_id, Addresses(f"{name}:1", f"{name}:2"))
+            name: PendingJoin(machine.directory_id, Addresses(f"{name}:1", f"{name}:2"))
             for name, machine in self.machines.items()
             if machine.answers(self.now) and configuration.directory_of(name) is None
         }
-        return Situation(
+        return ClusterView(
             node_id=leader,
             configuration=configuration,
             held_up="",
             up=configuration.voters.keys() & up,
-            standings={
-                each: MemberStanding(
+            member_views={
+                each: MemberView(
                     each in up, 0, each in up and self.now - self.answering_since[each] >= 1
                 )
                 for each in configuration.members
@@ -218,7 +218,7 @@ class Life:
             voters_at_failure=dict(self.at_failure),
         )
 
-    def _carry_out(self, action: Intention, leader: str) -> None:
+    def _carry_out(self, action: MemberChange, leader: str) -> None:
         before, node_id = self.configuration, action.node_id
         up = before.voters.keys() & self.up
         if action.change is Change.ADD_LEARNER:

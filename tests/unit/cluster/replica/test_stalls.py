@@ -61,7 +61,7 @@ def test_a_node_reports_what_held_up_its_loop(caplog: pytest.LogCaptureFixture) 
         leader = cluster.leader
         before = leader.log.status().stalls
         assert before.count == 0
-        assert leader.group.stalls.steps.count > 10
+        assert leader.replica.stalls.steps.count > 10
         # Something outside of consensus keeps the loop while an append waits for it.
         appended = asyncio.ensure_future(cluster.append(100))
         await asyncio.sleep(0)

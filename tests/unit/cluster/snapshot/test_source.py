@@ -15,7 +15,6 @@ from distlog.cluster.snapshot.messages import (
     CheckpointPart,
     CheckpointRequest,
     FileRefusal,
-    NotCopied,
     Part,
     PartRequest,
     Reason,
@@ -23,8 +22,9 @@ from distlog.cluster.snapshot.messages import (
     Requests,
     Segments,
     SegmentsRequest,
+    TransferFailed,
 )
-from distlog.cluster.snapshot.source import WAITING_MAX, Pace, Source
+from distlog.cluster.snapshot.source import WAITING_MAX, RateLimiter, Source
 from distlog.errors import PeerRefused
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.virtual_loop import VirtualClock, VirtualLoop
@@ -191,10 +191,10 @@ def test_a_pace_of_nothing_is_none_and_a_slow_one_sends_small_pieces() -> None:
     async def story() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
-        free = Pace(VirtualClock(loop), 0)
+        free = RateLimiter(VirtualClock(loop), 0)
         free.sent(1 << 40)
         assert (free.delay_s(), free.part_size(1 << 20)) == (0.0, 1 << 20)
-        slow = Pace(VirtualClock(loop), 100_000)
+        slow = RateLimiter(VirtualClock(loop), 100_000)
         assert slow.part_size(1 << 20) == 10_000
         slow.sent(200_000)
         assert slow.delay_s() == pytest.approx(1.9)
@@ -217,10 +217,10 @@ def test_who_asks_learns_of_every_way_in_which_no_answer_comes() -> None:
                 peer, PartRequest(requests.next_number(), 1, 0, 0, 0, 5), Part
             )
 
-        with pytest.raises(NotCopied, match="not connected"):
+        with pytest.raises(TransferFailed, match="not connected"):
             await ask("away")
         begin = asyncio.get_running_loop().time()
-        with pytest.raises(NotCopied, match="no answer within"):
+        with pytest.raises(TransferFailed, match="no answer within"):
             await ask("n2")
         assert asyncio.get_running_loop().time() - begin == pytest.approx(ANSWER_TIMEOUT_S)
         for answer in (
@@ -231,7 +231,7 @@ def test_who_asks_learns_of_every_way_in_which_no_answer_comes() -> None:
             asked = asyncio.ensure_future(ask("n2"))
             await pass_time(0)
             answer()
-            with pytest.raises(NotCopied):
+            with pytest.raises(TransferFailed):
                 await asked
         asked = asyncio.ensure_future(ask("n2"))
         await pass_time(0)

@@ -9,7 +9,7 @@ import pytest
 
 from distlog.cluster.transport.dialling import Backoff
 from distlog.cluster.transport.limits import PeerLimits
-from distlog.cluster.transport.log_throttle import STRANGER, Complaints
+from distlog.cluster.transport.log_throttle import STRANGER, LogThrottle
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def test_a_complaint_is_logged_once_a_minute_and_its_kind_once_a_second(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     clock = SetClock()
-    complaints = Complaints(clock)
+    complaints = LogThrottle(clock)
 
     def logged(now: float, problem: str, node_id: str = "n2", event: str = "peer refused") -> bool:
         caplog.clear()
@@ -81,7 +81,7 @@ def test_a_complaint_is_logged_once_a_minute_and_its_kind_once_a_second(
 
 def test_what_passes_as_a_rule_is_logged_when_it_lasts(caplog: pytest.LogCaptureFixture) -> None:
     clock = SetClock()
-    complaints = Complaints(clock, ("not known yet", "waits"))
+    complaints = LogThrottle(clock, ("not known yet", "waits"))
 
     def logged(now: float, problem: str = "10.0.0.2: not known yet") -> bool:
         caplog.clear()
@@ -101,7 +101,7 @@ def test_what_passes_as_a_rule_is_logged_when_it_lasts(caplog: pytest.LogCapture
 
 def test_strangers_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
     clock = SetClock()
-    complaints = Complaints(clock)
+    complaints = LogThrottle(clock)
     for number in range(10_000):
         clock.now = number / 1000
         complaints.log(logging.WARNING, "peer refused", STRANGER, f"10.0.0.{number}: garbage")
@@ -109,6 +109,6 @@ def test_strangers_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None
 
 
 def test_a_complaint_is_one_line_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
-    Complaints(SetClock()).log(logging.ERROR, "peer refused", "n2", "n2:8401: wiped")
+    LogThrottle(SetClock()).log(logging.ERROR, "peer refused", "n2", "n2:8401: wiped")
     assert caplog.messages == ["peer refused peer=n2 problem=n2:8401: wiped"]
     assert caplog.records[0].levelno == logging.ERROR

@@ -16,7 +16,7 @@ from distlog.node.monitoring.monitor import Monitor, livez, readyz, status
 from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import Calls, CallStats, OpenStreams
 from distlog.server.grpc.health import ALIVE, LEADER, READY, SERVING, Health
 from distlog.server.http.listener import Page
@@ -36,7 +36,7 @@ class Served:
     limits: ServerLimits
     tail_count: int = 0
     unread_size: int = 0
-    room: WriteRoom = field(default_factory=lambda: WriteRoom(1 << 20, 1 << 20))
+    room: WriteBudget = field(default_factory=lambda: WriteBudget(1 << 20, 1 << 20))
     answered: dict[str, CallStats] = field(default_factory=dict)
 
 

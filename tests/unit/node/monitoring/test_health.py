@@ -100,7 +100,7 @@ async def recovering(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     assert int(found[2]) == again.value("distlog_recovery_target_index")
     assert again.livez() == ALIVE
     await cluster.loop.until(lambda: again.readyz() == (200, "ready: following"))
-    assert again.place.group.raft.last_applied >= int(found[2])
+    assert again.place.replica.raft.last_applied >= int(found[2])
 
 
 async def copying(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
@@ -153,7 +153,7 @@ async def starting(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
 async def removed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
     # As a node sees it that was removed and has received the entry which says so.
-    group = node.place.group
+    group = node.place.replica
     before = group.configuration
     identity = (node.name, before.directory_of(node.name))
     voters = {name: each for name, each in before.voters.items() if name != node.name}
@@ -253,13 +253,13 @@ def test_a_node_that_can_open_no_file_does_not_say_that_its_disk_is_full() -> No
         await cluster.loop.until(lambda: node.readyz()[0] == 200)
         reserve: Any = node.place.node.reserve
         reserve.spares = NoSpares()
-        reserve.look()
+        reserve.refresh()
         words = "it takes no writes: no file can be opened, raise its limit"
         assert node.readyz() == (200, f"ready: following: {words}")
         assert node.status()["problem"] == words
         assert node.value("distlog_storage_full") == 1
         reserve.spares = None
-        reserve.look()
+        reserve.refresh()
         assert node.readyz() == (200, "ready: following")
 
     monitored(body)
@@ -269,7 +269,7 @@ def test_a_new_leader_that_has_much_to_apply_says_how_far_it_is() -> None:
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         leader = leader_of(nodes)
         assert leader.readyz() == (200, "ready: leading")
-        raft = leader.place.group.raft
+        raft = leader.place.replica.raft
         applied = raft.last_applied
         # It has committed what it has not applied.
         raft.last_applied, raft.is_ready_leader = 0, False

@@ -82,7 +82,7 @@ def test_a_package_has_a_level_of_its_own(monkeypatch: pytest.MonkeyPatch) -> No
     levels = {"distlog.peer": "debug", "distlog.consensus": "error"}
     configure_logging("info", levels, "text")
     logging.getLogger("distlog.peer.network").debug("one")
-    logging.getLogger("distlog.consensus.group").warning("two")
+    logging.getLogger("distlog.consensus.replica").warning("two")
     logging.getLogger("distlog.node").debug("three")
     logging.getLogger("distlog.node").info("four")
     words = [line.rpartition(" ")[2] for line in output.getvalue().splitlines()]
@@ -128,7 +128,7 @@ def test_a_first_warning_is_one_more_than_none_in_every_package() -> None:
     memory = LogMemory()
     assert set(memory.counts) == {(each, level) for each in PACKAGES for level in SEVERE_LEVELS}
     assert set(memory.counts.values()) == {0}
-    assert package_of("distlog.consensus.group") == "consensus"
+    assert package_of("distlog.consensus.replica") == "consensus"
     assert package_of("distlog") == package_of("distlog.new.thing") == package_of("grpc") == OTHER
 
 
@@ -178,7 +178,7 @@ def test_every_text_with_values_has_them_apart_in_json_and_no_field_hides_what_e
         text, values = text_of(place, call, level), call.args[first:]
         names = FIELD.findall(text)
         assert len(names) == len(set(names) - ours), place
-        is_passed_on = ast.unparse(call.func).endswith("_complain")
+        is_passed_on = ast.unparse(call.func).endswith("_log_throttled")
         if (
             values
             and not is_passed_on
@@ -212,7 +212,7 @@ def logged() -> list[tuple[str, str, ast.Call]]:
             if isinstance(on, ast.Name) and on.id == "logger" and method in (*LEVELS, *OTHERS):
                 level = "error" if method == "exception" else method
                 found.append((f"{path.relative_to(ROOT)}:{node.lineno}", level, node))
-            elif method == "_complain" and path.parent.name == "peer":
+            elif method == "_log_throttled" and path.parent.name == "peer":
                 found.append((f"{path.relative_to(ROOT)}:{node.lineno}", "log", node))
     return found
 

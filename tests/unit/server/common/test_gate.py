@@ -9,7 +9,7 @@ import pytest
 
 from distlog.errors import NotAuthorized
 from distlog.security.authorizer import Authorizer
-from distlog.security.enforcer import PolicyDecider
+from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.operations import Operation
 from distlog.security.policy import Action, Permission, Policy
 from distlog.server.common.gate import QUESTIONS_PER_STEP, STREAM_TOPIC_COUNT_MAX, Access, Gate
@@ -19,7 +19,7 @@ PRODUCE = Operation.WRITE_RECORDS
 STREAM_COUNT, TOPIC_COUNT = 3, 500
 
 
-class Counting(PolicyDecider):
+class Counting(PolicyEnforcer):
     """Allows what does not begin with `forbidden`, and counts the questions."""
 
     def __init__(self, forbidden: str = "-") -> None:

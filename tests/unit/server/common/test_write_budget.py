@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.server.common import write_budget as write_room
+from distlog.server.common import write_budget as write_budget
 from distlog.server.common.limits import MIB, ServerLimits
-from distlog.server.common.write_budget import RoomShare, StreamRoom, WriteRoom
+from distlog.server.common.write_budget import BudgetShare, StreamBudget, WriteBudget
 from tests.support.grpc_server import Serving, serve
 from tests.unit.server.grpc.test_produce_batch import answers, request, round_trips
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_connections_get_room_in_the_order_in_which_they_ask(seed: int) -> None:
-    random, share = Random(seed), RoomShare(100)
+    random, share = Random(seed), BudgetShare(100)
     asked: list[int] = []
     granted: list[int] = []
     sizes = [random.choice([1, 10, 50, 100, 150]) for _ in range(200)]
@@ -70,12 +70,12 @@ class Silent:
 
 
 def test_a_stream_that_is_idle_gives_its_room_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(write_room, "READ_TIME_MAX_S", 0)
+    monkeypatch.setattr(write_budget, "READ_TIME_MAX_S", 0)
 
     async def run() -> None:
-        room = WriteRoom(MIB, MIB)
+        room = WriteBudget(MIB, MIB)
         async with asyncio.timeout(20):
-            readers = [asyncio.create_task(StreamRoom(room).read(Silent())) for _ in range(5)]
+            readers = [asyncio.create_task(StreamBudget(room).read(Silent())) for _ in range(5)]
             granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             await asyncio.sleep(0)
             assert not room.large.ask(MIB, lambda: granted.set_result(None))
@@ -98,8 +98,8 @@ class Eager:
 
 def test_a_stream_that_holds_more_than_its_share_waits_for_its_own_answers() -> None:
     async def run() -> None:
-        room = WriteRoom(MIB, 7 * MIB)
-        early, late = StreamRoom(room), StreamRoom(room)
+        room = WriteBudget(MIB, 7 * MIB)
+        early, late = StreamBudget(room), StreamBudget(room)
         async with asyncio.timeout(20):
             for _ in range(5):
                 await early.read(Eager())

@@ -15,7 +15,7 @@ from distlog.api.status import error_from_message
 from distlog.errors import InvalidRequest, NoLeader, NotAuthorized, RecordTooLarge
 from distlog.records.block import Block
 from distlog.security.authorizer import Authorizer
-from distlog.security.enforcer import PolicyDecider
+from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
@@ -247,7 +247,7 @@ def test_who_has_no_certificate_may_do_what_everybody_may_and_is_called_anonymou
         assert denied.error.subject == "anonymous"
         await server.log.GetServers(log_pb2.GetServersRequest())
 
-    authorizer = Authorizer(PolicyDecider(Policy((ROOT, Permission("*", "default", "produce")))))
+    authorizer = Authorizer(PolicyEnforcer(Policy((ROOT, Permission("*", "default", "produce")))))
     serve(body, gate=Gate(authorizer, RecordedAudit(), lambda size: bytes(size)))
 
 

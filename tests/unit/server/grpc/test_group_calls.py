@@ -223,7 +223,7 @@ def test_members_that_wait_are_limited_and_told_when_the_leader_changes() -> Non
         server.fake.groups.abandon(errors.NotLeader("n2", "127.0.0.1:8410"))
         assert isinstance((await waiting).error, errors.NotLeader | errors.Overloaded)
 
-    serve(body, ServerLimits(attending_count_max=1))
+    serve(body, ServerLimits(heartbeat_count_max=1))
 
 
 @pytest.mark.parametrize(

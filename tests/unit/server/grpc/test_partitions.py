@@ -171,7 +171,7 @@ def test_who_reads_all_partitions_is_told_how_many_there_are() -> None:
         server.fake.append(b"y", topic="orders")
         assert (await stream.read()).base_offset == 1
 
-    serve(body, ServerLimits(partitions_look_interval_s=0.01))
+    serve(body, ServerLimits(partitions_refresh_interval_s=0.01))
 
 
 def test_a_reader_of_a_topic_with_one_partition_is_told_nothing() -> None:

@@ -12,7 +12,7 @@ from distlog import errors
 from distlog.errors import Overloaded
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.consume import READ_SIZE
-from distlog.server.grpc.read_budget import Unread
+from distlog.server.grpc.read_budget import ReadBudget
 from tests.support.grpc_server import Serving, refusal, serve
 from tests.unit.server.grpc.test_consume_stream import RECORD_COUNT, fill, read, settled, tail
 
@@ -36,7 +36,7 @@ async def steps() -> None:
 
 def test_readers_of_a_connection_wait_for_each_other() -> None:
     async def body() -> None:
-        unread = Unread(LIMITS)
+        unread = ReadBudget(LIMITS)
         with unread.reader("a") as first, unread.reader("a") as second:
             await first.room_for(70)
             waiting = asyncio.create_task(second.room_for(40))
@@ -52,7 +52,7 @@ def test_readers_of_a_connection_wait_for_each_other() -> None:
 
 def test_all_readers_that_wait_get_room_when_there_is_some() -> None:
     async def body() -> None:
-        unread = Unread(LIMITS)
+        unread = ReadBudget(LIMITS)
         with unread.reader("a") as first, unread.reader("a") as second, unread.reader("a") as third:
             await first.room_for(90)
             waiting = [asyncio.create_task(each.room_for(40)) for each in (second, third)]
@@ -66,7 +66,7 @@ def test_all_readers_that_wait_get_room_when_there_is_some() -> None:
 
 def test_a_reader_that_wants_room_again_lets_those_go_first_that_wait() -> None:
     async def body() -> None:
-        unread = Unread(LIMITS)
+        unread = ReadBudget(LIMITS)
         with unread.reader("a") as fast, unread.reader("a") as second, unread.reader("a") as third:
             await fast.room_for(100)
             waiting = [asyncio.create_task(each.room_for(100)) for each in (second, third)]
@@ -89,7 +89,7 @@ def test_a_reader_that_wants_room_again_lets_those_go_first_that_wait() -> None:
 
 def test_a_connection_that_holds_nothing_gets_room_whatever_the_others_hold() -> None:
     async def body() -> None:
-        unread = Unread(LIMITS)
+        unread = ReadBudget(LIMITS)
         with unread.reader("a") as a, unread.reader("b") as b, unread.reader("c") as c:
             await a.room_for(500)
             await b.room_for(100)
@@ -101,7 +101,7 @@ def test_a_connection_that_holds_nothing_gets_room_whatever_the_others_hold() ->
 
 def test_a_second_reader_waits_while_all_connections_together_hold_too_much() -> None:
     async def body() -> None:
-        unread = Unread(LIMITS)
+        unread = ReadBudget(LIMITS)
         with unread.reader("a") as a, unread.reader("b") as b, unread.reader("b") as second:
             await a.room_for(100)
             await b.room_for(10)
@@ -116,7 +116,7 @@ def test_a_second_reader_waits_while_all_connections_together_hold_too_much() ->
 
 def test_a_read_that_turns_out_larger_than_the_room_is_not_held() -> None:
     async def body() -> None:
-        unread = Unread(LIMITS)
+        unread = ReadBudget(LIMITS)
         with unread.reader("a") as first, unread.reader("a") as second:
             await first.room_for(50)
             await second.room_for(50)
@@ -131,7 +131,7 @@ def test_a_read_that_turns_out_larger_than_the_room_is_not_held() -> None:
 def test_who_waits_too_long_is_told_what_for() -> None:
     async def body() -> None:
         limits = ServerLimits(connection_unread_size_max=100, unread_timeout_s=0)
-        unread = Unread(limits)
+        unread = ReadBudget(limits)
         with unread.reader("a") as first, unread.reader("a") as second:
             await first.room_for(100)
             with pytest.raises(Overloaded, match="have not read"):

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distlog.security.enforcer import PolicyDecider
+from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.policy import ANY, Action, Permission, Policy, RoleMembership, problem_of
 from distlog.server.kafka.acl_view import (
     CLUSTER_NAME,
@@ -192,7 +192,7 @@ RESOURCES = {
 
 
 def powers(policy: Policy, subject: str) -> set[tuple[str, str]]:
-    decider = PolicyDecider(policy)
+    decider = PolicyEnforcer(policy)
     return {
         (resource, str(action))
         for resource, kind in RESOURCES.items()

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
@@ -252,7 +252,7 @@ def test_large_requests_wait_for_room_and_small_ones_do_not() -> None:
         assert [await base_offset(first), await base_offset(second)] == [0, 1]
         await until(lambda: not server.listener.room.size)
 
-    serve(body, room=WriteRoom(1_000_000, 1_000_000))
+    serve(body, room=WriteBudget(1_000_000, 1_000_000))
 
 
 def test_the_room_of_a_connection_that_ends_is_free_again() -> None:
@@ -266,7 +266,7 @@ def test_the_room_of_a_connection_that_ends_is_free_again() -> None:
         first.writer.close()
         assert await base_offset(second) == 0
 
-    serve(body, room=WriteRoom(1_000_000, 1_000_000))
+    serve(body, room=WriteBudget(1_000_000, 1_000_000))
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -285,7 +285,7 @@ def test_every_request_is_answered_however_little_room_there_is(seed: int) -> No
         await asyncio.gather(*map(write, clients, sizes))
         assert server.listener.room.size == 0
 
-    serve(body, room=WriteRoom(100_000, 300_000))
+    serve(body, room=WriteBudget(100_000, 300_000))
 
 
 @pytest.mark.parametrize("order", ["pc", "cp", "pcp", "cpc"])

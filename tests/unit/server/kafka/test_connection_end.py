@@ -18,7 +18,7 @@ from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
 from distlog.security.network import KAFKA, TlsNetwork
 from distlog.security.tls import Credentials
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka import apis
 from distlog.server.kafka.limits import KafkaLimits
 from tests.support.kafka_batches import GZIP, kafka_batch
@@ -149,7 +149,7 @@ def test_requests_that_wait_for_room_are_stored(run: Any, end: Callable[[Client]
         await until(lambda: not server.listener.connection_count)
         assert stored(server) == BATCHES
 
-    run(body, limits=KafkaLimits(), room=WriteRoom(1, 1))
+    run(body, limits=KafkaLimits(), room=WriteBudget(1, 1))
 
 
 def test_answers_that_cannot_be_sent_stop_no_later_request(run: Any) -> None:
@@ -206,9 +206,9 @@ def test_last_requests_have_a_time_limit(run: Any) -> None:
         await send(server, client, *map(produce, BATCHES[1:]))
         (connection,) = server.listener._connections
         connection.end()
-        connection.look(asyncio.get_running_loop().time() + 10)
+        connection.refresh(asyncio.get_running_loop().time() + 10)
         assert not server.listener.refusals
-        connection.look(asyncio.get_running_loop().time() + 21)
+        connection.refresh(asyncio.get_running_loop().time() + 21)
         assert server.listener.refusals == {"late": 1}
 
     run(body, limits=KafkaLimits(in_flight_count_max=1, request_timeout_s=20))

@@ -18,7 +18,7 @@ from distlog.node.monitoring.metrics import METRICS
 from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
-from distlog.server.common.write_budget import WriteRoom
+from distlog.server.common.write_budget import WriteBudget
 from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_server import INCIDENT_BYTES, Serving, serve
@@ -75,7 +75,7 @@ def start(config: ServeConfig, network: Network) -> str:
             FakeReplicatedLog(),
             gate,
             ServerLimits(),
-            WriteRoom(1, 1),
+            WriteBudget(1, 1),
             lambda size: INCIDENT_BYTES[:size],
             lambda: 0,
             NO_TRACER,

@@ -12,9 +12,9 @@ from distlog.state.groups.classic import (
     ClassicGroup,
     GroupProblem,
     GroupState,
-    JoinAnswer,
     JoinRequest,
-    SyncAnswer,
+    JoinResponse,
+    SyncResponse,
 )
 from distlog.state.groups.limits import StoredLimits
 from distlog.state.groups.stored import StoredGroup
@@ -47,7 +47,7 @@ class Leader:
             self.settle()
         self.now = ends_at
 
-    def join(self, member_id: str = "", instance_id: str = "", **values: Any) -> list[JoinAnswer]:
+    def join(self, member_id: str = "", instance_id: str = "", **values: Any) -> list[JoinResponse]:
         """Return where the answer appears."""
         protocols = values.pop("protocols", (("range", b"jobs"),))
         request = JoinRequest(
@@ -61,15 +61,17 @@ class Leader:
             protocols,
             **values,
         )
-        answers: list[JoinAnswer] = []
+        answers: list[JoinResponse] = []
         self.group.join(request, self.now, answers.append)
         self.settle()
         return answers
 
-    def sync(self, joined: JoinAnswer, shares: dict[str, bytes] | None = None) -> list[SyncAnswer]:
-        answers: list[SyncAnswer] = []
+    def sync(
+        self, joined: JoinResponse, shares: dict[str, bytes] | None = None
+    ) -> list[SyncResponse]:
+        answers: list[SyncResponse] = []
         given = joined.member_id, "", joined.generation, shares or {}
-        self.group.sync(*given, self.now, answers.append)
+        self.replica.sync(*given, self.now, answers.append)
         self.settle()
         return answers
 
@@ -78,7 +80,7 @@ class Leader:
         self.settle()
         return problem
 
-    def formed(self, member_count: int) -> list[JoinAnswer]:
+    def formed(self, member_count: int) -> list[JoinResponse]:
         """Have so many members join, and the leader of the group give each a share."""
         answers = [self.join() for _ in range(member_count)]
         self.wait(5)
@@ -187,7 +189,7 @@ def test_a_rebalance_that_was_refused_is_not_stored_half_finished() -> None:
     leader = Leader()
     (joined,) = leader.formed(1)
     leader.join(joined.member_id)
-    leader.group.sync(joined.member_id, "", 2, {joined.member_id: b"share"}, 0.0, lambda _: None)
+    leader.replica.sync(joined.member_id, "", 2, {joined.member_id: b"share"}, 0.0, lambda _: None)
     storing = leader.group.take_to_store()
     assert storing is not None
     # Somebody comes meanwhile, and has no share yet.
@@ -204,7 +206,7 @@ def test_a_static_member_that_comes_back_twice_is_answered_twice() -> None:
     request = JoinRequest(
         "", "one", "c", "/::1", SESSION_S, REBALANCE_S, "consumer", (("range", b"jobs"),)
     )
-    told: list[JoinAnswer] = []
+    told: list[JoinResponse] = []
     for _ in range(2):
         leader.group.join(request, leader.now, told.append)
     assert [each.problem for each in told] == [GroupProblem.FENCED_INSTANCE_ID]
@@ -225,7 +227,7 @@ def test_a_group_that_could_never_be_stored_is_given_up_with_its_last_member() -
 
 
 def test_a_promised_id_ends_after_five_minutes_and_protocols_are_limited() -> None:
-    group, answers = Leader().group, list[JoinAnswer]()
+    group, answers = Leader().group, list[JoinResponse]()
     request = JoinRequest("", "", "test", "/::1", 1800.0, 5.0, "consumer", (("range", b""),), True)
     group.join(replace(request, protocols=request.protocols * 101), 0.0, answers.append)
     group.join(request, 0.0, answers.append)

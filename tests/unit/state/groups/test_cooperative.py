@@ -18,9 +18,9 @@ from distlog.errors import (
 from distlog.state.groups.consumer_protocol import Partition, decode_assignment
 from distlog.state.groups.cooperative import (
     END_WAIT_S,
-    AttendAnswer,
-    AttendRequest,
     CooperativeGroup,
+    HeartbeatRequest,
+    HeartbeatResponse,
 )
 from distlog.state.groups.stored import StoredGroup
 
@@ -44,12 +44,12 @@ class Worker:
     def held(self) -> frozenset[Partition]:
         return self.reads | self.finishing
 
-    def attend(self, leader: Leader) -> None:
+    def member_heartbeat(self, leader: Leader) -> None:
         self.number += 1
         number = self.number
         self.is_waiting = True
 
-        def reply(answer: AttendAnswer | DistlogError) -> None:
+        def reply(answer: HeartbeatResponse | DistlogError) -> None:
             if number != self.number:
                 return
             self.is_waiting = False
@@ -62,7 +62,7 @@ class Worker:
             self.finishing = (self.finishing | self.reads) - answer.partitions
             self.reads = answer.partitions
 
-        request = AttendRequest(
+        request = HeartbeatRequest(
             self.name,
             number,
             self.generation,
@@ -74,7 +74,7 @@ class Worker:
             self.held,
             self.is_at_end,
         )
-        leader.call(leader.group.attend, request, leader.now, reply)
+        leader.call(leader.group.member_heartbeat, request, leader.now, reply)
 
 
 class Leader:
@@ -132,7 +132,7 @@ class Leader:
             for partition in decode_assignment(member.assignment)
         }
 
-    def is_sound_answer(self, worker: Worker, answer: AttendAnswer) -> None:
+    def is_sound_answer(self, worker: Worker, answer: HeartbeatResponse) -> None:
         """Nobody is told to read what is not stored as its own."""
         assert answer.generation == self.stored.generation
         owners = self.owners()
@@ -145,12 +145,12 @@ def run(leader: Leader, *workers: Worker) -> None:
         for worker in workers:
             worker.finishing = frozenset()
             if not worker.is_waiting or worker.finishing:
-                worker.attend(leader)
+                worker.member_heartbeat(leader)
         leader.settle()
         # Those that have let go of something say so at once.
         for worker in workers:
             if worker.is_waiting and worker.finishing:
-                worker.attend(leader)
+                worker.member_heartbeat(leader)
 
 
 def test_a_second_member_gets_half_and_a_dead_one_is_replaced_within_its_session() -> None:
@@ -170,30 +170,30 @@ def test_a_second_member_gets_half_and_a_dead_one_is_replaced_within_its_session
 def test_a_partition_moves_only_after_its_owner_has_finished() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b")
     run(leader, a)
-    b.attend(leader)
+    b.member_heartbeat(leader)
     leader.settle()
     leaving = a.finishing
     assert len(leaving) == 4
-    a.attend(leader)
+    a.member_heartbeat(leader)
     leader.settle()
     assert not b.reads
     assert leader.owners().keys() >= leaving
     a.finishing = frozenset()
-    a.attend(leader)
+    a.member_heartbeat(leader)
     leader.settle()
-    b.attend(leader)
+    b.member_heartbeat(leader)
     assert b.reads == leaving
 
 
 def test_a_partition_that_is_not_let_go_of_moves_after_the_timeout() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b")
     run(leader, a)
-    b.attend(leader)
+    b.member_heartbeat(leader)
     leader.settle()
     leaving = a.finishing
     for _ in range(round(RELEASE_S / SESSION_S * 3) + 1):
-        a.attend(leader)
-        b.attend(leader)
+        a.member_heartbeat(leader)
+        b.member_heartbeat(leader)
         leader.advance(SESSION_S / 3)
         leader.settle()
     assert b.reads == leaving
@@ -202,13 +202,13 @@ def test_a_partition_that_is_not_let_go_of_moves_after_the_timeout() -> None:
 def test_a_timeout_during_a_store_is_not_due_again_at_once() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b")
     run(leader, a)
-    b.attend(leader)
+    b.member_heartbeat(leader)
     leader.settle()
-    a.attend(leader)
+    a.member_heartbeat(leader)
     leader.now += RELEASE_S - 1
-    a.attend(leader)
+    a.member_heartbeat(leader)
     # Another generation is on its way when the time to let go is over.
-    Worker("c").attend(leader)
+    Worker("c").member_heartbeat(leader)
     assert leader.storing is not None
     leader.advance(2.0)
     assert leader.group.deadline_s > leader.now
@@ -229,19 +229,19 @@ def test_a_new_leader_of_the_cluster_changes_nothing() -> None:
 def test_members_that_are_not_known_and_bad_requests_are_told_so() -> None:
     leader, a = Leader(), Worker("a")
     a.generation = 3
-    a.attend(leader)
+    a.member_heartbeat(leader)
     assert isinstance(a.error, GroupMemberUnknown)
     a.topics = ("none",)
-    a.attend(leader)
+    a.member_heartbeat(leader)
     assert isinstance(a.error, TopicNotFound)
-    good = AttendRequest("b", 1, 0, "test", "/::1", SESSION_S, RELEASE_S, ("jobs",), frozenset())
+    good = HeartbeatRequest("b", 1, 0, "test", "/::1", SESSION_S, RELEASE_S, ("jobs",), frozenset())
     for change, words in (
         ({"session_s": 0.5}, "session_timeout: must be 1 to 1800 seconds"),
         ({"release_s": 1e9}, "release_timeout"),
         ({"topics": ()}, "name at least one"),
     ):
         answers: list[Any] = []
-        leader.group.attend(dataclasses.replace(good, **change), 0.0, answers.append)
+        leader.group.member_heartbeat(dataclasses.replace(good, **change), 0.0, answers.append)
         assert isinstance(answers[0], InvalidRequest)
         assert words in str(answers[0])
 
@@ -249,12 +249,12 @@ def test_members_that_are_not_known_and_bad_requests_are_told_so() -> None:
 def test_new_partitions_are_read_and_a_deleted_topic_is_named() -> None:
     leader, a = Leader(), Worker("a", ("jobs", "mail"))
     run(leader, a)
-    a.attend(leader)
+    a.member_heartbeat(leader)
     leader.topics["mail"] = 5
     leader.call(leader.group.topics_changed, leader.now)
     leader.settle()
     assert len(a.reads) == 13
-    a.attend(leader)
+    a.member_heartbeat(leader)
     del leader.topics["mail"]
     leader.call(leader.group.topics_changed, leader.now)
     assert isinstance(a.error, TopicNotFound)
@@ -265,8 +265,8 @@ def test_offsets_of_a_topic_are_not_committed_for_another_one_of_its_name() -> N
     ids = {"jobs": 1, "mail": 2}
     leader.group.topic_id = ids.__getitem__
     run(leader, a, b)
-    a.attend(leader)
-    b.attend(leader)
+    a.member_heartbeat(leader)
+    b.member_heartbeat(leader)
     at = "a", leader.stored.generation, Partition("jobs", 0), leader.now
     assert leader.group.check_commit(*at) is None
     ids["jobs"] = 3
@@ -293,7 +293,7 @@ def test_no_partition_has_two_readers_and_none_stays_without_one(seed: int) -> N
             case x if x < 0.55 and worker in alive:
                 if random.random() < 0.7:
                     worker.finishing = frozenset()
-                worker.attend(leader)
+                worker.member_heartbeat(leader)
             case x if x < 0.75:
                 leader.store()
             case x if x < 0.9:
@@ -301,7 +301,7 @@ def test_no_partition_has_two_readers_and_none_stays_without_one(seed: int) -> N
                 for each in alive:
                     # A living member attends in time.
                     if random.random() < 0.9:
-                        each.attend(leader)
+                        each.member_heartbeat(leader)
             case x if x < 0.94:
                 alive.add(worker)
             case x if x < 0.97 and len(alive) > 1 and worker in alive:
@@ -328,7 +328,7 @@ def test_no_partition_has_two_readers_and_none_stays_without_one(seed: int) -> N
 
 def at_end(leader: Leader, worker: Worker) -> None:
     worker.is_at_end = True
-    worker.attend(leader)
+    worker.member_heartbeat(leader)
     leader.settle()
 
 
@@ -340,7 +340,7 @@ def test_spare_member_finishes_once_owner_attends() -> None:
     at_end(leader, spare)
     assert not spare.is_finished
     assert not owner.is_waiting
-    owner.attend(leader)
+    owner.member_heartbeat(leader)
     assert spare.is_finished
 
 
@@ -363,14 +363,14 @@ def test_member_at_end_waits_for_dead_members(partition_count: int) -> None:
 def test_busy_owner_keeps_partitions_of_finished_member() -> None:
     leader, owner, late = Leader(), Worker("a"), Worker("b")
     run(leader, owner)
-    late.attend(leader)
+    late.member_heartbeat(leader)
     leader.settle()
     at_end(leader, late)
-    owner.attend(leader)
+    owner.member_heartbeat(leader)
     assert len(owner.finishing) == 4
     assert not late.is_finished
     leader.advance(END_WAIT_S)
-    late.attend(leader)
+    late.member_heartbeat(leader)
     assert late.is_finished
     assert len(owner.reads) == 8
 

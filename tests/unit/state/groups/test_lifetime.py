@@ -115,7 +115,7 @@ def test_a_restored_table_evicts_the_same_groups(number: int) -> None:
                 table.check_commit(name, "", -1, some) or table.commit(name, some, now_ms)
             elif kind < 0.98:
                 gone = [each[:2] for each in some]
-                table.check_forget(name, gone) or table.forget(name, gone)
+                table.check_delete(name, gone) or table.forget(name, gone)
             else:
                 table.topic_deleted(1)
         assert restored.capture() == steady.capture()

@@ -21,14 +21,14 @@ from distlog.state.commands import (
     Command,
     CommitOffsets,
     CreateTopic,
+    DeleteOffsets,
     DeleteTopic,
-    ForgetOffsets,
     RaiseLevel,
     StoreGroup,
 )
 from distlog.state.groups.limits import StoredLimits
 from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
-from distlog.state.results import GroupStored, OffsetsCommitted, OffsetsForgotten
+from distlog.state.results import GroupStored, OffsetsCommitted, OffsetsDeleted
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import group_commands
 from tests.support.states import Replica
@@ -90,14 +90,14 @@ def test_a_group_without_members_takes_offsets_from_outside_and_can_be_deleted()
     workers = replica()
     workers.apply(commit(3))
     workers.apply(group(1, "a"))
-    assert refusal(workers, ForgetOffsets("workers")) is GroupNotEmpty
+    assert refusal(workers, DeleteOffsets("workers")) is GroupNotEmpty
     workers.apply(group(2))
     workers.apply(commit(4))
     assert committed(workers) == 4
-    assert workers.apply(ForgetOffsets("workers", ((1, 0),))) == [OffsetsForgotten()]
+    assert workers.apply(DeleteOffsets("workers", ((1, 0),))) == [OffsetsDeleted()]
     assert committed(workers) is None
-    workers.apply(ForgetOffsets("workers"))
-    assert refusal(workers, ForgetOffsets("workers")) is GroupNotFound
+    workers.apply(DeleteOffsets("workers"))
+    assert refusal(workers, DeleteOffsets("workers")) is GroupNotFound
 
 
 def test_offsets_go_with_their_topic() -> None:

@@ -44,7 +44,8 @@ class Sample:
             name: (old, contents_of(damaged)[name]) for name, old in contents_of(self.disk).items()
         }
         whole = [
-            is_whole(operation, *contents[operation.file_sequence]) for operation in self.operations
+            is_intact(operation, *contents[operation.file_sequence])
+            for operation in self.operations
         ]
         if all(whole):
             return self.operations[-1].sequence
@@ -68,7 +69,7 @@ def contents_of(disk: SimulatedDisk) -> dict[int, bytes]:
     return contents
 
 
-def is_whole(operation: Operation, old: bytes, new: bytes) -> bool:
+def is_intact(operation: Operation, old: bytes, new: bytes) -> bool:
     start, end = operation.position, operation.position + HEADER.size + len(operation.payload)
     return old[start:end] == new[start:end]
 

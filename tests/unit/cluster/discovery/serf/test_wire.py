@@ -16,7 +16,7 @@ from distlog.cluster.discovery.serf.values import (
     QueryReceived,
     UserEvent,
     coordinate_of,
-    key_answer_of,
+    key_response_of,
     members_of,
     record_of,
     stats_of,
@@ -26,8 +26,8 @@ from distlog.cluster.discovery.serf.wire import (
     ELEMENT_COUNT_MAX,
     REQUEST_SIZE_MAX,
     Answer,
-    AnswerDecoder,
-    AnswerMalformed,
+    MalformedResponse,
+    ResponseDecoder,
     encode_request,
 )
 from tests.support.fake_serf_agent import MEMBER, header, packed
@@ -35,9 +35,9 @@ from tests.support.fake_serf_agent import MEMBER, header, packed
 MIB = 1 << 20
 
 
-def decoder() -> AnswerDecoder:
+def decoder() -> ResponseDecoder:
     """Return one for which answers with an even Seq have a body."""
-    return AnswerDecoder(lambda seq, error: seq % 2 == 0)
+    return ResponseDecoder(lambda seq, error: seq % 2 == 0)
 
 
 def decoded(raw: object) -> object:
@@ -94,7 +94,7 @@ HOSTILE = {
 }
 
 
-def receive_all(reading: AnswerDecoder, data: bytes, step: int) -> None:
+def receive_all(reading: ResponseDecoder, data: bytes, step: int) -> None:
     for start in range(0, len(data), step):
         list(reading.receive(data[start : start + step]))
 
@@ -105,7 +105,7 @@ def test_what_no_agent_sends_is_refused_and_costs_little(data: bytes, step: int)
     reading = decoder()
     tracemalloc.start()
     try:
-        with pytest.raises(AnswerMalformed):
+        with pytest.raises(MalformedResponse):
             receive_all(reading, data, step)
         _, peak = tracemalloc.get_traced_memory()
     finally:
@@ -116,7 +116,7 @@ def test_what_no_agent_sends_is_refused_and_costs_little(data: bytes, step: int)
 
 def test_a_list_may_have_as_many_elements_as_the_limit_says_and_no_more() -> None:
     assert decoded({"Members": [0] * ELEMENT_COUNT_MAX}) == {b"Members": [0] * ELEMENT_COUNT_MAX}
-    with pytest.raises(AnswerMalformed):
+    with pytest.raises(MalformedResponse):
         decoded({"Members": [0] * (ELEMENT_COUNT_MAX + 1)})
 
 
@@ -126,7 +126,7 @@ def test_no_bytes_raise_anything_else(data: bytes) -> None:
     try:
         for answer in reading.receive(data):
             record_of(answer.body)
-    except AnswerMalformed:
+    except MalformedResponse:
         pass
 
 
@@ -148,10 +148,10 @@ ANY_BODY = st.recursive(
 
 @given(ANY_BODY)
 def test_a_body_that_is_not_what_it_should_be_is_refused(body: object) -> None:
-    for read in (members_of, record_of, key_answer_of, stats_of, coordinate_of):
+    for read in (members_of, record_of, key_response_of, stats_of, coordinate_of):
         try:
             read(body)
-        except AnswerMalformed:
+        except MalformedResponse:
             continue
 
 
@@ -184,7 +184,7 @@ def test_tags_that_are_not_utf_8_survive() -> None:
     [{"Status": "dead"}, {"Addr": b"abc"}, {"Port": -1}, {"Port": "1"}, {"Tags": [1]}, {"Name": 1}],
 )
 def test_a_member_that_makes_no_sense_is_refused(changed: dict[str, object]) -> None:
-    with pytest.raises(AnswerMalformed):
+    with pytest.raises(MalformedResponse):
         member(**changed)
 
 
@@ -220,6 +220,6 @@ def test_a_request_that_is_too_long_is_not_sent() -> None:
 
 def test_the_answer_about_keys_does_not_show_them() -> None:
     raw = {"NumNodes": 2, "NumResp": 2, "NumErr": 0, "Messages": None, "Keys": {"c2VjcmV0": 2}}
-    answer = key_answer_of(decoded(raw))
+    answer = key_response_of(decoded(raw))
     assert answer.counts == {"c2VjcmV0": 2}
     assert "c2VjcmV0" not in repr(answer) + str(answer)
