@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import os
 import stat
 import sys
@@ -25,7 +24,7 @@ def read_gossip_key(flag: str, path: str) -> str:
     text = read_secret(flag, path)
     try:
         size = len(base64.b64decode(text, validate=True))
-    except binascii.Error:
+    except ValueError:
         size = 0
     if size != KEY_SIZE:
         raise ConfigurationInvalid(

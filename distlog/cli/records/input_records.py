@@ -7,7 +7,6 @@ the line.
 from __future__ import annotations
 
 import base64
-import binascii
 import json
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, Protocol
@@ -188,7 +187,7 @@ def _bytes_in(fields: dict[str, Any], name: str, place: str) -> bytes | None:
     if isinstance(encoded, str):
         try:
             return base64.b64decode(encoded, validate=True)
-        except binascii.Error as error:
+        except ValueError as error:
             raise InvalidRequest(place, f"{name}_base64 is not base64 ({error})") from None
     if encoded is not None:
         raise InvalidRequest(place, f"{name}_base64 is not a text: quote it")
