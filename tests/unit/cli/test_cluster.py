@@ -13,7 +13,7 @@ from distlog.cli.admin import members
 from distlog.cli.admin.cluster import (
     NODE_COLUMNS,
     add_member,
-    look,
+    fetch_status,
     node_cells,
     node_columns,
     remove_member,
@@ -40,7 +40,7 @@ from tests.support.running import run
 
 
 async def looked(cluster: FakeCluster) -> list[dict[str, Any]]:
-    return await look(
+    return await fetch_status(
         parsed(cluster_module, None, "status", "--server", ",".join(cluster.addresses))
     )
 

@@ -6,9 +6,9 @@ import importlib
 import sys
 from time import perf_counter
 
-import distlog.raft.pysyncobj_adapter as adapter
 import pytest
 
+import distlog.cluster.raft.pysyncobj_adapter as adapter
 from distlog.cluster.raft.pysyncobj_adapter import SHA256, VERSION, check_library
 from distlog.errors import LibraryUnsuitable
 
