@@ -163,7 +163,7 @@ def import_all() -> None:
 
     # Some libraries look at variables when they are loaded.
     prepare_libraries()
-    for name in ("distlog.cli.serve", "distlog.serve"):
+    for name in ("distlog.cli.serve", "distlog.node.serve"):
         importlib.import_module(name)
 
 

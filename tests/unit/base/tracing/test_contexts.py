@@ -115,7 +115,7 @@ def test_a_client_loads_opentelemetry_only_if_its_program_has_and_no_node_loads_
     script = """
 import asyncio, sys
 from distlog.client import Client
-import distlog.serve
+import distlog.node.serve
 async def main():
     async with Client("127.0.0.1:1"):
         print(sorted(name for name in sys.modules if name.startswith("opentelemetry")))

@@ -52,7 +52,7 @@ def test_without_the_extra_a_node_says_what_to_install_and_runs(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in list(sys.modules):
-        if name.startswith(("opentelemetry.sdk", "distlog.tracing.export")):
+        if name.startswith(("opentelemetry.sdk", "distlog.base.tracing.export")):
             monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk", None)
     tracing = tracing_of({"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:4318"})

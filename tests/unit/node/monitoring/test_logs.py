@@ -82,7 +82,7 @@ def test_a_package_has_a_level_of_its_own(monkeypatch: pytest.MonkeyPatch) -> No
     levels = {"distlog.peer": "debug", "distlog.consensus": "error"}
     configure_logging("info", levels, "text")
     logging.getLogger("distlog.peer.network").debug("one")
-    logging.getLogger("distlog.consensus.replica").warning("two")
+    logging.getLogger("distlog.consensus.group").warning("two")
     logging.getLogger("distlog.node").debug("three")
     logging.getLogger("distlog.node").info("four")
     words = [line.rpartition(" ")[2] for line in output.getvalue().splitlines()]
@@ -128,7 +128,7 @@ def test_a_first_warning_is_one_more_than_none_in_every_package() -> None:
     memory = LogMemory()
     assert set(memory.counts) == {(each, level) for each in PACKAGES for level in SEVERE_LEVELS}
     assert set(memory.counts.values()) == {0}
-    assert package_of("distlog.consensus.replica") == "consensus"
+    assert package_of("distlog.consensus.group") == "consensus"
     assert package_of("distlog") == package_of("distlog.new.thing") == package_of("grpc") == OTHER
 
 

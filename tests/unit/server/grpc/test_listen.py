@@ -89,7 +89,7 @@ def test_a_node_with_low_limits_has_fewer_grpc_servers(
 
 def test_a_node_warns_when_one_of_its_grpc_servers_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("distlog.server.common.limits.SERVER_CONNECTION_COUNT_MIN", 1)
-    monkeypatch.setattr("distlog.server.grpc.connections.LOOK_INTERVAL_S", 0)
+    monkeypatch.setattr("distlog.server.grpc.connections.POLL_INTERVAL_S", 0)
     logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
     logger = logging.getLogger("distlog.server.connections")
     monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])
@@ -291,7 +291,7 @@ async def served(port: int) -> bool:
 def test_both_sides_say_that_a_node_has_as_many_connections_as_it_takes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("distlog.server.grpc.connections.LOOK_INTERVAL_S", 0)
+    monkeypatch.setattr("distlog.server.grpc.connections.POLL_INTERVAL_S", 0)
     logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
     logger = logging.getLogger("distlog.server.connections")
     monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])
