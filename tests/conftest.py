@@ -1,7 +1,7 @@
-"""What every test may use: counts of seeds and rounds from the command line, and how to repeat a failure.
+"""Shared pytest setup: options for the number of seeds and rounds, and the command that reproduces a failure.
 
-A test that takes `seed` runs once for each seed, so its id names the one that failed.  Data directories are pytest's
-`tmp_path`; nothing here is shared between tests.
+A test that takes `seed` runs once for each seed, so its id names the one that failed.  Data directories are pytest's `tmp_path`; tests
+share no state.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import pytest
 from tests.support import counted, overdue
 from tests.support.crash_tally import CrashTally
 
-# Clusters, of processes and simulated: most of the time of a run.
+# Real and simulated clusters take most of the time of a run.
 LONG = ("tests/system/", "tests/simulation/")
 
 # No deadline: a test machine may stall.  A failing example prints the line that repeats it.
@@ -82,7 +82,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_report_header() -> str:
-    # Nodes reserve space: where there is hardly any, many tests fail, and for no other reason.
+    # Nodes reserve disk space, so many tests fail on a nearly full disk.
     place = tempfile.gettempdir()
     return f"space: {shutil.disk_usage(place).free / (1 << 30):.1f} GiB free in {place}"
 
@@ -99,7 +99,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """With workers, begin with what takes longest: the last one of them shall not be waited for by all others."""
+    """With workers, run the longest tests first, so that no worker finishes long after the others."""
     if "PYTEST_XDIST_WORKER" in os.environ:
         items.sort(key=lambda item: not item.nodeid.startswith(LONG))
 
@@ -118,7 +118,7 @@ def rounds(request: pytest.FixtureRequest) -> int:
 
 @pytest.fixture
 def tally(request: pytest.FixtureRequest) -> CrashTally:
-    """Where the cases of the crash matrix are counted."""
+    """The counter for the cases of the crash matrix."""
     return counted.of(request.config).crashes
 
 
@@ -126,7 +126,7 @@ def tally(request: pytest.FixtureRequest) -> CrashTally:
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Say under every failure which command repeats it."""
+    """Print the command that reproduces each failure."""
     report = yield
     if report.failed:
         seeded = getattr(item, "callspec", None)

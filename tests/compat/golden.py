@@ -85,7 +85,7 @@ POLICY_COMMANDS: tuple[Command, ...] = (
     ChangePolicy(RULES, ()),
     ChangePolicy((), RULES, may_open=True),
 )
-# What the first cluster level does not have.
+# Commands that cluster level 1 lacks.
 LEVEL_2_COMMANDS: tuple[Command, ...] = (
     RaiseLevel(2),
     CreateTopic("orders", LIMITS, KEEP_ALL, 3),
@@ -135,7 +135,7 @@ def policy_image() -> CheckpointImage:
 
 
 def level_2_entry() -> bytes:
-    """An entry that no node at the first cluster level applies."""
+    """An entry that needs cluster level 2."""
     return encode_entry(LEVEL_2_COMMANDS, TIME_MS)
 
 
@@ -221,7 +221,7 @@ def _level_2_checkpoint(disk: SimulatedDisk) -> None:
     write_checkpoint(disk, "checkpoint", level_2_image())
 
 
-# What each file holds, by its name.
+# File name -> the function that generates its content.
 FORMATS: dict[str, Callable[[], bytes]] = {
     "FORMAT": lambda: _written(directory_files, "/data/FORMAT"),
     "node.json": lambda: _written(directory_files, "/data/node.json"),

@@ -1,8 +1,8 @@
-"""A client of the system before distlog: it has that system's log.proto, plain gRPC, and nothing of distlog.
+"""A client of distlog's predecessor: it uses that system's log.proto and plain gRPC, and nothing from distlog.
 
-    python seed_client.py HOST:PORT DIRECTORY_OF_LOG_PROTO SCRATCH_DIRECTORY
+Usage: python seed_client.py HOST:PORT DIRECTORY_OF_LOG_PROTO SCRATCH_DIRECTORY
 
-Produces two records, consumes them, asks for one that does not exist, and prints what it saw as JSON.
+It produces two records, consumes them, requests one that does not exist, and prints the results as JSON.
 """
 
 from __future__ import annotations

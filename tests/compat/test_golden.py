@@ -54,15 +54,15 @@ def copied(names: str, directory: Path) -> str:
     return str(directory)
 
 
-# --- What is written ------------------------------------------------------------------------------
+# --- Writing --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("name", FORMATS)
-def test_the_code_writes_exactly_these_bytes(name: str) -> None:
+def test_code_writes_golden_bytes(name: str) -> None:
     assert FORMATS[name]() == kept(name), "a format changes only with a new version of it"
 
 
-def test_there_is_a_golden_file_of_every_file_of_a_data_directory() -> None:
+def test_every_data_file_has_a_golden_file() -> None:
     """LOCK and reserve hold nothing."""
     page = (DOCUMENTS / "change" / "formats.md").read_text("utf-8")
     tree = page.partition("DATA_DIR/\n")[2].partition("```")[0]
@@ -72,7 +72,7 @@ def test_there_is_a_golden_file_of_every_file_of_a_data_directory() -> None:
     assert {path.name for path in GOLDEN.iterdir()} == set(FORMATS)
 
 
-# --- What is read ---------------------------------------------------------------------------------
+# --- Reading --------------------------------------------------------------------------------------
 
 
 def test_the_log_is_read(tmp_path: Path) -> None:
@@ -109,7 +109,7 @@ def test_the_log_with_kafka_batches_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", [f"{0:020d}.log", f"{0:020d}.idx"])
-def test_store_and_index_are_those_of_the_seed(name: str, tmp_path: Path) -> None:
+def test_store_and_index_match_seed_format(name: str, tmp_path: Path) -> None:
     path = copied(r"\d{20}\.(log|idx)", tmp_path / "seed")
     log = Log.open(RealDisk(), path, LIMITS)
     assert log.is_read_only
@@ -136,7 +136,7 @@ def test_the_checkpoint_is_read() -> None:
     assert dict(read.configuration.voters) == dict(CONFIGURATION.voters)
 
 
-def test_the_note_of_a_switch_is_read() -> None:
+def test_install_marker_is_read() -> None:
     assert decode_install_marker(kept("switch")) == (7, 4, 0x01020304)
     assert decode_install_marker(kept("switch")[:-1]) is None
     assert decode_install_marker(bytes(len(kept("switch")))) is None
@@ -145,18 +145,18 @@ def test_the_note_of_a_switch_is_read() -> None:
 def test_the_entry_is_read() -> None:
     entry = decode_entry(kept("entry"))
     assert (entry.timestamp_ms, len(entry.commands)) == (TIME_MS, len(COMMANDS))
-    # Blocks are compared by their bytes, everything else by what it says.
+    # Blocks are compared by their bytes, and everything else by value.
     assert entry.commands[2:] == COMMANDS[2:]
     assert encode_entry(entry.commands, entry.timestamp_ms) == kept("entry")
 
 
-def test_the_policy_in_an_entry_and_in_a_checkpoint_is_read() -> None:
+def test_policy_is_read_from_entry_and_checkpoint() -> None:
     entry = decode_entry(kept("entry-policy"))
     assert (entry.timestamp_ms, entry.commands) == (TIME_MS, POLICY_COMMANDS)
     assert decode_checkpoint(kept("checkpoint-policy"), "checkpoint").policy == Policy(RULES)
 
 
-def test_what_the_second_cluster_level_adds_is_read() -> None:
+def test_level_2_additions_are_read() -> None:
     entry = decode_entry(kept("entry-level-2"))
     assert comparable(entry.commands) == comparable(LEVEL_2_COMMANDS)
     image = decode_checkpoint(kept("checkpoint-level-2"), "checkpoint")

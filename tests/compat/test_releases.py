@@ -1,4 +1,4 @@
-"""What an older version wrote is opened, checked, shown and served by this one, byte for byte."""
+"""This version opens, verifies, inspects and serves older versions' data, byte for byte."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ VERSIONS = sorted(path.stem for path in RELEASES.glob("*.json"))
 
 @pytest.fixture(params=VERSIONS)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """A copy of a release's directory: what opens it may change it."""
+    """A copy of a release's directory, because opening may change it."""
     path = tmp_path / request.param
     shutil.copytree(RELEASES / request.param, path)
     shutil.copy(RELEASES / f"{request.param}.json", tmp_path)
@@ -38,7 +38,7 @@ def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 
 def holds(release: Path) -> dict[str, Any]:
-    """Return what was put in."""
+    """Return the release's expected contents."""
     found: dict[str, Any] = json.loads(release.with_name(release.name + ".json").read_text())
     return found
 
@@ -64,7 +64,7 @@ def test_a_release_is_small() -> None:
         assert sum(map(len, tree(RELEASES / version).values())) < 300_000
 
 
-def test_a_release_is_whole_and_looking_at_it_changes_nothing(
+def test_release_is_intact_and_unchanged_by_reads(
     release: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = tree(release)
@@ -75,7 +75,7 @@ def test_a_release_is_whole_and_looking_at_it_changes_nothing(
     assert tree(release) == before
 
 
-def test_a_release_holds_what_was_put_in(release: Path) -> None:
+def test_release_has_expected_contents(release: Path) -> None:
     look = survey_directory(RealDisk(), str(release), deep=True)
     assert (look.all_faults(), look.all_notes()) == ([], [])
     expected = holds(release)
@@ -173,7 +173,7 @@ def test_groups_users_and_rules_are_kept(release: Path) -> None:
 # --- Served by a node -----------------------------------------------------------------------------
 
 
-def test_a_node_that_is_started_on_a_release_serves_it(release: Path, tmp_path: Path) -> None:
+def test_node_serves_release_directory(release: Path, tmp_path: Path) -> None:
     node = NodeProcess("n1", release, random_host(), tmp_path / "n1.out")
     node.arguments = ["--data-dir", str(release), "--node-id", "n1"]
     node.arguments += ["--listen", node.address, "--peer-listen", node.peer_address]
@@ -222,7 +222,7 @@ async def read_all(node: NodeProcess, expected: dict[str, Any]) -> None:
 
 
 def served_fields(answer: log_pb2.ConsumeResponse, wanted: dict[str, Any]) -> dict[str, Any]:
-    """Return an answer as the release's page has records."""
+    """Convert a response to the record format of the release's description."""
     fields: dict[str, Any] = {"offset": answer.offset, "timestamp_ms": answer.timestamp_ms}
     fields["value"] = answer.record.hex()
     if answer.HasField("key"):

@@ -34,12 +34,12 @@ SEED_PROTOS = HERE / "seed"
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Message) else (value or "empty"),
 )
-def test_the_seeds_messages_have_the_seeds_bytes(message: Message, wire: str) -> None:
+def test_seed_messages_keep_their_bytes(message: Message, wire: str) -> None:
     assert message.SerializeToString().hex() == wire
     assert type(message).FromString(bytes.fromhex(wire)) == message
 
 
-def test_everything_in_the_seeds_proto_is_in_ours(tmp_path: Path) -> None:
+def test_proto_includes_all_of_seed_proto(tmp_path: Path) -> None:
     described = tmp_path / "seed.bin"
     arguments = [f"-I{SEED_PROTOS}", f"--descriptor_set_out={described}", "log.proto"]
     assert protoc.main(["protoc", *arguments]) == 0
@@ -59,7 +59,7 @@ def test_everything_in_the_seeds_proto_is_in_ours(tmp_path: Path) -> None:
         assert (found.client_streaming, found.server_streaming) == (False, False)
 
 
-def test_a_client_that_has_only_the_seeds_proto_works(tmp_path: Path) -> None:
+def test_client_with_only_seed_proto_works(tmp_path: Path) -> None:
     seen: dict[str, Any] = {}
 
     async def body(server: Serving) -> None:

@@ -63,7 +63,7 @@ RETENTION = Retention(size=1 << 20, age_ms=3_600_000)
 
 
 class Writer:
-    """Puts things in, and notes what."""
+    """Writes sample data and records what it wrote."""
 
     def __init__(self, path: Path, version: str) -> None:
         # Small files, so that the journal has several.
@@ -120,7 +120,7 @@ class Writer:
         self._note(name, [shown], None)
 
     def create_partitions(self, name: str, count: int) -> None:
-        """Create a topic of two partitions, and add others; none has files before it has records."""
+        """Create a topic with two partitions, and add more.  A partition has no files until it has records."""
         (created,) = self.commit(CreateTopic(name, SMALL, RETENTION, 2))
         self.commit(AddPartitions(created.topic_id, count))
         added_at = self.node.journal.last_index
@@ -167,7 +167,7 @@ class Writer:
 
 
 def write_level_2(writer: Writer) -> None:
-    """Write what a cluster has above the first level: partitions, Kafka batches, and windows of Kafka producers."""
+    """Write the features of cluster level 2: partitions, Kafka batches, and Kafka producer windows."""
     writer.commit(RaiseLevel(2))
     writer.create_partitions("shipments", 4)
     producer_id = new_producer_id(Random(2))
@@ -255,7 +255,7 @@ def write(path: Path, name: str) -> dict[str, Any]:
     if level >= 4:
         writer.commit(RaiseLevel(4))
         write_level_4(writer, 100)
-    # Another leader wins, and two entries that nobody committed are taken back.
+    # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
         node.propose(Append(events, block), timestamp_ms=writer.now_ms)
@@ -263,7 +263,7 @@ def write(path: Path, name: str) -> dict[str, Any]:
     node.take_back()
     node.elect(4)
     node.checkpoint()
-    # What follows is in the journal and in the logs, and in no checkpoint yet.
+    # The remaining data is in the journal and the logs, but in no checkpoint yet.
     again = writer.open_producer(stamp.producer_id)
     writer.append("orders", [b"by the next epoch"], again)
     writer.append("default", [b"after the checkpoint"])

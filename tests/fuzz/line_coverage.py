@@ -1,4 +1,4 @@
-"""Which lines of some functions were run: a small `coverage`, for a figure that a test prints and asserts."""
+"""Minimal line coverage of chosen functions, for a figure that a test prints and asserts."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from typing import Any
 
 
 class LineCoverage:
-    """Watches the functions, and the methods of the classes, that it is given."""
+    """Traces the given functions, and the methods of the given classes."""
 
     def __init__(self, watched: Iterable[Any]) -> None:
         self._codes = {code for each in watched for code in codes_of(each)}
-        # (function, line) of everything that can run, and of what has.
+        # (function, line) of the executable lines, and of the executed ones.
         self.lines = {(code.co_qualname, line) for code in self._codes for line in lines_of(code)}
         self.run_lines: set[tuple[str, int]] = set()
 
     def during(self, action: Callable[[], Any]) -> Any:
-        """Run `action` and note what it runs of the watched functions."""
+        """Run `action` and record the executed lines of the traced functions."""
         before = sys.gettrace()
         sys.settrace(self._called)
         try:
@@ -55,5 +55,5 @@ def codes_of(watched: Any) -> Iterator[CodeType]:
 
 
 def lines_of(code: CodeType) -> set[int]:
-    """Return the lines of a function that can run, its first one, which only says its name, excepted."""
+    """Return a function's executable lines, except its `def` line."""
     return {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}

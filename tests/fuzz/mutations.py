@@ -1,8 +1,10 @@
-"""What becomes of recorded frames on the way to a node that somebody means harm.
+"""Three ways to mutate recorded frames.
 
-raw       the bytes of whole frames, changed anywhere: sizes, checksums, channels
-payload   the bytes of one message, changed, in a frame whose size and checksum are right again
-fields    a message whose fields are other legal numbers: well-formed, and hostile
+`raw` changes any bytes of whole frames, including sizes, checksums and channels.
+
+`payload` changes the bytes of one message, and repairs the frame's size and checksum.
+
+`fields` gives a message's fields other legal values, so it is well-formed but hostile.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ INTERESTING = (
     b"\xdf\xff\xff\xff\xff",
     b"\xdb\xff\xff",
 )
-# A message of gossip about two nodes.
+# A gossip message about two nodes.
 ROWS = encode_rows(
     [
         own_row(NodeDescription(node_id, f"d-{node_id}", "h:8401", "h:8400", "c1"), 5, 6, ALIVE)
@@ -63,7 +65,7 @@ def mutated(data: bytes, source: Random) -> bytes:
 
 
 def raw(frames: Sequence[bytes], source: Random) -> bytes:
-    """Return a stream of a few frames that something has happened to."""
+    """Return a mutated stream of a few frames."""
     chosen = [source.choice(frames) for _ in range(source.randint(1, 3))]
     kind = source.randrange(6)
     if kind == 0:
@@ -94,7 +96,7 @@ def reframed(frames: Sequence[bytes], source: Random) -> bytes:
 
 
 class Target(Protocol):
-    """What a hostile peer knows of the victim: everything."""
+    """The victim's state, all of which a hostile peer knows."""
 
     @property
     def term(self) -> int: ...
@@ -104,7 +106,7 @@ class Target(Protocol):
 
 
 def hostile(recorded: Sequence[Message], source: Random, target: Target) -> Message:
-    """Return a message whose fields are changed within their types, most of them near what the victim takes for true."""
+    """Return a message whose fields are changed within their types, mostly to values close to the victim's."""
     if source.random() < 0.5:
         recorded = [each for each in recorded if isinstance(each, AppendEntries) and each.entries]
     message = source.choice(recorded)
@@ -125,7 +127,7 @@ def hostile(recorded: Sequence[Message], source: Random, target: Target) -> Mess
 
 
 def rebase(fields: dict[str, Any], source: Random, target: Target) -> None:
-    """Let entries follow the end of the victim's log, or something close to it."""
+    """Move entries to the end of the victim's log, or near it."""
     previous = max(1, target.last_index + source.choice([-2, -1, 0, 0, 0, 0, 1]))
     term = fields["sender_term"]
     fields["previous_index"] = previous
@@ -137,7 +139,7 @@ def rebase(fields: dict[str, Any], source: Random, target: Target) -> None:
         (entry[0], previous + place, term) for place, entry in enumerate(fields["entries"], 1)
     ]
     if fields["entries"] and source.random() < 0.3:
-        # At most one is of an entry that is not there.
+        # At most one trace refers to a missing entry.
         indexes = [each[1] for each in fields["entries"]] * 8 + [source.choice(EDGES)]
         count = source.choice([1, 2, messages.TRACE_COUNT_MAX, messages.TRACE_COUNT_MAX + 1])
         fields["traces"] = [

@@ -1,4 +1,4 @@
-"""Frames of every kind, as the nodes of a real cluster sent them, and the disk that one of these nodes left."""
+"""Frames of every kind recorded from a real cluster, and the disk of one of its nodes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_network import SimulatedHost
 
 KEPT_PER_KIND = 12
-# What a copy consists of; of n1's own topic, and of one that there is not.
+# The messages of a snapshot transfer, for n1's topic and for a missing one.
 FILE_MESSAGES = (
     CheckpointRequest(1, 2, 0, 0),
     CheckpointRequest(2, 1 << 40, 5, 100),
@@ -57,21 +57,21 @@ RECORD_SIZES = (1, 100, 100, 3000, 20_000)
 
 @dataclass
 class Recording:
-    """What a cluster did."""
+    """A cluster's recorded traffic."""
 
     # Whole frames, in the order in which they arrived anywhere.
     control: list[bytes] = field(default_factory=list)
     consensus: list[bytes] = field(default_factory=list)
-    # Made up.
+    # Synthetic, not recorded.
     files: list[bytes] = field(default_factory=list)
-    # What each node said of itself once the cluster had formed.
+    # Each node's hello after the cluster had formed.
     hellos: dict[str, Hello] = field(default_factory=dict)
-    # Of n1, stopped in order.
+    # The disk of n1 after a clean stop.
     disk: SimulatedDisk = field(default_factory=SimulatedDisk)
     term: int = 0
 
     def thin_out(self) -> None:
-        """Keep as many frames of a seldom kind as of the others, the largest among them, heartbeats apart from entries."""
+        """Keep equally many frames of each kind, including the largest.  Heartbeats and entries count as separate kinds."""
         kept: dict[tuple[str, bool], list[bytes]] = {}
         for frame, message in zip(self.consensus, self.messages(), strict=True):
             kind = (type(message).__name__, bool(getattr(message, "entries", ())))
@@ -99,7 +99,7 @@ class Recording:
 
 
 class _Tap(asyncio.Protocol):
-    """Passes on what arrives, and takes the frames out of it."""
+    """Forwards incoming bytes and records their frames."""
 
     def __init__(self, inner: asyncio.Protocol, recording: Recording) -> None:
         self._inner = inner
@@ -140,14 +140,14 @@ def recorded() -> Recording:
     """Return the recording, the same for every test."""
     recording: Recording = on_virtual_time(_record)
     sent = {type(message) for message in recording.messages()}
-    # Said where somebody was away for long.
+    # CheckpointNeeded is sent only after a node was away for long.
     missing = set(messages.Message.__args__) - sent - {CheckpointNeeded}
     assert not missing, f"the recorded cluster has sent no {missing}"
     kinds = {type(decode_message(frame[16:])).__name__ for frame in recording.control}
     assert kinds >= {"Greeting", "Accepted", "Alive"}
     recording.thin_out()
     recording.consensus += [new_members(recording, count) for count in range(1, 4)]
-    # Not said in a cluster where all is well.
+    # A healthy cluster does not send these.
     recording.control.append(encode_message(Refused("this cluster has another name")))
     recording.consensus += [
         encode_frame(Channel.RAFT, 0, messages.encode(CheckpointNeeded(recording.term, index)))
@@ -174,7 +174,7 @@ async def _record() -> Recording:
 
 
 async def _use(cluster: NodeCluster) -> None:
-    """Have the cluster do everything that makes nodes talk."""
+    """Exercise everything that makes nodes send messages."""
     for number in range(3):
         await cluster.loop.until(lambda: any(p.log.is_leader for p in cluster.places.values()))
         await cluster.loop.pass_time(0.5)
@@ -184,7 +184,7 @@ async def _use(cluster: NodeCluster) -> None:
         for size in RECORD_SIZES:
             await cluster.append(*[size * place for place in range(1, 5)])
         for follower in cluster.followers:
-            # It is not there, and the leader is asked for that.
+            # The topic does not exist, so the node asks the leader.
             with suppress(DistlogError):
                 await follower.log.read("", 10_000, size_max=1)
             with suppress(DistlogError):
@@ -193,7 +193,7 @@ async def _use(cluster: NodeCluster) -> None:
         if number == 0:
             await leader.log.transfer_leadership()
         elif number == 1:
-            # Cut off for long enough that another one leads, then told that its term is over.
+            # Isolate the leader until another node leads.  It then learns that its term is over.
             cluster.network.partition([leader.name], [each.name for each in cluster.followers])
             await cluster.loop.pass_time(5)
             cluster.network.heal()
@@ -201,7 +201,7 @@ async def _use(cluster: NodeCluster) -> None:
 
 
 def new_members(recording: Recording, count: int) -> bytes:
-    """Return an AppendEntries with a configuration in which so many have joined; the third is one of a newer version."""
+    """Return an AppendEntries with a configuration that has the given number of new members.  The third has a newer version."""
     hello = recording.hellos["n1"]
     learners = {f"n{4 + number}": "directory" for number in range(count)}
     configuration = Configuration(hello.cluster_id, hello.voters, learners)
@@ -214,7 +214,7 @@ def new_members(recording: Recording, count: int) -> bytes:
 
 
 def newer_greeting(hello: Hello) -> bytes:
-    """Return how a node of a later version greets."""
+    """Return the greeting of a node with a later version."""
     fields = {name: getattr(hello, name) for name in hello.__struct_fields__}
     newer = Hello(**fields | {"protocol_version": PROTOCOL_VERSION + 1})
     return encode_message(Greeting(incarnation=3, attempt=1, hello=newer))

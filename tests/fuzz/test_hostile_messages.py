@@ -1,6 +1,6 @@
-"""Well-formed messages of an accepted peer that means harm: what it can do has bounds, and the node says what it did.
+"""Well-formed messages from an accepted but hostile peer have bounded effects, and the node reports them.
 
-What only a leader can do, and what stops a node on purpose, is in docs/decisions/0011-what-an-accepted-peer-can-do.md.
+docs/decisions/0011-what-an-accepted-peer-can-do.md lists what only a leader can do, and what stops a node on purpose.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ LARGEST = (1 << 63) - 1
 
 
 def besieged(main: Callable[[Victim], Any], *, leads: bool = False) -> None:
-    """Run `main` on a victim; whatever a callback raises fails the test."""
+    """Run `main` on a victim.  An exception in any callback fails the test."""
     recording, raised = recorded(), list[Any]()
 
     async def run() -> None:
@@ -74,7 +74,7 @@ def append(victim: Victim, **changes: Any) -> AppendEntries:
     return msgspec.structs.replace(message, **changes)
 
 
-# --- Who is not a peer --------------------------------------------------------------------------------
+# --- Unaccepted peers -----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def append(victim: Victim, **changes: Any) -> AppendEntries:
         "another version",
     ],
 )
-def test_who_is_no_peer_is_told_why_counted_logged_and_changes_nothing(
+def test_non_peer_is_refused_counted_and_logged(
     changes: dict[str, Any], words: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(victim: Victim) -> None:
@@ -111,13 +111,13 @@ def test_who_is_no_peer_is_told_why_counted_logged_and_changes_nothing(
 
     besieged(main)
     told = [each.getMessage() for each in caplog.records if "peer refused" in each.getMessage()]
-    # Who is unknown may be known a moment later: that is logged when it lasts.
+    # An unknown node may become known a moment later, so it is logged only if it stays unknown.
     assert len(told) == ("node_id" not in changes or changes["node_id"] == "n1")
     assert all(words in line for line in told)
 
 
 def refusal(wire: Wire) -> str:
-    """Return the words with which the victim hung up."""
+    """Return the reason that the victim gave for disconnecting."""
     decoder = FrameDecoder(PeerLimits().payload_size_max())
     decoder.receive_data(bytes(wire.written))
     said = []
@@ -128,7 +128,7 @@ def refusal(wire: Wire) -> str:
     return said[-1].problem
 
 
-def test_a_greeting_of_a_later_version_is_told_so() -> None:
+def test_later_version_is_refused_with_reason() -> None:
     async def main(victim: Victim) -> None:
         wire = victim.wire()
         wire.feed(newer_greeting(victim.recording.hellos[HOSTILE]))
@@ -139,7 +139,7 @@ def test_a_greeting_of_a_later_version_is_told_so() -> None:
     besieged(main)
 
 
-# --- What an accepted peer may not say ----------------------------------------------------------------
+# --- Invalid messages from an accepted peer -------------------------------------------------------
 
 
 def too_far(term: int) -> list[Message]:
@@ -155,7 +155,7 @@ def too_far(term: int) -> list[Message]:
 
 @pytest.mark.parametrize("kind", range(6))
 @pytest.mark.parametrize("jump", [TERM_JUMP_MAX + 1, LARGEST])
-def test_terms_cannot_be_used_up(kind: int, jump: int) -> None:
+def test_terms_cannot_be_exhausted(kind: int, jump: int) -> None:
     async def main(victim: Victim) -> None:
         before, wire = victim.state(), victim.connected(HOSTILE)
         message = too_far(min(LARGEST, victim.term + jump))[kind]
@@ -169,7 +169,7 @@ def test_terms_cannot_be_used_up(kind: int, jump: int) -> None:
     besieged(main)
 
 
-def test_a_term_within_reach_is_taken_over_and_no_election_is_lost_by_it() -> None:
+def test_plausible_term_is_adopted_harmlessly() -> None:
     async def main(victim: Victim) -> None:
         wire = victim.connected(HOSTILE)
         term = victim.term + 1000
@@ -185,7 +185,7 @@ def test_a_term_within_reach_is_taken_over_and_no_election_is_lost_by_it() -> No
     besieged(main, leads=True)
 
 
-def test_a_vote_of_a_term_that_nobody_asked_in_counts_for_nothing_and_hides_no_other() -> None:
+def test_unsolicited_vote_is_ignored() -> None:
     async def main(victim: Victim) -> None:
         wire = victim.connected(HOSTILE)
         wire.feed(encoded(VoteReply(victim.term + 1000)))
@@ -199,7 +199,7 @@ def test_a_vote_of_a_term_that_nobody_asked_in_counts_for_nothing_and_hides_no_o
     besieged(main, leads=True)
 
 
-def test_numbers_beyond_the_journal_are_answered_and_change_nothing() -> None:
+def test_indexes_beyond_journal_change_nothing() -> None:
     async def main(victim: Victim) -> None:
         wire = victim.connected(HOSTILE)
         wire.feed(encoded(append(victim)))
@@ -222,7 +222,7 @@ def test_numbers_beyond_the_journal_are_answered_and_change_nothing() -> None:
     besieged(main)
 
 
-def test_answers_about_entries_that_there_are_not_change_nothing() -> None:
+def test_replies_for_missing_entries_change_nothing() -> None:
     async def main(victim: Victim) -> None:
         wire, term = victim.connected(HOSTILE), victim.term
         await victim.settle()
@@ -238,9 +238,9 @@ def test_answers_about_entries_that_there_are_not_change_nothing() -> None:
     besieged(main, leads=True)
 
 
-def test_a_refusal_that_asks_for_what_nobody_keeps_concerns_only_who_asks() -> None:
+def test_request_for_compacted_affects_only_sender() -> None:
     async def main(victim: Victim) -> None:
-        # The journal of this short recording is whole: let it begin late, as a compacted one does.
+        # This short recording has a complete journal.  Make it start late, like a compacted one.
         victim.replica.journal.first_index = victim.last_index - 3
         wire, term = victim.connected(HOSTILE), victim.term
         for number in range(5):
@@ -260,7 +260,7 @@ def test_a_refusal_that_asks_for_what_nobody_keeps_concerns_only_who_asks() -> N
 # --- Floods ------------------------------------------------------------------------------------------
 
 
-def test_who_sends_more_than_the_inbox_holds_is_hung_up_on(
+def test_inbox_overflow_disconnects_sender(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(inbox, "COUNT_MAX", 1000)
@@ -277,7 +277,7 @@ def test_who_sends_more_than_the_inbox_holds_is_hung_up_on(
     besieged(main)
 
 
-def test_questions_for_the_read_index_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_index_requests_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "WAITING_MAX", 100)
 
     async def main(victim: Victim) -> None:
@@ -294,7 +294,7 @@ def test_questions_for_the_read_index_do_not_pile_up(monkeypatch: pytest.MonkeyP
     besieged(main, leads=True)
 
 
-def test_answers_that_wait_for_a_slow_disk_are_limited() -> None:
+def test_replies_waiting_for_disk_are_limited() -> None:
     async def main(victim: Victim) -> None:
         held: list[Callable[[], None]] = []
 
@@ -314,7 +314,7 @@ def test_answers_that_wait_for_a_slow_disk_are_limited() -> None:
         replica = victim.replica
         give_worker(replica, SlowWorker())
         wire = victim.connected(HOSTILE)
-        # A new term is written down before anything is answered, and the disk is slow.
+        # The node persists a new term before it replies, and the disk is slow.
         wire.feed(encoded(append(victim, sender_term=victim.term + 1)))
         await victim.settle()
         heartbeat = encoded(append(victim, sender_term=victim.term))
@@ -337,16 +337,14 @@ def test_answers_that_wait_for_a_slow_disk_are_limited() -> None:
 
 
 def give_worker(replica: Any, worker: Any) -> None:
-    """Give a group another journal worker."""
+    """Replace a replica's journal worker."""
     replica.journal_sync._worker = worker
 
 
-# --- What stops a node on purpose -----------------------------------------------------------------
+# --- Deliberate stops -----------------------------------------------------------------------------
 
 
-def test_a_leader_that_disagrees_about_what_is_applied_stops_the_node_with_its_files_as_they_are() -> (
-    None
-):
+def test_conflict_with_applied_stops_node_safely() -> None:
     async def main(victim: Victim) -> None:
         before: State = victim.state()
         wire = victim.connected(HOSTILE)
@@ -362,7 +360,7 @@ def test_a_leader_that_disagrees_about_what_is_applied_stops_the_node_with_its_f
     besieged(main)
 
 
-def test_two_leaders_of_one_term_stop_the_one_that_sees_it() -> None:
+def test_two_leaders_in_one_term_stop_node() -> None:
     async def main(victim: Victim) -> None:
         wire = victim.connected(HOSTILE)
         wire.feed(encoded(append(victim)))
@@ -377,7 +375,7 @@ def test_two_leaders_of_one_term_stop_the_one_that_sees_it() -> None:
 # --- A peer that breaks the protocol again and again -------------------------------------------------
 
 
-def test_a_peer_that_comes_back_at_any_rate_fills_no_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_reconnecting_peer_cannot_flood_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
 
     async def main(victim: Victim) -> None:

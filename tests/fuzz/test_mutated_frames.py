@@ -1,7 +1,7 @@
-"""Mutated frames at a running node: the connection is closed with a reason and a counter, and nothing else happens.
+"""A running node that gets a mutated frame closes the connection with a reason, counts it, and changes nothing else.
 
-A seed is 500 frames, half of them in frames whose size and checksum are right again; `make fuzz` runs 200 seeds.  Whether a frame
-is a legal message is decided by decoders of the test's own instance; what a legal message may change is said in `check_change`.
+A seed gives 500 frames, half of them with repaired size and checksum; `make fuzz` runs 200 seeds.  The test's own decoder instances
+decide whether a frame is a legal message.  `check_change` defines what a legal message may change.
 """
 
 from __future__ import annotations
@@ -55,17 +55,17 @@ from tests.fuzz.victim import HOSTILE, VICTIM, State, Victim, Wire
 from tests.support.virtual_loop import VirtualLoop
 
 FRAMES_PER_SEED = 500
-# A victim is used for so many, and no more once it is in a term that few recorded frames are of.
+# A victim is replaced after this many frames, or once few recorded frames match its term.
 FRAMES_PER_VICTIM = 125
 TERMS_MAX = 8
-# What ends a node on purpose, and only an AppendEntries can lead to (docs/decisions/0011).
+# Errors that stop a node on purpose.  Only an AppendEntries can cause them (docs/decisions/0011).
 BY_DESIGN = (ConsensusViolated, EntryCorrupt, EntryUnknown)
 RAISES_TERM = (AppendEntries, VoteRequest, TermNotice)
 CAMPAIGNS = (PreVoteReply, TimeoutNow, VoteReply)
 
 
 class Judge:
-    """Says what of a stream the node must take for messages, and whether it must hang up."""
+    """Decides which messages of a stream the node must accept, and whether it must disconnect."""
 
     def __init__(self, recording: Recording) -> None:
         self._own = recording.hellos[VICTIM]
@@ -73,13 +73,13 @@ class Judge:
         self._connection = PeerConnection(PeerLimits())
 
     def open(self) -> None:
-        """Take the handshake for done."""
+        """Assume that the handshake is done."""
         greeting = encode_message(Greeting(1, 1, self._peer))
         self.judge(greeting + encode_message(Accepted()), own_term=0)
 
     @property
     def waits_for_more(self) -> bool:
-        """Tell whether a frame is incomplete: what comes next would only be its rest."""
+        """Tell whether a frame is incomplete, so that the next bytes would continue it."""
         return self._connection.buffered_size > 0
 
     def judge(self, data: bytes, own_term: int) -> tuple[list[Message], bool]:
@@ -89,7 +89,7 @@ class Judge:
         while (event := connection.next_event()) is not None:
             if isinstance(event, Greeting):
                 if event.hello != self._peer:
-                    # Who else is welcome is the node's business: such a stream is only watched.
+                    # The node decides which other peers to accept, so the test only observes such a stream.
                     connection.close()
                     return legal, False
                 connection.greet(Greeting(1, 1, self._own))
@@ -99,11 +99,11 @@ class Judge:
                     return legal, True
                 try:
                     if event.channel == Channel.GOSSIP:
-                        # Nor does that.
+                        # Gossip changes nothing in a `State`.
                         decode_rows(event.payload)
                         continue
                     if event.channel == Channel.FILES:
-                        # It changes nothing that a `State` has.
+                        # File messages change nothing in a `State`.
                         decode_file(event.payload, HOSTILE)
                         continue
                     message = messages.decode(event.payload, HOSTILE)
@@ -115,7 +115,7 @@ class Judge:
                 connection.close()
                 return legal, True
             elif isinstance(event, Refused):
-                # This end hangs up, and that is no offence.
+                # The sender disconnects, which is not a violation.
                 return legal, False
             elif isinstance(event, Violated):
                 return legal, True
@@ -123,7 +123,7 @@ class Judge:
 
 
 def check_change(before: State, after: State, legal: list[Message], leads: bool) -> None:
-    """Hold what changed against what the legal messages may change."""
+    """Check that only what the legal messages may change has changed."""
     kinds = tuple({type(message) for message in legal})
     # With an AppendReply the leader commits, and with a Delegate it proposes.
     moves = (*RAISES_TERM, *CAMPAIGNS, AppendReply, Delegate)
@@ -145,7 +145,7 @@ def check_change(before: State, after: State, legal: list[Message], leads: bool)
 
 
 class Attack:
-    """One victim, and frames at it until it is used up."""
+    """Sends frames to one victim until it must be replaced."""
 
     def __init__(self, recording: Recording, source: Random, *, leads: bool) -> None:
         self.recording = recording
@@ -165,7 +165,7 @@ class Attack:
             for number in range(count):
                 is_framed = self.source.random() < 0.5
                 if not is_framed and self.source.random() < 0.1:
-                    # Somebody who has not said who it is.
+                    # A peer that has not identified itself.
                     stream = raw(self.recording.control, self.source)
                     await self._strike(victim, victim.wire(), Judge(self.recording), stream)
                 else:
@@ -178,7 +178,7 @@ class Attack:
                     self.outcomes[type(error).__name__] += 1
                     return number + 1
                 if not victim.takes(HOSTILE):
-                    # It led, and what it sent as the configuration has put itself out.
+                    # The leader removed itself.
                     self.outcomes["put itself out"] += 1
                     return number + 1
                 if victim.state().term > self.recording.term + TERMS_MAX:
@@ -220,7 +220,7 @@ class Attack:
             self.outcomes["applied"] += after.last_applied > before.last_applied
             self.outcomes["new term"] += after.term > before.term
         else:
-            # What was appended earlier may be committed only now.
+            # Entries that were appended earlier may commit only now.
             assert self._appends
         if offends:
             self.outcomes["closed"] += 1
@@ -234,7 +234,7 @@ class Attack:
 
 
 def attack(seed: int, count: int, *, leads: bool) -> Counter[str]:
-    """Send `count` frames to victims that lead, or follow; return what became of them."""
+    """Send `count` frames to leading or following victims; return the outcomes."""
     recording, source = recorded(), Random(seed)
     raised: list[Any] = []
 
@@ -255,7 +255,7 @@ def attack(seed: int, count: int, *, leads: bool) -> Counter[str]:
 
 @pytest.mark.seeds(20)
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "leader"])
-def test_mutated_frames_close_the_connection_and_change_nothing(
+def test_mutated_frames_only_close_connection(
     seed: int, leads: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING)
@@ -270,7 +270,7 @@ def test_mutated_frames_close_the_connection_and_change_nothing(
     assert any("peer refused peer=n2 problem=" in reason for reason in reasons)
 
 
-# --- What the attacks reach, and what they leave behind ----------------------------------------------
+# --- Coverage and leaks ---------------------------------------------------------------------------
 
 DECODERS = (
     FrameDecoder,
@@ -285,7 +285,7 @@ DECODERS = (
 )
 
 
-def test_the_attacks_reach_every_part_of_the_decoders_and_of_what_follows_them() -> None:
+def test_mutations_cover_decoders_and_handlers() -> None:
     recorded()
     coverage = LineCoverage(DECODERS)
     outcomes: Counter[str] = Counter()
@@ -302,7 +302,7 @@ def test_the_attacks_reach_every_part_of_the_decoders_and_of_what_follows_them()
     )
 
 
-def test_refused_frames_leave_nothing_behind() -> None:
+def test_refused_frames_leak_no_memory() -> None:
     recording, source = recorded(), Random(1)
 
     async def main() -> tuple[int, int]:
@@ -316,10 +316,10 @@ def test_refused_frames_leave_nothing_behind() -> None:
             gc.collect()
             sizes.append(tracemalloc.get_traced_memory()[0])
         victim.abandon()
-        # What is in use goes up and down by the frames that came last.
+        # Memory use fluctuates with the most recent frames.
         return refused, min(sizes[3:]) - min(sizes[:3])
 
-    # pytest keeps every line of the log, which is not what a node keeps.
+    # pytest keeps every log line in memory, which a node does not.
     logging.disable()
     tracemalloc.start()
     try:
@@ -334,7 +334,7 @@ def test_refused_frames_leave_nothing_behind() -> None:
 
 
 async def refuse_many(victim: Victim, recording: Recording, source: Random, count: int) -> int:
-    """Send frames of which none is a legal message; return how many connections were closed for them."""
+    """Send only illegal frames; return how many connections were closed for them."""
     before, closures = victim.state(), victim.closures
     wire = victim.connected(HOSTILE)
     for _ in range(count):

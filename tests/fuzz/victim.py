@@ -1,6 +1,6 @@
-"""A running node in a test's hand, and the ends of its connections: one hostile, one that keeps the protocol.
+"""A running node that the test drives, with one hostile and one well-behaved connection.
 
-The node is the product's own, on virtual time; its connections have no network between, so that a frame is looked at at once.
+The node runs the real code on virtual time.  Its connections bypass the network, so it handles each frame at once.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class PromptWorker:
 
 
 class Switchboard:
-    """A Network with nobody else on it: connections come in when the test makes them."""
+    """A Network without other hosts.  The test creates the incoming connections."""
 
     def __init__(self) -> None:
         self.factory: Callable[[], asyncio.Protocol]
@@ -101,7 +101,7 @@ class Wire(asyncio.Transport):
         """Hang up on the victim."""
         self.close()
 
-    # --- what the victim calls -----------------------------------------------------------------
+    # --- Called by the victim ---------------------------------------------------------------------
 
     def write(self, data: Any) -> None:
         if not self.is_closed:
@@ -126,7 +126,7 @@ class Wire(asyncio.Transport):
 
 @dataclass(frozen=True)
 class State:
-    """What must not change for nothing."""
+    """The state that must not change without cause."""
 
     sequence: int
     term: int
@@ -138,7 +138,7 @@ class State:
 
 
 class Victim:
-    """A node on a copy of the disk that the recorded cluster left to n1."""
+    """A node on a copy of n1's disk from the recorded cluster."""
 
     def __init__(self, loop: VirtualLoop, recording: Recording, seed: int) -> None:
         self.loop = loop
@@ -189,7 +189,7 @@ class Victim:
 
     @property
     def closures(self) -> int:
-        """How many connections were closed for what came over them."""
+        """How many connections were closed because of their input."""
         counters = self.counters
         return int(counters["protocol_violations"] + counters["peers_refused"])
 
@@ -210,7 +210,7 @@ class Victim:
         self.node.abandon()
 
     def state(self) -> State:
-        """Return what a peer could want to change."""
+        """Return the state that a hostile peer might try to change."""
         replica = self.replica
         journal, applied = replica.journal, replica.raft.last_applied
         return State(
@@ -226,25 +226,25 @@ class Victim:
             ),
         )
 
-    # --- connections -----------------------------------------------------------------------------
+    # --- Connections ------------------------------------------------------------------------------
 
     def wire(self) -> Wire:
-        """Return a connection on which nothing was said yet."""
+        """Return a new connection, before any message."""
         return Wire(self._board.factory())
 
     def greeting(self, name: str, **changes: Any) -> bytes:
-        """Return how a node that dials the victim begins."""
+        """Return the first bytes of a node that dials the victim."""
         self._attempt += 1
         hello: Hello = self.recording.hellos[name]
-        # It lies well: what it claims to have is never too little.
+        # A plausible lie: the claimed durable index is never too low.
         plausible = {"durable_index": 1 << 40, **changes}
         fields = {each: getattr(hello, each) for each in hello.__struct_fields__} | plausible
-        # Each time as a process that has just begun: one that another one has followed is refused.
+        # Use a new incarnation each time, because a superseded one is refused.
         incarnation = (1 << 40) + self._attempt
         return encode_message(Greeting(incarnation, self._attempt, Hello(**fields)))
 
     def takes(self, name: str) -> bool:
-        """Tell whether that node is still the member that it says it is."""
+        """Tell whether that node is still the member that it claims to be."""
         directory_id = self.recording.hellos[name].directory_id
         return bool(self.replica.configuration.directory_of(name) == directory_id)
 
@@ -256,13 +256,13 @@ class Victim:
         return wire
 
     async def settle(self) -> None:
-        """Let the victim do what it does at once: a step, its fsync, and what follows."""
+        """Let the victim run a step, its fsync, and the immediate consequences."""
         for _ in range(6):
             self.answer()
             await asyncio.sleep(0)
 
     def answer(self) -> None:
-        """Have the honest peer answer what it was sent, as a follower that has everything."""
+        """Make the honest peer reply as an up-to-date follower."""
         wire = self._honest
         if wire is None or not wire.written:
             return

@@ -9,7 +9,7 @@ PAGE = ROOT / "docs" / "operate" / "metrics.md"
 
 
 def written() -> str:
-    """Return what the page should say."""
+    """Return the expected text of the page."""
     return "\n".join(document()) + "\n"
 
 

@@ -31,7 +31,7 @@ CHAPTERS = {
     "acl_policy": "Authorization and the audit log",
     "log_level": "The log of the process",
 }
-# The client does not repeat these by itself, and a later attempt can succeed without any change.
+# The client does not retry these, but a later attempt can succeed without any change.
 SUCCEED_LATER = (GroupRebalancing, LeadershipNotTransferred)
 NONE = "none"
 SETTINGS_HEAD = """\
@@ -82,7 +82,7 @@ def settings_page() -> Iterator[str]:
 def setting_row(setting: Setting) -> str:
     limits = setting.limits_text().replace("from", "From", 1)
     default = setting.default_text
-    # A default that depends on other settings is a text, any other one a value.
+    # A derived default is shown as prose, and any other as a value.
     shown = cell(default) if setting.derived else f"`{default}`" if default else "none"
     meaning = f"{setting.help[0].upper()}{setting.help[1:]}." + (f" {limits}." if limits else "")
     return f"| `{setting.flag}` | `{setting.variable}` | `{setting.name}` | {shown} | {cell(meaning)} |"
@@ -102,7 +102,7 @@ def errors_page() -> Iterator[str]:
 
 
 def kafka_names(error: type[DistlogError]) -> str:
-    """Return the errors that Kafka clients get for this one, the one for a topic first."""
+    """Return the Kafka errors for this error, the topic's first."""
     example = error.from_metadata({})
     codes = (
         error_codes.code_of(example),

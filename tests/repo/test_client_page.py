@@ -1,4 +1,4 @@
-"""The programs on the page about the client run as they stand there."""
+"""The programs on the client's page run as written."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands and flags of distlog that the documents have are those of the program.  Two pages are held to more: see `test_runbooks.py`."""
+"""The commands and flags in the docs exist in the program.  `test_runbooks.py` checks two pages more strictly."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from distlog.errors import ConfigurationInvalid
 from tests.repo.test_documents import PAGES, ROOT, commands_of_code
 from tests.support.command_lines import check_command
 
-# What a reader fills in, in longer names first.
+# Placeholders that a reader fills in, longest first.
 PLACES = {
     "HOST:PEERPORT": "127.0.0.1:8401",
     "HOST:PORT": "127.0.0.1:8400",
@@ -35,7 +35,7 @@ PLACES = {
     "DIR": "data",
 }
 PLACE = re.compile(r"\b[A-Z_]{3,}\b(?!\.)|\.\.\.|…")
-# Of the commands by which we test and measure, and of Helm.
+# Flags of our test and benchmark commands, and of Helm.
 OTHERS_FLAGS = {"--client", "--only", "--quick", "--rewrite", "--set"}
 
 
@@ -48,7 +48,7 @@ def parser_of(command: str) -> CommandParser:
 
 
 def actions_of(command: str) -> set[str]:
-    """Return the names of the actions of a command; none, if it has none."""
+    """Return the names of a command's actions, if it has any."""
     return {
         name
         for action in parser_of(command)._actions
@@ -58,7 +58,7 @@ def actions_of(command: str) -> set[str]:
 
 
 def in_blocks(page: Path) -> list[str]:
-    """Return the command lines of a page's blocks, without what they are piped to."""
+    """Return the command lines in a page's code blocks, up to the first pipe."""
     lines = "\n".join(commands_of_code(page.read_text("utf-8"))).replace("\\\n", " ")
     found = []
     for line in lines.splitlines():
@@ -92,11 +92,11 @@ def filled(command: str) -> list[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_the_commands_of_blocks_are_taken(page: Path) -> None:
+def test_commands_in_code_blocks_are_valid(page: Path) -> None:
     refused = {}
     for command in in_blocks(page):
         try:
-            # Whoever asks for help gets it, and the process ends.
+            # --help prints the help and exits.
             with pytest.raises(SystemExit) if "--help" in command else contextlib.nullcontext():
                 check_command(filled(command), {})
         except (ConfigurationInvalid, AssertionError) as error:
@@ -105,7 +105,7 @@ def test_the_commands_of_blocks_are_taken(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_the_commands_of_the_text_are_there_with_their_flags(page: Path) -> None:
+def test_commands_in_text_exist_with_flags(page: Path) -> None:
     names = {"help", "version", *(command.name for command in COMMANDS)}
     missing = []
     for words in mentioned(page):
@@ -124,13 +124,13 @@ def test_the_commands_of_the_text_are_there_with_their_flags(page: Path) -> None
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_flags_of_the_text_are_flags_of_some_command(page: Path) -> None:
+def test_flags_in_text_belong_to_some_command(page: Path) -> None:
     known = {flag for command in COMMANDS for flag in parser_of(command.name).flags()}
     named = set(re.findall(r"`(--[a-z][a-z-]*)", page.read_text("utf-8")))
     assert named - known - OTHERS_FLAGS == set()
 
 
-def test_a_command_that_is_none_is_found(tmp_path: Path) -> None:
+def test_unknown_command_is_detected(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(
         "`distlog acl add | drop`\n```\ndistlog topic list --jsn  # all\n```\n", "utf-8"
@@ -142,7 +142,7 @@ def test_a_command_that_is_none_is_found(tmp_path: Path) -> None:
         check_command(filled(in_blocks(page)[0]), {})
 
 
-def test_the_certificates_that_the_page_makes_are_those_that_its_next_command_starts_nodes_with(
+def test_documented_certs_match_next_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     command = next(

@@ -1,4 +1,4 @@
-"""What the documents say is there."""
+"""Everything that the docs refer to exists."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MAKE = re.compile(r"\bmake ([a-z][\w-]*)")
 
 
 def make_targets() -> set[str]:
-    """Return the targets of the Makefile that somebody types."""
+    """Return the Makefile's user-facing targets."""
     text = (ROOT / "Makefile").read_text("utf-8")
     return {name for names in TARGET.findall(text) for name in names.split()}
 
@@ -41,7 +41,7 @@ def commands_of_code(text: str) -> list[str]:
 
 
 def headings_of(page: Path) -> set[str]:
-    """Return what the headings of a page are called in links."""
+    """Return the link anchors of a page's headings."""
     headings = re.findall(r"^#+ (.*)$", BLOCK.sub("", page.read_text("utf-8")), re.M)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
@@ -51,7 +51,7 @@ def test_the_readme_is_short() -> None:
 
 
 @pytest.mark.parametrize("page", [*PAGES, INDEX, *DECISIONS], ids=lambda page: page.name)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_resolve(page: Path) -> None:
     broken = []
     for path, heading in LINK.findall(page.read_text("utf-8")):
         target = page.parent / path if path else page
@@ -61,20 +61,20 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", [*PAGES, INDEX, *DECISIONS], ids=lambda page: page.name)
-def test_files_that_a_page_names_are_there(page: Path) -> None:
+def test_mentioned_files_exist(page: Path) -> None:
     named = FILE.findall(page.read_text("utf-8"))
     assert [name for name in named if not any(ROOT.glob(name))] == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_metrics_that_a_page_names_are_there(page: Path) -> None:
-    # A name with an asterisk means several, and some names are those of pytest's fixtures.
+def test_mentioned_metrics_exist(page: Path) -> None:
+    # A name with an asterisk is a pattern, and some names are pytest fixtures.
     named = re.findall(r"`(distlog_[a-z0-9_]+)(?![a-z0-9_*])", page.read_text("utf-8"))
     assert [name for name in named if not is_known(name) and not hasattr(fixtures, name)] == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_every_make_target_that_a_page_names_exists(page: Path) -> None:
+def test_mentioned_make_targets_exist(page: Path) -> None:
     text = page.read_text("utf-8")
     quoted = " ".join([*commands_of_code(text), *re.findall(r"`([^`\n]*)`", text)])
     assert set(MAKE.findall(quoted)) - make_targets() == set()
@@ -88,7 +88,7 @@ def test_ci_runs_the_commands_of_the_readme() -> None:
     assert all(f"`{command}`" in readme for command in run)
 
 
-def test_the_code_map_names_every_part_of_the_package() -> None:
+def test_code_map_covers_whole_package() -> None:
     text = (ROOT / "ARCHITECTURE.md").read_text("utf-8")
     parts = {
         f"{path.name}/" if path.is_dir() else path.name

@@ -1,4 +1,4 @@
-"""The tables in docs/operate/limits.md have the limits of the code, and leave out none of the ports."""
+"""The tables in docs/operate/limits.md match the code, and include every limit of the network ports."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "operate" / "limits.md"
 ROW = re.compile(r"^\| ([^|]+) \| ([\d.,]+(?: (?:KiB|MiB|s))?) \| ([^|]+) \| `([\w.]+)` \|$", re.M)
-# How often a node dials or looks is no limit of what others may do.
+# A node's own dial and poll intervals do not limit what others may do.
 NO_LIMITS = {"redial_delay_min_s", "redial_delay_max_s", "partitions_refresh_interval_s"}
 
 
 def rows() -> dict[str, str]:
-    """Return the limit by where it is."""
+    """Return the documented limits, keyed by their location in the code."""
     return {where: limit for _, limit, _, where in ROW.findall(PAGE.read_text("utf-8"))}
 
 
 def value_of(where: str) -> Any:
-    """Return what is at a dotted path below distlog; a class stands for what it is made as."""
+    """Return the value at a dotted path below distlog.  A class stands for its default instance."""
     names = where.split(".")
     for count in range(len(names) - 1, 0, -1):
         try:
@@ -55,11 +55,11 @@ def shown(where: str, value: float) -> str:
 
 
 @pytest.mark.parametrize("where", rows())
-def test_a_limit_on_the_page_is_the_one_of_the_code(where: str) -> None:
+def test_documented_limit_matches_code(where: str) -> None:
     assert rows()[where] == shown(where, value_of(where))
 
 
-def test_every_limit_of_the_ports_is_on_the_page() -> None:
+def test_every_port_limit_is_documented() -> None:
     expected = {
         f"server.limits.ServerLimits.{each.name}" for each in dataclasses.fields(ServerLimits)
     }
@@ -81,7 +81,7 @@ def test_every_limit_of_the_ports_is_on_the_page() -> None:
     assert left_out == NO_LIMITS
 
 
-def test_the_tables_have_no_row_that_the_test_cannot_read() -> None:
+def test_every_table_row_is_parsable() -> None:
     tables = PAGE.read_text("utf-8").partition("## Limits")[2].partition("\n## ")[0]
     headings = re.findall(r"^### ", tables, re.M)
     assert len(re.findall(r"^\| ", tables, re.M)) == len(rows()) + len(headings)

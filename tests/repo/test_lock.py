@@ -25,7 +25,7 @@ def locked() -> dict[str, list[str]]:
     return versions
 
 
-def test_every_dependency_is_locked_within_its_range() -> None:
+def test_dependencies_are_locked_within_range() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     groups = [project["dependencies"], *project["optional-dependencies"].values()]
     versions = locked()
@@ -40,7 +40,7 @@ def test_every_dependency_is_locked_within_its_range() -> None:
 
 
 def test_the_lock_file_has_only_versions_and_hashes() -> None:
-    """An address of a package index or an option of pip would hold for one machine."""
+    """An index URL or a pip option would be specific to one machine."""
     text = (ROOT / "requirements.lock").read_text("utf-8")
     rest = ENTRY.sub("", text).splitlines()
     assert [line for line in rest if not line.lstrip().startswith("#")] == []

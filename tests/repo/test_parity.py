@@ -1,4 +1,4 @@
-"""Every behaviour of the systems before this one has a test that can be found by its number."""
+"""Every behaviour of the predecessor systems has a test that carries its number."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 TESTS = Path(__file__).parents[1]
 NAME = re.compile(r"test_parity_b(\d\d)_\w+")
 
-# What must hold, in a few words; the tests say it in full.
+# Each behaviour in brief; the tests define it fully.
 BEHAVIOURS = {
     1: "a store returns each appended record at its position; a new store on the same file reads them too",
     2: "closing flushes: the file holds everything",
@@ -36,7 +36,7 @@ BEHAVIOURS = {
 
 @functools.cache
 def parity_tests() -> dict[int, list[str]]:
-    """Return the names of the tests of each behaviour, where pytest finds them."""
+    """Return each behaviour's test names, from the files that pytest collects."""
     found: dict[int, list[str]] = {}
     for path in sorted(TESTS.rglob("test_*.py")):
         for node in ast.walk(ast.parse(path.read_text("utf-8"))):
@@ -52,5 +52,5 @@ def test_each_behaviour_has_a_test(number: int) -> None:
     assert parity_tests().get(number), f"no test_parity_b{number:02d}_...: {BEHAVIOURS[number]}"
 
 
-def test_no_test_names_a_behaviour_that_is_not_in_the_list() -> None:
+def test_no_test_names_unlisted_behaviour() -> None:
     assert sorted(set(parity_tests()) - set(BEHAVIOURS)) == []

@@ -12,7 +12,7 @@ from tests.repo.reference import CHAPTERS, PAGES
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_the_page_is_written_from_the_code(page: Path) -> None:
+def test_page_is_generated_from_code(page: Path) -> None:
     written = "\n".join(PAGES[page]()) + "\n"
     assert page.read_text("utf-8") == written, "if the change is meant: make reference"
 
@@ -24,6 +24,6 @@ def test_every_chapter_begins_with_a_setting() -> None:
 
 
 @pytest.mark.parametrize("error", all_errors(), ids=lambda error: error.reason)
-def test_every_error_says_what_it_means(error: type[DistlogError]) -> None:
+def test_every_error_has_a_description(error: type[DistlogError]) -> None:
     # A dataclass without a docstring has its signature in place of one.
     assert not (error.__doc__ or "").startswith(f"{error.__name__}(")

@@ -1,4 +1,4 @@
-"""What Kafka clients' own readers make of a batch."""
+"""Parse batches with the Kafka clients' own readers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def stored(block: Block, base_offset: int = 100) -> StoredBatch:
 
 
 def seen(reader: Any, data: bytes) -> list[tuple[object, ...]]:
-    """Return what a client's own reader makes of the answer to a fetch."""
+    """Parse the records of a fetch response with a client's own reader."""
     records, found = reader(data), []
     while (batch := records.next_batch()) is not None:
         assert batch.validate_crc()

@@ -1,4 +1,4 @@
-"""A limit on what the code in a test may take."""
+"""A memory limit for the code under test."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 @contextmanager
 def bounded_memory(size: int) -> Iterator[None]:
-    """Let nothing take more than `size` bytes beyond what this process has: who tries fails."""
+    """Make allocations fail once the process has grown by more than `size` bytes."""
     pages = int(Path("/proc/self/statm").read_text().split()[0])
     before = resource.getrlimit(resource.RLIMIT_AS)
     limit = pages * resource.getpagesize() + size

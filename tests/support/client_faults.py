@@ -1,4 +1,4 @@
-"""What can go wrong with one request to produce, and what a client is told then."""
+"""Faults for one produce request, and the errors that the client sees."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from distlog.errors import (
 
 
 class Fault(Enum):
-    """What happens to one request to produce.  AFTER: the record is in the log, and nobody is told."""
+    """A fault for one produce request.  AFTER means that the record is written but not acknowledged."""
 
     NONE = auto()
     # The connection breaks: a status that no node of distlog sent.
@@ -25,24 +25,24 @@ class Fault(Enum):
     BREAK_AFTER = auto()
     # The stream ends as if the client had ended it.
     END_AFTER = auto()
-    # The node says that it does not know.
+    # The node reports an unknown outcome.
     UNKNOWN_BEFORE = auto()
     UNKNOWN_AFTER = auto()
     INTERNAL_AFTER = auto()
-    # Another node leads from now on, and this one says so, or does not know which, or says nothing.
+    # Leadership moves.  The old leader names the new one, does not know it, or stays silent.
     MOVE = auto()
     MOVE_UNHINTED = auto()
     MOVE_AND_BREAK_AFTER = auto()
-    # Nobody leads, until somebody has been asked for the leader twice.
+    # There is no leader until clients have asked for it twice.
     ELECTION = auto()
     ELECTION_AFTER = auto()
     # Refused; nothing is written.
     OVERLOADED = auto()
     FULL = auto()
     STOPPING = auto()
-    # An order of sequences that only a healthy leader a moment later understands.
+    # The leader refuses the sequence as out of order, and accepts it once it has caught up.
     NOT_CAUGHT_UP = auto()
-    # From here on this stream writes what comes and answers nothing.
+    # From now on the stream writes its requests but sends no responses.
     MUTE = auto()
 
 

@@ -1,4 +1,4 @@
-"""Command lines held against the installed program: its own parsers and its own configuration read them."""
+"""Checks command lines with the installed program's own parsers and configuration."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.system.deploy.containers import Run
 
 
 def read_settings(run: Run) -> ServeConfig:
-    """Return what a node that is started so runs with.  Raises ConfigurationInvalid, as the program does."""
+    """Return the settings of a node started this way.  Raises ConfigurationInvalid, as the program does."""
     namespace = _parse(run.arguments, "serve")
     flags = {name: value for name, value in vars(namespace).items() if value is not None}
     return load(flags, program_variables(run.variables))

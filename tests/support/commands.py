@@ -1,4 +1,4 @@
-"""Running commands: in this process where that is enough, as a process of its own where pipes and exit codes matter."""
+"""Run commands in this process, or in a subprocess when pipes and exit codes matter."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ PROCESS_TIMEOUT_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """What a process left behind."""
+    """The exit code and output of a process."""
 
     code: int
-    # Empty if it had no pipe for it.
+    # Empty if the output was not piped.
     output: bytes
     error: str
 
@@ -34,7 +34,7 @@ def parsed(module: ModuleType, cluster: FakeCluster | None, *arguments: str) -> 
 
 
 def environment(**variables: str) -> dict[str, str]:
-    """Return this process's environment without what would configure distlog."""
+    """Return this process's environment without distlog's variables."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("DISTLOG_")}
     return {**kept, **variables}
 
@@ -45,7 +45,7 @@ async def start(
     stdout: int = asyncio.subprocess.PIPE,
     flags: tuple[str, ...] = (),
 ) -> asyncio.subprocess.Process:
-    """Start `distlog` as a process with pipes.  flags: for Python itself."""
+    """Start `distlog` as a process with pipes.  `flags` go to the Python interpreter."""
     return await asyncio.create_subprocess_exec(
         sys.executable,
         *flags,
@@ -60,7 +60,7 @@ async def start(
 
 
 async def finish(process: asyncio.subprocess.Process, stdin: bytes | None = None) -> Finished:
-    """Feed a process and wait for its end; kill it if it does not come."""
+    """Send input to a process and wait for it to exit; kill it on timeout."""
     try:
         async with asyncio.timeout(PROCESS_TIMEOUT_S):
             output, error = await process.communicate(stdin)
@@ -74,6 +74,6 @@ async def finish(process: asyncio.subprocess.Process, stdin: bytes | None = None
 async def distlog(
     *arguments: str, stdin: bytes | None = None, flags: tuple[str, ...] = ()
 ) -> Finished:
-    """Run `distlog` as a process to its end."""
+    """Run `distlog` in a subprocess until it exits."""
     pipe = asyncio.subprocess.DEVNULL if stdin is None else asyncio.subprocess.PIPE
     return await finish(await start(*arguments, stdin=pipe, flags=flags), stdin)

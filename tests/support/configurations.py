@@ -9,7 +9,7 @@ from distlog.state.configuration import Addresses, Configuration
 
 @st.composite
 def configurations(draw: st.DrawFn) -> Configuration:
-    """Draw one as the journal and the checkpoint may hold it."""
+    """Draw a configuration that a journal or a checkpoint could hold."""
     texts = st.text(max_size=10)
     ids = draw(st.lists(texts, min_size=1, max_size=8, unique=True))
     voter_count = draw(st.integers(1, len(ids)))

@@ -1,4 +1,4 @@
-"""What the tests of a run counted, for the lines at its end: with several workers, each sends its own, and their sum is printed."""
+"""Counts for the summary at the end of a test run.  Each worker sends its own, and their sum is printed."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ class Counted:
     def __init__(self, *, full_matrix: bool) -> None:
         self.crashes = CrashTally(full=full_matrix)
         self.schedules = Summary()
-        # Measured; nothing depends on them.
+        # Measurements that are only printed.
         self.figures: list[str] = []
 
     def content(self) -> dict[str, Any]:
-        """Return it as what a worker can send: lists, texts and numbers."""
+        """Return the counts as lists, strings and numbers, which a worker can send."""
         return {
             "crashes": self.crashes.content(),
             "schedules": dict(self.schedules.counts),
@@ -32,7 +32,7 @@ class Counted:
         }
 
     def add(self, content: dict[str, Any]) -> None:
-        """Add what a worker sent."""
+        """Add a worker's counts."""
         self.crashes.add(content["crashes"])
         self.schedules.counts.update(content["schedules"])
         self.schedules.failed_count += content["failed schedules"]
@@ -52,7 +52,7 @@ COUNTED = pytest.StashKey[Counted]()
 
 
 def of(config: pytest.Config) -> Counted:
-    """Return what this process counts."""
+    """Return this process's counts."""
     return config.stash[COUNTED]
 
 
@@ -68,7 +68,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any) -> None:
-    """Take what a worker counted.  One that was lost has sent nothing, and pytest says that it was lost."""
+    """Collect a worker's counts.  A crashed worker sends none, and pytest reports the crash."""
     sent: dict[str, Any] = getattr(node, "workeroutput", {})
     if SENT in sent:
         of(node.config).add(sent[SENT])

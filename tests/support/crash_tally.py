@@ -1,7 +1,7 @@
 """Counts the cases of the crash matrix, and prints them at the end of a run.
 
-A case is one damaged or interrupted disk that was opened and held against what was written.  Each test asserts a floor for
-its own counts, so that a change cannot make the matrix small without being seen.
+A case is one damaged or interrupted disk that was opened and compared with the written data.  Each test asserts a minimum for its own
+counts, so that no change can shrink the matrix unnoticed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ class CrashTally:
     """Cases by target (log, journal, checkpoint, data directory) and kind."""
 
     def __init__(self, *, full: bool) -> None:
-        # The complete product instead of what fits into `make test`.
+        # Run the complete matrix instead of the sample for `make test`.
         self.full = full
         self._counts: Counter[tuple[str, str]] = Counter()
 
@@ -28,7 +28,7 @@ class CrashTally:
         return self._counts[target, kind]
 
     def require(self, target: str, kind: str, floor: int) -> None:
-        """Fail if there are fewer cases of a kind than there have to be."""
+        """Fail if a kind has too few cases."""
         found = self.cases(target, kind)
         assert found >= floor, f"{target}: only {found} cases of {kind!r}, not {floor}"
 

@@ -1,6 +1,6 @@
-"""Draw the top of the dashboard as SVG, from what a real Prometheus answers to its queries.
+"""Draw the top of the dashboard as SVG, from a real Prometheus's answers to its queries.
 
-The tests need no Grafana, so this is a drawing of the same panels with one value for each line, and no picture of Grafana.
+The tests need no Grafana, so this is not a screenshot.  It draws the same panels with one value for each series.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from html import escape
 from typing import Any
 
-# The lines of a query: the labels and the value of each.
+# The series of a query: the labels and the value of each.
 Lines = Sequence[tuple[dict[str, str], float]]
 
 # Pixels of a column and a row of Grafana's grid, and between panels.
@@ -25,7 +25,7 @@ UNITS = {"s": "s", "bytes": "B", "Bps": "B/s", "cps": "/s", "reqps": "/s"}
 
 
 def picture(panels: Sequence[dict[str, Any]], answers: Mapping[str, Lines]) -> str:
-    """Return the drawing.  answers: by the title of a panel and the letter of its query."""
+    """Return the drawing.  `answers` is keyed by panel title and query letter."""
     width, height = 24 * COLUMN, END_ROW * ROW
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="12" fill="#ccccdc">',
@@ -58,7 +58,7 @@ def legend(text: str, labels: Mapping[str, str]) -> str:
 
 
 def number(lines: Sequence[tuple[str, float]], unit: str, width: int, height: int) -> Iterator[str]:
-    """Draw one value; the name of the line if it only says which one there is."""
+    """Draw one value, or the series' name if only that carries information."""
     name, value = lines[0]
     shown = name if re.fullmatch(r"n\d", name) else with_unit(value, unit)
     place = f'x="{width // 2}" y="{height * 3 // 4}" text-anchor="middle"'

@@ -1,4 +1,4 @@
-"""Directories to look at, and how to look: shared by the tests of inspect, verify and import."""
+"""Sample directories for the tests of inspect, verify and import."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Worlds in which a backend of discovery is tried: nodes that come, go, stand alone and take each other's names.
+"""Test worlds for discovery backends: nodes start, stop, get isolated and reuse each other's names.
 
-A world makes nodes of one backend and does to them what can happen; what the backend cannot see of that is said in its `Powers`, and
-the suite holds it to that as well.
+A world creates nodes of one backend and applies these events to them.  Its `Powers` say which events the backend cannot detect, and the
+suite checks that too.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ CLUSTER_ID = "c0ffee"
 
 @dataclass(frozen=True, slots=True)
 class Powers:
-    """What a backend can find out."""
+    """The events that a backend can detect."""
 
-    # That there is a node which nobody had named.
+    # Detects a node that no configuration names.
     sees_joins: bool = True
-    # What another node says of itself.
+    # Receives other nodes' descriptions.
     hears_others: bool = True
-    # That a node is not heard any more.
+    # Detects that a node has gone silent.
     sees_failures: bool = True
-    # That a node has said good-bye.
+    # Detects that a node has left.
     sees_leaving: bool = True
-    # That a node was declared gone: at the node where that was done; and everywhere.
+    # Forgets a node that was declared gone: locally, and on all nodes.
     forgets: bool = True
     forgets_everywhere: bool = True
-    # That its own source is away; and whether nodes fail for it then.
+    # Detects that its source is down; and whether it then reports nodes as failed.
     ages: bool = True
     fails_alone: bool = True
-    # That two nodes have one id.
+    # Detects two nodes with one id.
     sees_conflicts: bool = True
 
 
@@ -55,29 +55,29 @@ class World(Protocol):
         """Start a node, or the next run of one that was killed or has closed."""
 
     async def kill(self, node_id: str) -> None:
-        """End a node without a word."""
+        """Stop a node without notice."""
 
     async def start_twin(self, node_id: str) -> Discovery:
         """Start another node with the id of one that is up: another directory, at another address."""
 
     def cut_off(self, node_id: str) -> None:
-        """Take the source of its view away from a node that is up."""
+        """Disconnect a running node from the source of its view."""
 
     def reconnect(self, node_id: str) -> None:
-        """Give it back."""
+        """Undo `cut_off`."""
 
     async def until(self, condition: Callable[[], bool], what: str) -> None:
-        """Return when `condition` holds; fail if it does not in time."""
+        """Wait until `condition` holds; fail on timeout."""
 
     async def elapse(self, seconds: float) -> None:
-        """Let time pass, on virtual time; a world on real time is never asked to."""
+        """Advance virtual time.  Never called on a world with real time."""
 
     async def close(self) -> None:
-        """End all nodes."""
+        """Stop all nodes."""
 
 
 def description_of(node_id: str, place: str = "") -> NodeDescription:
-    """Return what a node of these worlds says of itself; place: of its address and directory, if not named as the node."""
+    """Return a node's description.  `place` names its address and directory, if they differ from the node id."""
     place = place or node_id
     return NodeDescription(
         node_id=node_id,
@@ -97,7 +97,7 @@ async def pass_time(seconds: float) -> None:
 
 
 def on_virtual_time(world: Callable[[], World], story: Callable[[World], Awaitable[None]]) -> None:
-    """Run a story in a new world."""
+    """Run a scenario in a new world."""
 
     async def run() -> None:
         made = world()
@@ -113,7 +113,7 @@ def on_virtual_time(world: Callable[[], World], story: Callable[[World], Awaitab
 
 
 class VirtualWorld:
-    """What worlds on virtual time have in common."""
+    """The base of worlds on virtual time."""
 
     powers = Powers()
 
@@ -123,7 +123,7 @@ class VirtualWorld:
         self.loop = loop
         self.clock = VirtualClock(loop)
         self.random = Random(seed)
-        # The nodes that are up, by the name of their machine: the node id, but for a twin.
+        # The running nodes by machine name: the node id, except for a twin.
         self.up: dict[str, Discovery] = {}
         self.cut: set[str] = set()
 
@@ -140,7 +140,7 @@ class VirtualWorld:
         return made
 
     def came_up(self, place: str) -> None:
-        """Do what follows when a node is there."""
+        """Called after a node has started."""
 
     async def kill(self, node_id: str) -> None:
         await self.up.pop(node_id).close()
@@ -195,7 +195,7 @@ class StaticWorld(VirtualWorld):
 
 
 class DnsWorld(VirtualWorld):
-    """A name that stands for the machines that are up, and nodes that answer there."""
+    """A name that resolves to the running machines, and the nodes that answer there."""
 
     powers = Powers(sees_leaving=False, forgets_everywhere=False, fails_alone=False)
 
@@ -276,7 +276,7 @@ class GossipWorld(VirtualWorld):
             return
         for _ in range(2 if self.random.random() < self.repetition else 1):
             delay_s = self.random.uniform(0.0001, self.delay_max_s)
-            # What is in no hurry waits for company.
+            # Non-urgent messages wait to be batched.
             delay_s += 0.0 if is_urgent else self.random.uniform(0.0, 1.5)
             self.loop.call_later(delay_s, self._arrive, source, destination, payload)
 

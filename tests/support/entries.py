@@ -1,4 +1,4 @@
-"""Commands and entries for tests: short ways to write them, strategies that make them up, and how to compare them."""
+"""Commands and entries for tests: builders, Hypothesis strategies, and comparison."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def append(
 
 
 def comparable(value: Any) -> Any:
-    """Return something that is equal for equal commands: blocks compare by identity, and so do errors."""
+    """Return a value that is equal for equal commands, because blocks and errors compare by identity."""
     if isinstance(value, Append):
         return (value.topic_id, value.block.encode(), value.producer, value.expected_offset)
     if isinstance(value, TopicNotFound):
@@ -85,7 +85,7 @@ def blocks() -> st.SearchStrategy[Block]:
 
 
 def commands() -> st.SearchStrategy[Command]:
-    """Anything that an entry can hold, whether it makes sense or not."""
+    """Any command that an entry can hold, valid or not."""
     return st.one_of(
         st.builds(Append, U64, blocks(), st.none() | stamps(), st.none() | U64),
         st.builds(
@@ -110,7 +110,7 @@ def commands() -> st.SearchStrategy[Command]:
 
 
 def user_commands() -> st.SearchStrategy[Command]:
-    """Commands about a few users, most of which make sense together."""
+    """Commands about a few users, mostly consistent with each other."""
     names = st.sampled_from(["alice", "bob", "*", ""]) | st.text(max_size=5)
 
     def credential(mechanism: Mechanism) -> st.SearchStrategy[Credential]:
@@ -129,7 +129,7 @@ def user_commands() -> st.SearchStrategy[Command]:
 
 
 def group_commands() -> st.SearchStrategy[Command]:
-    """Commands about a few consumer groups, most of which make sense together."""
+    """Commands about a few consumer groups, mostly consistent with each other."""
     names = st.sampled_from(["workers", "readers"]) | st.text(max_size=5)
     members = st.sampled_from(["m1", "m2", ""])
     generations = st.integers(-1, 3)
@@ -162,7 +162,7 @@ def settings() -> st.SearchStrategy[TopicSettings]:
 
 
 def settings_changes() -> st.SearchStrategy[SettingsChange]:
-    """Changes of which many are possible."""
+    """Settings changes, many of them valid."""
     sizes = st.none() | st.sampled_from([4096, 1 << 20]) | U64
     values = dict.fromkeys(VALUE_NAMES, sizes)
     return st.builds(SettingsChange, **values, explicit=explicit(), no_longer_explicit=explicit())
@@ -177,7 +177,7 @@ def stamps() -> st.SearchStrategy[ProducerStamp]:
 
 
 def rules() -> st.SearchStrategy[tuple[Rule, ...]]:
-    """Anything that an entry can hold as rules."""
+    """Any rules that an entry can hold."""
     text = st.text(max_size=20)
     each = st.builds(Permission, text, text, text) | st.builds(RoleMembership, text, text)
     return st.lists(each, max_size=4).map(tuple)

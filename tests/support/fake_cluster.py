@@ -1,11 +1,10 @@
-"""A cluster that speaks the client API and fails on demand, with the log of all its nodes in one list.
+"""A fake cluster that serves the client API and fails on demand.  All its nodes share one log.
 
-    async with FakeCluster(faults=[Fault.BREAK_AFTER]) as cluster:
-        Client(cluster.addresses) ...
+Use it as `async with FakeCluster(faults=[Fault.BREAK_AFTER]) as cluster`, and connect with `Client(cluster.addresses)`.
 
-It keeps the two promises that a client stands on: a repeat of a producer's sequence is recognised (`remembers=False` takes that
-away, to show that a test would notice), and nothing behind a refused request of a stream is written.  Everything else goes
-wrong as `faults` says: one of them is taken for each request to produce, and when they are used up nothing goes wrong.
+It keeps the two guarantees that clients rely on.  It recognises a repeated producer sequence (`remembers=False` disables this, to show
+that a test would notice), and it writes nothing after a refused request on a stream.  Each produce request consumes one of `faults`.
+When none are left, requests succeed.
 """
 
 from __future__ import annotations
@@ -52,9 +51,9 @@ class FakeTopic:
     records: list[log_pb2.ProduceRequest] = field(default_factory=list)
     start_offset: int = 0
     topic_id: int = 1
-    # What was asked for when it was made, and changed since.
+    # The settings from its creation, with later changes.
     created: log_pb2.CreateTopicRequest = field(default_factory=log_pb2.CreateTopicRequest)
-    # The offsets at which batches end, ascending; records that were filled in are batches of one.
+    # End offsets of the batches, ascending.  Each record added by `fill` is a batch of its own.
     batch_ends: list[int] = field(default_factory=list)
     # Partitions 1 and above.
     others: list[FakeTopic] = field(default_factory=list)
@@ -74,9 +73,9 @@ class FakeTopic:
 
 
 class FakeCluster:
-    """Some nodes on loopback, each with a server of its own and one view of the one log."""
+    """Nodes on loopback.  Each has its own server, and all share one log."""
 
-    # Consumer groups that the nodes say there are.
+    # The number of consumer groups that the nodes report.
     group_count = 0
 
     def __init__(
@@ -89,57 +88,56 @@ class FakeCluster:
         stream_count_max: int = 1_000_000,
         host: str = "127.0.0.1",
     ) -> None:
-        """stream_count_max: calls at the same time on one connection.  host: where nodes that start listen."""
+        """`stream_count_max` limits concurrent calls on one connection.  Nodes listen on `host`."""
         self.host = host
         self.nodes = [FakeNode(self, f"n{number}") for number in range(1, node_count + 1)]
-        # Index of the leader, None during an election; how many more questions it takes.
         # Node id -> whether it is a learner.
         self.members = {"n1": False, "n2": False, "n3": False}
-        # Whether the nodes belong to a cluster, and which one they say it is.
+        # Whether the nodes belong to a cluster, and the cluster id that they report.
         self.is_formed = True
         self.cluster_id = ""
-        # Why the nodes are not ready, as they say.
+        # The reason that the nodes give for not being ready.
         self.problem = ""
         self.target = 0
         self.planned: list[log_pb2.PlannedChange] = []
-        # Who was told to leave.
+        # The nodes that were told to leave.
         self.left: list[str] = []
-        # Removals that are refused since another change is under way, and those whose answer is lost.
+        # How many removals are refused because another change is in progress, and how many lose their response.
         self.changes_under_way = 0
         self.loses_answers = 0
         self.leader: int | None = 0
         self.election_rounds = 0
-        # How many questions an election takes that a fault begins.
+        # How many leader lookups an election lasts when a fault starts it.
         self.election_length = 2
         self.term = 1
         self.topics: dict[str, FakeTopic] = {"default": FakeTopic()}
         self.remembers = remembers
         self.record_size_max = RECORD_SIZE_MAX
-        # Records of each block that was written; offsets of repeats that were not the same block.
+        # The record count of each written block; the offsets of retries that differed from the original block.
         self.block_sizes: list[int] = []
         self.wrong_repeats: list[int] = []
         self.message_size_max = message_size_max
         self.stream_count_max = stream_count_max
-        # While it is not set, what comes in waits.
+        # Incoming requests wait until this is set.
         self.gate = asyncio.Event()
         self.gate.set()
-        # What a client may be told wrongly: added to every offset that is acknowledged.
+        # An error added to every acknowledged offset.
         self.offset_error = 0
-        # And to every number of records.
+        # An error added to every acknowledged record count.
         self.record_count_error = 0
-        # Answers of all tails.
+        # The number of responses sent by all tails.
         self.sent_count = 0
         # Ends a tail after this many records; 0: never.
         self.tail_count_max = 0
-        # Between two records of a topic.
+        # The time between two records of a topic.
         self.interval_ms = 0
-        # False: as nodes of version 0.1, which use partition 0 whatever a request says.
+        # False imitates version 0.1, which always uses partition 0.
         self.knows_partitions = True
-        # False: as nodes that ignore an expected offset.
+        # False imitates nodes that ignore an expected offset.
         self.knows_conditions = True
-        # What happens as soon as something was appended.
+        # Called right after the next append.
         self.after_next_append: Callable[[], None] = lambda: None
-        # Forget every producer as soon as something was appended.
+        # Expire all producers right after the next append.
         self.expire_after_next_append = False
         self._faults: Iterator[Fault] = iter(faults)
         # Epochs by producer id; ids are never used again.
@@ -156,7 +154,7 @@ class FakeCluster:
 
     @property
     def log(self) -> list[bytes]:
-        """What the topic `default` holds."""
+        """The records of the topic `default`."""
         return self.topics["default"].values
 
     async def __aenter__(self) -> Self:
@@ -172,7 +170,7 @@ class FakeCluster:
     ) -> None:
         await asyncio.gather(*(node.stop() for node in self.nodes))
 
-    # --- What a test does to it ---
+    # --- Controls for tests -----------------------------------------------------------------------
 
     def move_leader(self) -> None:
         self.leader = ((self.leader or 0) + 1) % len(self.nodes)
@@ -190,7 +188,7 @@ class FakeCluster:
         await self.append(log_pb2.ProduceRequest(record=value))
 
     def lose_last(self, count: int) -> None:
-        """Do what no healthy cluster does: forget acknowledged batches of one record, and that they were written."""
+        """Lose acknowledged one-record batches and their sequences, as no healthy cluster would."""
         for _ in range(count):
             topic = self.topics["default"]
             topic.batch_ends.pop()
@@ -201,10 +199,10 @@ class FakeCluster:
         del self._producers[producer_id]
 
     def set_faults(self, faults: Iterable[Fault]) -> None:
-        """Have the next requests that write meet these, one each."""
+        """Apply one of these faults to each of the next write requests."""
         self._faults = iter(faults)
 
-    # --- What the nodes ask ---
+    # --- Called by the nodes ----------------------------------------------------------------------
 
     def next_fault(self) -> Fault:
         return next(self._faults, Fault.NONE)
@@ -232,11 +230,11 @@ class FakeCluster:
         return partitions[self.told_partition(partition)]
 
     def told_partition(self, partition: int) -> int:
-        """Return the partition that an answer is about if a request names this one."""
+        """Return the partition that the response names when a request names this one."""
         return partition if self.knows_partitions else 0
 
     def several_partitions(self, name: str) -> int:
-        """Return how many partitions a topic has, as answers say it: 0 for one."""
+        """Return a topic's partition count as responses give it: 0 means one partition."""
         topic = self.topics.get(name or "default")
         return len(topic.partitions) if topic is not None and topic.others else 0
 
@@ -252,7 +250,7 @@ class FakeCluster:
         return producer_id, self._producers[producer_id]
 
     async def append(self, request: log_pb2.ProduceRequest) -> log_pb2.ProduceResponse:
-        """Write a record, or recognise it, or refuse it."""
+        """Write, deduplicate or refuse a record."""
         self._check_partition_count(request)
         offset, is_duplicate = await self._append(request, [request])
         partition = self.told_partition(request.partition)
@@ -261,7 +259,7 @@ class FakeCluster:
     async def append_block(
         self, request: log_pb2.ProduceBatchRequest
     ) -> log_pb2.ProduceBatchResponse:
-        """Write a block, or recognise it, or refuse it."""
+        """Write, deduplicate or refuse a block."""
         self._check_partition_count(request)
         block = Block.decode(request.block)
         records = [record_request(request, data, block.attributes) for data in block.records()]
@@ -327,7 +325,7 @@ class FakeCluster:
     def check_repeat(
         self, topic: FakeTopic, offset: int, records: list[log_pb2.ProduceRequest]
     ) -> None:
-        """Hold a repeat against what it repeats: the real cluster believes that they are the same."""
+        """Compare a retry with the original.  The real cluster assumes that they are equal."""
         written = topic.records[offset : offset + len(records)]
         if topic.batch_at(offset) != (offset, offset + len(records)) or written != records:
             self.wrong_repeats.append(offset)
@@ -365,7 +363,7 @@ class FakeCluster:
         return log_pb2.AddPartitionsResponse(partition_count=request.partition_count)
 
     def add_to(self, topic: FakeTopic, partition_count: int) -> None:
-        """Have a topic have so many partitions."""
+        """Grow a topic to the given partition count."""
         while len(topic.partitions) < partition_count:
             topic.others.append(FakeTopic(topic_id=self._new_id()))
 
@@ -425,7 +423,7 @@ class FakeCluster:
     ) -> Any:
         """Answer one request, or fail as the next fault says.  Raises DistlogError, Broken, Muted or EOFError.
 
-        act: what the leader does with it; None: append.
+        `act` is the leader's action; None means append.
         """
         await self.gate.wait()
         fault = self.next_fault() if self.leader is not None else Fault.NONE
@@ -487,29 +485,29 @@ class FakeNode:
         self._cluster = cluster
         self.node_id = node_id
         self.address = ""
-        # Calls by method, to see where a client went; and "block" for each block on a stream.
+        # The calls received, by method name, and "block" for each block on a stream.
         self.calls: list[str] = []
         self._has_call = asyncio.Event()
         # While set, every call breaks.
         self.is_down = False
         # The errors with which it answers calls, by their method.
         self.refusals: dict[str, DistlogError] = {}
-        # Whether it is connected with no other node.
+        # Whether it is disconnected from all other nodes.
         self.is_cut_off = False
-        # The cluster that it began for itself, after it lost its disk.
+        # The cluster that it bootstrapped after losing its disk.
         self.other_cluster_id = ""
-        # As it says in its status; an older node says nothing.
+        # Reported in its status.  Older nodes report none.
         self.durability = ""
-        # A tail of this node gets nothing from this offset on: it is cut off and behind.
+        # Tails on this node stall at this offset, as if the node were partitioned and lagging.
         self.tail_stops_at: int | None = None
-        # What this node wrongly says of the leader: an address, or None for what is so.
+        # A wrong leader address for this node to report; None reports the true one.
         self.delusion: str | None = None
         # How many of the next batches arrive damaged.
         self.damage_count = 0
         self._server: Any = None
 
     def next_damage(self) -> int:
-        """Return what the checksum of the next batch is wrong by."""
+        """Return the error to add to the next batch's checksum."""
         if not self.damage_count:
             return 0
         self.damage_count -= 1
@@ -533,17 +531,17 @@ class FakeNode:
         await self._server.start()
 
     async def stop(self) -> None:
-        """Cut every connection; nothing listens there any more."""
+        """Close all connections and stop listening."""
         await self._server.stop(None)
 
     async def called(self, method: str, count: int = 1) -> None:
-        """Return when this node has been called so often."""
+        """Wait until this node has received enough calls."""
         while self.calls.count(method) < count:
             self._has_call.clear()
             await self._has_call.wait()
 
     def note(self, call: str) -> None:
-        """Take note of a call, or of a block on a stream."""
+        """Record a call, or a block on a stream."""
         self.calls.append(call)
         self._has_call.set()
 

@@ -1,4 +1,4 @@
-"""A program at the other end of the RPC that says what the test wants, agent or not."""
+"""A scriptable fake of the Serf agent's RPC server."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def header(seq: int, error: str = "") -> bytes:
 
 
 class FakeAgent:
-    """Takes connections.  `answer` gets each request and returns bytes for it; a handshake is answered as it should be."""
+    """Accepts connections and answers handshakes.  `answer` returns the response bytes for each other request."""
 
     def __init__(self, answer: Callable[[str, int, Any], bytes] = lambda *_: b"") -> None:
         self.answer = answer
         # (command, seq, body) in the order of their arrival.
         self.requests: list[tuple[str, int, Any]] = []
         self.arrived = asyncio.Event()
-        # What it says before it is asked.
+        # Bytes that it sends before any request.
         self.greeting = b""
         self._writers: list[asyncio.StreamWriter] = []
         self._serving: list[asyncio.Task[None] | None] = []
@@ -61,7 +61,7 @@ class FakeAgent:
         return await SerfClient.open(TcpNetwork(), self.address)
 
     def say(self, data: bytes) -> None:
-        """Send bytes to whoever is connected."""
+        """Send bytes to all connected clients."""
         for writer in self._writers:
             writer.write(data)
 
@@ -71,13 +71,13 @@ class FakeAgent:
         self._writers.clear()
 
     async def closed(self) -> None:
-        """Return when nobody is served any more."""
+        """Wait until all connections are closed."""
         for task in self._serving:
             if task is not None:
                 await asyncio.wait([task])
 
     async def until_asked(self, command: str) -> int:
-        """Return the Seq of the last request for `command`, when there is one."""
+        """Wait for a request for `command`, and return the Seq of the last one."""
         async with asyncio.timeout(10):
             while True:
                 for name, seq, _ in reversed(self.requests):

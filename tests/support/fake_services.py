@@ -1,4 +1,4 @@
-"""The services of the fake cluster's nodes: what they answer, and how their calls end."""
+"""The gRPC services of the fake cluster's nodes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Broken(Exception):
 
 
 class Muted(Exception):
-    """The call goes on, and nobody is told anything."""
+    """The call stays open and gets no response."""
 
 
 async def fail(context: Any, error: DistlogError | Broken) -> None:
@@ -143,7 +143,7 @@ class FakeLogService(log_pb2_grpc.LogServicer):
         await fail(context, Broken())
 
     async def _tell_count(self, method: str, request: Any, context: Any, known: int) -> int:
-        """Tell a client that reads all partitions how many there are, unless it knows."""
+        """Send the partition count to a client that reads all partitions, unless it already knows it."""
         partition_count = self._cluster.several_partitions(request.topic)
         if method == "ConsumeBatch" and request.counts_partitions and partition_count > known:
             await context.write(log_pb2.ConsumeBatchResponse(partition_count=partition_count))
@@ -302,7 +302,7 @@ class FakeClusterService(log_pb2_grpc.ClusterServicer):
             for node_id, is_learner in self._cluster.members.items()
         ]
         for node_id in self._cluster.members:
-            # A learner has caught up by the next time that somebody asks.
+            # A learner has caught up by the next request.
             self._cluster.members[node_id] = False
         description = log_pb2.NodeDescription(node_id="n9", client_address="n9:2", version="1")
         seen = log_pb2.SeenNode(description=description, status="alive", for_s=1.5)

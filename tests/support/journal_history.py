@@ -1,4 +1,4 @@
-"""What a journal should hold: every state that its operations went through, by sequence."""
+"""A model of a journal: its expected state after each operation, by sequence."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ DIRECTORY = "group/journal"
 
 
 class State(NamedTuple):
-    """What the operations up to some sequence make."""
+    """The state after the operations up to some sequence."""
 
     entries: tuple[JournalEntry, ...]
     term: int
@@ -19,7 +19,7 @@ class State(NamedTuple):
 
 
 def sync(journal: Journal) -> None:
-    """Make everything queued durable; with durability OS, have it written."""
+    """Make everything queued durable; with durability OS, only write it."""
     ticket = journal.begin_sync()
     if ticket is not None:
         carry_out(ticket)
@@ -27,7 +27,7 @@ def sync(journal: Journal) -> None:
 
 
 def carry_out(ticket: SyncTicket) -> None:
-    """Write and sync, in the way that a node does it."""
+    """Write and sync as a node does."""
     if ticket.write is None:
         ticket.run()
         return
@@ -45,22 +45,22 @@ def flush(journal: Journal) -> None:
 
 
 def state(journal: Journal) -> State:
-    """Return what a journal holds."""
+    """Return a journal's state."""
     entries = journal.entries(journal.first_index, journal.last_index + 1) if len(journal) else []
     return State(tuple(entries), journal.term, journal.vote)
 
 
 class History:
-    """A journal and, beside it, what a list makes of the same calls.
+    """A journal, and a list that models the same calls.
 
-    Compaction changes no state here.  Every payload must be another one where entries are compacted.
+    Compaction changes no state in the model.  Tests that compact must use distinct payloads.
     """
 
     def __init__(self, journal: Journal) -> None:
         self.journal = journal
         self._sequences = [journal.sequence]
         self._states = [state(journal)]
-        # Entries that a compaction has allowed to go.
+        # Entries that compaction may have removed.
         self._forgotten: set[JournalEntry] = set()
 
     @property
@@ -68,7 +68,7 @@ class History:
         return self._states[-1]
 
     def at(self, sequence: int) -> State:
-        """Return the state that the operations up to `sequence` make."""
+        """Return the state after the operations up to `sequence`."""
         return self._states[bisect_right(self._sequences, sequence) - 1]
 
     def append(self, payload: bytes, *, raft_index: int | None = None) -> None:
@@ -98,7 +98,7 @@ class History:
         sync(self.journal)
 
     def check_recovered(self, recovered: Journal, *, durable_sequence: int) -> None:
-        """Hold a journal that was opened on this one's files against what it may have found there."""
+        """Check a journal that was recovered from this one's files against the allowed states."""
         assert durable_sequence <= recovered.sequence <= self.journal.sequence
         found, expected = state(recovered), self.at(recovered.sequence)
         assert (found.term, found.vote) == (expected.term, expected.vote)

@@ -19,9 +19,9 @@ def kafka_batch(
     key: bytes | None = None,
     producer: tuple[int, int, int] = (-1, -1, -1),
 ) -> bytes:
-    """Return a batch of these values; `timestamps` are those of all, or of each.
+    """Return a batch of these values.  `timestamps` is one for all records, or one for each.
 
-    producer: its id, its epoch and the sequence of the first record.
+    `producer` is the id, the epoch and the first record's sequence.
     """
     builder = DefaultRecordBatchBuilder(2, codec, 0, *producer, 1 << 30)
     for number, value in enumerate(values):
@@ -31,5 +31,5 @@ def kafka_batch(
 
 
 def kafka_block(batches: Sequence[Sequence[bytes]], timestamp_ms: int = 1_000) -> Block:
-    """Return the block of several batches, given their values, as an entry brings them to a log."""
+    """Return a block of several batches with these values, as an entry carries it."""
     return Block.join([Block.from_kafka(kafka_batch(values, timestamp_ms)) for values in batches])

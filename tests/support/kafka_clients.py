@@ -1,4 +1,4 @@
-"""Kafka clients that people use, each to write records and to read them back, at any address."""
+"""Popular Kafka clients, wrapped to write records and read them back at any address."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kafka import TopicPartition as PythonPartition
 TIMEOUT_S = 40.0
 TIMEOUT_MS = int(TIMEOUT_S * 1000)
 
-# write(address, topic, values, codec) returns the offsets; read(address, topic, count) the values from the beginning on.
+# write(address, topic, values, codec) returns the offsets.  read(address, topic, count) returns the first values.
 Write = Callable[[str, str, Sequence[bytes], str], Sequence[int]]
 Read = Callable[[str, str, int], Sequence[bytes]]
 
@@ -31,7 +31,7 @@ class KafkaClient:
     read: Read
 
 
-# --- librdkafka, by Python ---
+# --- librdkafka, through Python -------------------------------------------------------------------
 
 
 def confluent_write(
@@ -121,13 +121,13 @@ def kafka_python_read(address: str, topic: str, count: int) -> Sequence[bytes]:
     partition = PythonPartition(topic, 0)
     consumer.assign([partition])
     consumer.seek_to_beginning(partition)
-    # In this order: it would wait for one more record.
+    # The range comes first, or zip would wait for one more record.
     values = [record.value for _, record in zip(range(count), consumer, strict=False)]
     consumer.close()
     return values
 
 
-# --- kcat: librdkafka as Debian has it, which is older ---
+# --- kcat: Debian's older librdkafka --------------------------------------------------------------
 
 KCAT = shutil.which("kcat")
 NO_KCAT = "there is no kcat here (Debian's package kcat)"

@@ -1,4 +1,4 @@
-"""Kafka's messages as kio writes and reads them: what distlog does by hand is held against another implementation."""
+"""Kafka's messages as kio encodes them, to check distlog's codec against an independent implementation."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CLIENT_ID = b"test"
 
 
 def request(key: int, version: int, values: dict[str, Any], correlation_id: int = 1) -> bytes:
-    """Return a request with its size, `values` being its fields by kio's names."""
+    """Return a request with its size prefix.  `values` holds its fields under kio's names."""
     encoded = Written(HEADER.pack(key, version, correlation_id, len(CLIENT_ID)) + CLIENT_ID)
     encoded += b"\0" if APIS[key].is_flexible(version) else b""
     schema = load_request_schema(key, version)
@@ -30,7 +30,7 @@ def request(key: int, version: int, values: dict[str, Any], correlation_id: int 
 
 
 def read_answer(key: int, version: int, frame: bytes) -> Any:
-    """Return an answer without its size as kio's object, which is all of it."""
+    """Parse a whole response, without its size prefix, into kio's object."""
     position = 4 + (APIS[key].is_flexible(version) and key != API_VERSIONS)
     answer, size = entity_reader(load_response_schema(key, version))(frame, position)
     assert position + size == len(frame), "there is more behind the answer"
@@ -38,7 +38,7 @@ def read_answer(key: int, version: int, frame: bytes) -> Any:
 
 
 class Written(bytearray):
-    """Where kio writes to."""
+    """The buffer that kio writes to."""
 
     write = bytearray.extend
 
@@ -84,7 +84,7 @@ def fetch_values(topics: dict[str, dict[int, int]], **values: Any) -> dict[str, 
 
 
 def entity(schema: Any, values: Mapping[str, Any]) -> Any:
-    """Return kio's object for `values`; what this version does not have is left out."""
+    """Return kio's object for `values`, omitting the fields that this version lacks."""
     return schema(
         **{name: make(values[name]) for name, make in _fields_of(schema) if name in values}
     )
@@ -96,7 +96,7 @@ def _fields_of(schema: Any) -> tuple[tuple[str, Callable[[Any], Any]], ...]:
 
 
 def _maker_of(kind: Any) -> Callable[[Any], Any]:
-    """Return what makes the value of a field of this type: structures are given as mappings."""
+    """Return the constructor for a field of this type.  Structures are given as mappings."""
     element = _structure_in(kind)
     if element is not None:
         return lambda values: _made(element, values)
@@ -111,7 +111,7 @@ def _made(element: Any, values: Any) -> Any:
 
 
 def _structure_in(kind: Any) -> Any:
-    """Return the structure that an array is of, which may be null."""
+    """Return the element structure of an array type, which may be nullable."""
     for each in get_args(kind):
         if is_dataclass(each):
             return each

@@ -1,4 +1,4 @@
-"""A Kafka listener on a free port over a fake log, and a client that sends whatever a test wants."""
+"""A Kafka listener on a free port over a fake log, and a raw client for it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TICK_INTERVAL_S = 0.005
 
 
 class Client:
-    """A connection that a test speaks on byte by byte."""
+    """A raw connection to the listener."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -39,7 +39,7 @@ class Client:
         return self._correlation_id
 
     async def receive(self, key: int, version: int, correlation_id: int | None = None) -> Any:
-        """Return the next answer, which must be the one to `correlation_id`."""
+        """Return the next response, which must have `correlation_id`."""
         async with asyncio.timeout(TIMEOUT_S):
             (size,) = SIZE.unpack(await self.reader.readexactly(4))
             frame = await self.reader.readexactly(size)
@@ -47,27 +47,27 @@ class Client:
         return read_answer(key, version, frame)
 
     async def call(self, key: int, version: int, values: dict[str, Any]) -> Any:
-        """Send a request and return its answer."""
+        """Send a request and return its response."""
         return await self.receive(key, version, self.send(key, version, values))
 
     async def is_closed(self) -> bool:
-        """Tell whether the node closes the connection, before it says another word."""
+        """Tell whether the node closes the connection without sending anything more."""
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 return await self.reader.read(1) == b""
         except ConnectionError:
             return True
 
-    # --- What most tests send ---
+    # --- Common requests --------------------------------------------------------------------------
 
     async def produce(self, topic: str, batch: bytes | None, **values: Any) -> Any:
-        """Produce one batch to partition 0; return what became of it."""
+        """Produce one batch to partition 0; return its result."""
         answer = await self.call(PRODUCE, 9, produce_values({topic: {0: batch}}, **values))
         return answer.responses[0].partition_responses[0]
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Return when `condition` holds, which nobody is told of."""
+    """Poll until `condition` holds."""
     async with asyncio.timeout(TIMEOUT_S):
         while not condition():  # noqa: ASYNC110 (the listener only counts)
             await asyncio.sleep(0)
@@ -127,7 +127,7 @@ async def serving(
 
 
 class _Ticking:
-    """Lets time pass for consumer groups, whose members wait for each other, faster than it does."""
+    """Speeds up time for consumer groups, whose members wait for each other."""
 
     def __init__(self, fake: FakeReplicatedLog) -> None:
         self._fake = fake

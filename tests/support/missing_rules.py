@@ -1,4 +1,4 @@
-"""The complete rules with one part taken out: what a test runs to see that the part is needed."""
+"""Rule sets with one rule disabled, to show that the rule is needed."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class NoSendWindow:
 
 
 class NoPreVote:
-    """Every voter campaigns without asking when its election time-out is over."""
+    """Every voter campaigns without a pre-vote when its election timeout expires."""
 
     is_asking = False
 
@@ -105,7 +105,7 @@ class NoPreVote:
 
 
 class NoConfigurationLog(ConfigurationLog):
-    """What is in force is what was applied last: nothing is known after a restart before it is applied again."""
+    """The last applied configuration is in force, so a restarted node knows none until it applies it again."""
 
     def __init__(self, _transmit: Any) -> None:
         ConfigurationLog.__init__(self)
@@ -168,7 +168,7 @@ MISSING: dict[str, Callable[[Any], Any]] = {
 
 
 def without(name: str) -> Callable[[Any, int], Rules]:
-    """Return a maker of rules whose part `name` does nothing."""
+    """Return a factory of rules in which the rule `name` does nothing."""
 
     def make(transmit: Any, size_max: int) -> Rules:
         part: Any = MISSING[name](transmit)

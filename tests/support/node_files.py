@@ -1,4 +1,4 @@
-"""The data directory of a node, written entry by entry by the node's own parts, without a cluster."""
+"""A node's data directory, written entry by entry with the node's own components, without a cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NODE_ID = "n1"
 
 
 class NodeFiles:
-    """A leader that agrees with itself: what is proposed is committed, unless it is taken back."""
+    """A single leader that commits every proposal, unless it is truncated."""
 
     def __init__(
         self, disk: Disk, path: str, *, random: Random, file_size_max: int = 64 << 20
@@ -45,19 +45,19 @@ class NodeFiles:
         self._apply()
 
     def commit(self, *commands: Command, timestamp_ms: int) -> list[Result]:
-        """Write an entry and apply it.  Nothing in it is refused."""
+        """Write an entry and apply it.  None of its commands may be refused."""
         self.propose(*commands, timestamp_ms=timestamp_ms)
         results = self._apply()
         assert not any(isinstance(result, DistlogError) for result in results), results
         return results
 
     def propose(self, *commands: Command, timestamp_ms: int) -> None:
-        """Write an entry and leave it at that."""
+        """Write an entry without applying it."""
         payload = encode_entry(commands, timestamp_ms)
         self.journal.append(payload, self.journal.last_index + 1, self.term)
 
     def take_back(self) -> None:
-        """Remove what was proposed and not committed."""
+        """Truncate the uncommitted entries."""
         self.journal.truncate_from(self.machine.last_applied_index + 1)
 
     def sync(self) -> None:
@@ -67,7 +67,7 @@ class NodeFiles:
             self.journal.finish_sync(ticket)
 
     def checkpoint(self) -> CheckpointImage:
-        """Do all steps of a checkpoint, and let the journal forget what lies before."""
+        """Write a checkpoint, and compact the journal before it."""
         self.sync()
         last = self.machine.last_applied_index
         image = self.machine.capture(

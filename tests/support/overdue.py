@@ -1,6 +1,6 @@
-"""A test that took longer than its time-out has failed, also where it did not notice.
+"""Fail a test that exceeded its timeout, even if the timeout's exception was swallowed.
 
-pytest-timeout raises an exception wherever the test is.  Inside a callback, asyncio hands that to its log and goes on.
+pytest-timeout raises an exception wherever the test is.  Inside a callback, asyncio logs it and continues.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def pytest_runtest_makereport(
 
 
 def timeout_of(item: pytest.Item) -> float:
-    """Return the seconds that a test may take; 0: as long as it likes."""
+    """Return a test's timeout in seconds; 0 means none."""
     mark = item.get_closest_marker("timeout")
     if mark is not None:
         return float(mark.args[0] if mark.args else mark.kwargs["timeout"])

@@ -1,4 +1,4 @@
-"""A function of the tests in a process with a network of its own: loopback, all ports free, and nobody else there.
+"""Run a test function in a process with its own network namespace: only loopback, with all ports free.
 
 Needs `unshare`, and root or user namespaces.
 """
@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 UNSHARE = ("unshare", "--user", "--map-root-user", "--net", "--mount")
-# Names are asked of 127.0.0.1, and of no file.
+# Names are resolved by DNS at 127.0.0.1, never from a file.
 ENTER = """
 mount --bind "$1" /etc/resolv.conf && mount --bind "$2" /etc/hosts || exit 1
 shift 2
@@ -40,7 +40,7 @@ needs_own_network = pytest.mark.skipif(
 
 
 def run_in_own_network(function: Callable[[], None], directory: Path) -> None:
-    """Run a function of a module there; fail with all that it said if it raises.  directory: for files that it needs."""
+    """Run a module's function in the namespace; fail with its output if it raises.  `directory` holds its files."""
     resolver, hosts = directory / "resolv.conf", directory / "hosts"
     resolver.write_text("nameserver 127.0.0.1\n")
     hosts.write_text("127.0.0.1 localhost\n::1 localhost\n")
@@ -56,7 +56,7 @@ def run_in_own_network(function: Callable[[], None], directory: Path) -> None:
 
 
 def main() -> None:
-    """Bring loopback up, and run the function that is named."""
+    """Bring loopback up, and run the named function."""
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sh", b"lo", IFF_UP))
     module, name = sys.argv[1:]

@@ -1,4 +1,4 @@
-"""Nodes for the tests of the peer transport: a PeerNetwork with an owner that writes down what it is told."""
+"""Nodes for the peer transport's tests: a PeerNetwork with an owner that records its events."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Result = TypeVar("Result")
 
 @dataclass
 class Owner:
-    """A PeerEvents that remembers, and checks what PeerEvents promises at every call."""
+    """A PeerEvents that records each call and checks the interface's guarantees."""
 
     hellos: list[Hello] = field(default_factory=list)
     # ("connected" | "disconnected", node) in order.
@@ -92,7 +92,7 @@ class PeerNode:
         )
 
     def judge(self, hello: Hello) -> PeerRefused | None:
-        """Say what a node would: known ids only, with the directory that belongs to them."""
+        """Decide as a node does: accept only known ids with their own directory."""
         directory_id = self.expected.get(hello.node_id)
         if directory_id is None:
             return PeerRefused(hello.node_id, f"{hello.node_id} is not named in --peers")
@@ -103,7 +103,7 @@ class PeerNode:
         return None
 
     def become(self, **changes: Any) -> None:
-        """Change what this node says of itself."""
+        """Change this node's hello."""
         self.hello = msgspec.structs.replace(self.hello, **changes)
 
     def send(self, node_id: str, payload: bytes) -> bool:
@@ -135,7 +135,7 @@ class World:
         at: Mapping[str, str] | None = None,
         limits: PeerLimits = PeerLimits(),  # noqa: B008 (frozen)
     ) -> PeerNode:
-        """Make a node on the host of that name, which dials `peers`: each at the host of its name, or as `at` says."""
+        """Create a node on the host of that name.  It dials each of `peers` at the host of its name, unless `at` overrides that."""
         self._starts += 1
         hello = Hello(
             node_id=node_id or name,
@@ -174,7 +174,7 @@ class World:
 
 
 def simulate(main: Callable[[World], Any], seed: int = 0, **network_options: Any) -> Any:
-    """Run `main(world)` in virtual time; whatever a protocol or callback raises fails the test."""
+    """Run `main(world)` in virtual time.  An exception in any protocol or callback fails the test."""
     raised: list[Any] = []
 
     async def run() -> Any:

@@ -1,4 +1,4 @@
-"""Pickles that do something when they are loaded: whoever unpickles one of them makes a directory that a test then finds."""
+"""Pickles with a side effect: loading one creates a directory that a test can detect."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Harm:
 
 
 def pickles(path: Path) -> list[bytes]:
-    """Return pickles that make a directory at `path`, in every protocol and in the dress that pysyncobj sends and stores them in."""
+    """Return pickles that create a directory at `path`, in every protocol and in pysyncobj's wire and storage formats."""
     plain = [pickle.dumps(Harm(path), protocol) for protocol in range(pickle.HIGHEST_PROTOCOL + 1)]
     in_messages = [
         pickle.dumps({"type": "append_entries", "term": 1, "serialized": Harm(path)}),

@@ -1,11 +1,11 @@
-"""Nodes that start without importing everything again: forked from a process that has done so.
+"""Start nodes quickly by forking them from a process that has already imported everything.
 
-A new interpreter spends most of a node's start on imports.  Here a process imports what a node needs, starts no thread, and forks for
-every node.  The fork runs the same command line with the variables, directory, umask and output that it is given.  It is a process as any
-other, which tests kill, pause and look at; but /proc shows the command line and the variables of the process that it is forked from.
+A new interpreter spends most of a node's start on imports.  The fork server imports a node's modules, starts no thread, and forks for
+every node.  Each fork runs its command line with the given variables, directory, umask and output.  Tests can kill, pause and inspect
+it like any process, but /proc shows the fork server's command line and variables.
 
-This module is both ends: `PreparedNodes` for the tests, and, run with -m, the process that forks.  Each request is a packet of JSON, with
-the output of a new node as a file descriptor beside it; the answer is a number.
+This module has both ends: `PreparedNodes` for the tests and, run with -m, the fork server.  Each request is a JSON packet, with the new
+node's output as an attached file descriptor.  The response is a number.
 """
 
 from __future__ import annotations
@@ -26,38 +26,38 @@ from typing import Any
 from tests.support.paths import ROOT
 
 PACKET_SIZE_MAX = 1 << 17
-# Forks have the hash seed of their process.  Nodes beside each other need different ones: then sets that decide anything are found.
+# Forks inherit the server's hash seed.  The nodes of a cluster need different seeds, to expose any dependence on set order.
 SEED_COUNT = 3
 
 
 class PreparedNode:
-    """A node that was forked, with what is used of `subprocess.Popen`."""
+    """A forked node, with the parts of `subprocess.Popen` that tests use."""
 
     def __init__(self, nodes: PreparedNodes, pid: int) -> None:
         self.pid = pid
         self._nodes = nodes
         self._status: int | None = None
-        # Readable when it has ended.
+        # Becomes readable when the process exits.
         self._handle = os.pidfd_open(pid)
         self._end = select.poll()
         self._end.register(self._handle, select.POLLIN)
 
     def poll(self, timeout_s: float = 0) -> int | None:
-        """Return how it ended, as Popen does; None: it runs."""
+        """Return the exit status as Popen does, or None while it runs."""
         if self._status is None and self._end.poll(timeout_s * 1000):
             self._status = self._nodes.ask({"ended": self.pid})
             os.close(self._handle)
         return self._status
 
     def wait(self, timeout_s: float) -> int:
-        """Return how it ended.  Raises subprocess.TimeoutExpired."""
+        """Return the exit status.  Raises subprocess.TimeoutExpired."""
         status = self.poll(timeout_s)
         if status is None:
             raise subprocess.TimeoutExpired(f"node {self.pid}", timeout_s)
         return status
 
     def send_signal(self, number: int) -> None:
-        # Nobody else has its number before `poll` has returned its status.
+        # The pid cannot be reused before `poll` has returned its status.
         if self.poll() is None:
             os.kill(self.pid, number)
 
@@ -66,7 +66,7 @@ class PreparedNode:
 
 
 class PreparedNodes:
-    """The process that forks, from outside.  It ends, and its nodes with it, when this one does."""
+    """A handle to the fork server.  The server and its nodes end when this process does."""
 
     def __init__(self) -> None:
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -75,7 +75,7 @@ class PreparedNodes:
                 [sys.executable, "-m", __name__, str(theirs.fileno())],
                 pass_fds=[theirs.fileno()],
                 cwd=ROOT,
-                # Without the second one numpy starts threads, and a process with threads is not to be forked.
+                # Without the second variable numpy starts threads, which makes forking unsafe.
                 env=os.environ | {"PYTHONUNBUFFERED": "1", "OPENBLAS_NUM_THREADS": "1"},
             )
 
@@ -94,7 +94,7 @@ class PreparedNodes:
         return PreparedNode(self, self.ask(request, [output]))
 
     def ask(self, request: dict[str, Any], descriptors: Sequence[int] = ()) -> int:
-        """Return the answer to a request: a process id, or a status."""
+        """Send a request; return the response, a process id or an exit status."""
         socket.send_fds(self._socket, [json.dumps(request).encode()], descriptors)
         return int(self._socket.recv(PACKET_SIZE_MAX))
 
@@ -105,19 +105,19 @@ def _processes() -> tuple[PreparedNodes, ...]:
 
 
 def prepared_nodes(node_id: str) -> PreparedNodes:
-    """Return the process that forks the nodes of this name, in this process of the tests."""
+    """Return this test process's fork server for the nodes of this name."""
     return _processes()[sum(node_id.encode()) % SEED_COUNT]
 
 
 def start(
     node_id: str, arguments: Sequence[str], output: int, variables: dict[str, str]
 ) -> PreparedNode:
-    """Run `distlog ARGUMENTS`, a node, which writes to the file descriptor `output`."""
+    """Run the node `distlog ARGUMENTS`, which writes to the file descriptor `output`."""
     return prepared_nodes(node_id).start(arguments, output, variables)
 
 
 def serve(connection: socket.socket) -> None:
-    """Fork for each request, until nobody can ask any more."""
+    """Fork for each request until the socket closes."""
     running: set[int] = set()
     while True:
         packet, descriptors, _flags, _sender = socket.recv_fds(connection, PACKET_SIZE_MAX, 1)
@@ -136,13 +136,13 @@ def serve(connection: socket.socket) -> None:
             running.add(answer)
             os.close(descriptors[0])
         connection.send(str(answer).encode())
-    # Also those that have ended: nobody has asked for their statuses, so their numbers are theirs.
+    # This is safe for exited children too: they are not reaped yet, so their pids cannot have been reused.
     for pid in running:
         os.kill(pid, signal.SIGKILL)
 
 
 def run(request: dict[str, Any], output: int) -> None:
-    """Be the command that is asked for, to its end."""
+    """Run the requested command in this process until it exits."""
     from distlog.cli.main import main
 
     os.dup2(output, 1)
@@ -158,10 +158,10 @@ def run(request: dict[str, Any], output: int) -> None:
 
 
 def import_all() -> None:
-    """Import what a node does."""
+    """Import the modules that a node imports."""
     from distlog.cli.main import prepare_libraries
 
-    # Some libraries look at variables when they are loaded.
+    # Some libraries read variables on import.
     prepare_libraries()
     for name in ("distlog.cli.serve", "distlog.node.serve"):
         importlib.import_module(name)
@@ -169,9 +169,9 @@ def import_all() -> None:
 
 if __name__ == "__main__":
     import_all()
-    # The forks need not look at all of it again.
+    # Spare the forks' garbage collectors from scanning all of this.
     gc.freeze()
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    # Ctrl-C is for the tests, which end their nodes.
+    # Ctrl-C is meant for the tests, which then stop their nodes.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     serve(socket.socket(fileno=int(sys.argv[1])))

@@ -1,8 +1,8 @@
-"""Real nodes: `python -m distlog serve` processes on loopback, started, killed, paused, and looked at from outside.
+"""Real nodes: `python -m distlog serve` processes on loopback, which tests start, kill, pause and observe.
 
-Every cluster has a random address of 127.0.0.0/8 to itself and ports that were found free there, so runs beside each other
-do not meet.  Everything is awaited as a condition with a deadline, and a node that ends meanwhile without having been asked
-to fails the test at once.  Nodes are ended by the handle of their process, never by name; what they say goes to a file.
+Each cluster has its own random address in 127.0.0.0/8 with free ports, so concurrent runs do not collide.  Every wait is a condition
+with a deadline, and a node that exits unexpectedly fails the test at once.  Nodes are stopped by process handle, never by name.  Their
+output goes to a file.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ Found = TypeVar("Found")
 
 NODE_IDS = ("n1", "n2", "n3")
 DISTLOG = (sys.executable, "-m", "distlog")
-# Where the log of the default topic is, below a node's data directory.
+# The default topic's log, relative to a node's data directory.
 DEFAULT_TOPIC = Path("groups", "0", "topics", f"{1:020d}")
-# The machine may be busy with everything else; a healthy cluster needs a tenth of it.
+# The machine may be busy.  A healthy cluster needs a tenth of this time.
 TIMEOUT_S = 30.0
 EXIT_TIMEOUT_S = 15.0
 CALL_TIMEOUT_S = 2.0
 POLL_INTERVAL_S = 0.02
-# By host.  Two nodes of one in a thousand clusters were given one port, and the second ended at its start, as it should.
+# The ports already handed out, by host.  Without this, one cluster in a thousand gives the same port to two nodes.
 GIVEN_PORTS: dict[str, set[int]] = {}
 CHANNEL_OPTIONS = (
     # Otherwise a channel inherits the back-off of another test's connection to a dead node.
@@ -50,13 +50,13 @@ CHANNEL_OPTIONS = (
 
 
 def environment() -> dict[str, str]:
-    """Return this process's environment without what would configure a node or a command, or gRPC in their place."""
+    """Return this process's environment without the variables that configure distlog or gRPC."""
     kept = {
         name: value
         for name, value in os.environ.items()
         if not name.startswith(("DISTLOG_", "GRPC_", "OTEL_"))
     }
-    # Nodes beside each other would want the same ports for monitoring and Kafka; what a test reads of a log is text.
+    # Concurrent nodes would compete for the default monitoring and Kafka ports.  Tests read logs as text.
     ours = {
         "DISTLOG_HTTP_LISTEN": "none",
         "DISTLOG_KAFKA_LISTEN": "none",
@@ -66,20 +66,20 @@ def environment() -> dict[str, str]:
 
 
 def tls_flags(certificates: Path, name: str) -> list[str]:
-    """Return the flags that name the files of one of those whom `distlog certs` has made certificates for."""
+    """Return the TLS flags for one holder of a certificate from `distlog certs`."""
     stem = certificates / name
     ca = certificates / "ca.pem"
     return ["--tls-ca", str(ca), "--tls-cert", f"{stem}.pem", "--tls-key", f"{stem}.key"]
 
 
 def random_host() -> str:
-    """Return an address of this machine that nobody else is likely to use."""
+    """Return a loopback address that nothing else is likely to use."""
     octets = random.SystemRandom().choices(range(2, 255), k=3)
     return "127." + ".".join(str(octet) for octet in octets)
 
 
 def free_ports(host: str, count: int) -> list[int]:
-    """Return ports of `host` that nothing listens on, and that this did not return before: whose they are may not listen yet."""
+    """Return free ports of `host`.  No port is returned twice, because its owner may not be listening yet."""
     given = GIVEN_PORTS.setdefault(host, set())
     sockets: list[socket.socket] = []
     ports: list[int] = []
@@ -104,7 +104,7 @@ async def until(
     timeout_s: float = TIMEOUT_S,
     describe: Callable[[], Awaitable[str]] | None = None,
 ) -> Found:
-    """Return the first result of `condition` that is neither None nor False.  Fails after `timeout_s` in words."""
+    """Return the first result of `condition` that is neither None nor False.  Fails with a message after `timeout_s`."""
     loop = asyncio.get_running_loop()
     end = loop.time() + timeout_s
     never = asyncio.Event()
@@ -123,29 +123,29 @@ async def until(
 
 
 class NodeProcess:
-    """One node: its place, its addresses, and its process while it runs."""
+    """One node: its directory, its addresses, and its process while it runs."""
 
     def __init__(self, node_id: str, directory: Path, host: str, output: Path) -> None:
         self.node_id = node_id
         self.data_dir = directory
         self.host = host
         self.client_port, self.peer_port, self.http_port, self.kafka_port = free_ports(host, 4)
-        # Everything that its processes said, in order.
+        # The output of all its processes, in order.
         self.output = output
         self.arguments: list[str] = []
-        # A command that starts it in a new interpreter, as prlimit(1) with other limits; and variables that it is started with.
+        # A wrapper command such as prlimit(1), which forces a new interpreter; and extra environment variables.
         self.prefix: tuple[str, ...] = ()
         self.variables: dict[str, str] = {}
         self._process: subprocess.Popen[bytes] | PreparedNode | None = None
 
     def place(self, directory: Path) -> None:
-        """Have its data elsewhere from the next start on."""
+        """Use another data directory from the next start on."""
         assert self.arguments[0] == "--data-dir"
         self.data_dir, self.arguments[1] = directory, str(directory)
 
     @property
     def address(self) -> str:
-        """Where clients reach it."""
+        """The address for clients."""
         return f"{self.host}:{self.client_port}"
 
     @property
@@ -154,12 +154,12 @@ class NodeProcess:
 
     @property
     def http_address(self) -> str:
-        """Where it is monitored, if its arguments say so."""
+        """The monitoring address, if its arguments enable one."""
         return f"{self.host}:{self.http_port}"
 
     @property
     def kafka_address(self) -> str:
-        """Where Kafka clients reach it, if its arguments say so."""
+        """The address for Kafka clients, if its arguments enable one."""
         return f"{self.host}:{self.kafka_port}"
 
     @property
@@ -168,7 +168,7 @@ class NodeProcess:
 
     @property
     def is_running(self) -> bool:
-        """Tell whether it was started and has not been ended by the test.  Fails if it ended by itself."""
+        """Tell whether the test has started it and not stopped it.  Fails if it exited by itself."""
         if self._process is None:
             return False
         status = self._process.poll()
@@ -177,11 +177,11 @@ class NodeProcess:
         return True
 
     def says(self) -> str:
-        """Return what its processes wrote so far."""
+        """Return the output of its processes so far."""
         return self.output.read_text("utf-8", "replace") if self.output.exists() else ""
 
     def start(self) -> None:
-        """Start it on its directory, whatever is there."""
+        """Start it on its directory, whatever that contains."""
         assert self._process is None, f"{self.node_id} runs already"
         variables = environment() | self.variables
         with self.output.open("ab") as output:
@@ -198,7 +198,7 @@ class NodeProcess:
             )
 
     def kill(self) -> None:
-        """End it with -9, now."""
+        """Send SIGKILL now."""
         process = self._taken()
         process.kill()
         process.wait(EXIT_TIMEOUT_S)
@@ -225,7 +225,7 @@ class NodeProcess:
         return status
 
     def pause(self) -> None:
-        """Stop it where it stands, as a virtual machine does that is moved away."""
+        """Freeze the process, like a virtual machine during a migration."""
         self.signal(signal.SIGSTOP)
 
     def resume(self) -> None:
@@ -237,7 +237,7 @@ class NodeProcess:
         return self._process.pid
 
     def wipe(self) -> None:
-        """Lose its disk."""
+        """Delete its data directory."""
         assert self._process is None, f"{self.node_id} runs"
         shutil.rmtree(self.data_dir)
 
@@ -252,7 +252,7 @@ class NodeProcess:
         return process
 
     def end(self) -> None:
-        """End its process, if it has one, without waiting for that."""
+        """Kill its process, if any, without waiting."""
         if self._process is not None:
             self._process.kill()
 
@@ -263,12 +263,12 @@ class NodeProcess:
 
 
 class ProcessCluster:
-    """Nodes that know each other.  They are made stopped, with no data."""
+    """Nodes that know each other.  They are created stopped and empty."""
 
     def __init__(
         self, directory: Path, node_ids: Sequence[str] = NODE_IDS, settings: Sequence[str] = ()
     ) -> None:
-        """settings: further arguments of every node."""
+        """`settings` are extra arguments for every node."""
         directory.mkdir(parents=True, exist_ok=True)
         host = random_host()
         self.nodes = {
@@ -285,11 +285,11 @@ class ProcessCluster:
                 *("--peers", peers),
                 *settings,
             ]
-        # With what the test connects to them; None: nothing is encrypted.
+        # The test's credentials for connecting; None means no TLS.
         self.credentials: grpc.ChannelCredentials | None = None
 
     def secure(self, certificates: Path, client: str) -> None:
-        """Give every node its certificate out of a directory of `distlog certs`, and the test that of a client."""
+        """Give each node its certificate from a directory of `distlog certs`, and give the test a client certificate."""
         for node in self:
             node.arguments += tls_flags(certificates, node.node_id)
         ca, cert, key = tls_flags(certificates, client)[1::2]
@@ -302,18 +302,18 @@ class ProcessCluster:
         return self.nodes[node_id]
 
     def serve_kafka(self) -> str:
-        """Have every node serve Kafka clients; return where they reach the cluster."""
+        """Enable the Kafka port on every node; return the bootstrap addresses."""
         for node in self:
             node.arguments += ["--kafka-listen", node.kafka_address]
         return ",".join(node.kafka_address for node in self)
 
     @property
     def addresses(self) -> str:
-        """Where clients reach the cluster, as `--server` takes it."""
+        """The client addresses, in the format of `--server`."""
         return ",".join(node.address for node in self)
 
     def start(self, *node_ids: str) -> None:
-        """Start these nodes; none named: all."""
+        """Start these nodes, or all by default."""
         for node_id in node_ids or self.nodes:
             self.nodes[node_id].start()
 
@@ -324,12 +324,12 @@ class ProcessCluster:
                 node.start()
 
     def kill(self, *node_ids: str) -> None:
-        """End these nodes with -9, one right after the other; none named: all."""
+        """Send SIGKILL to these nodes, or all by default, in quick succession."""
         for node_id in node_ids or self.nodes:
             self.nodes[node_id].kill()
 
     async def terminate(self, *node_ids: str) -> None:
-        """Stop these nodes in order; none named: all.  Fails unless each exits with 0."""
+        """Stop these nodes cleanly, or all by default.  Fails unless each exits with 0."""
         named = [self.nodes[node_id] for node_id in node_ids or self.nodes]
         statuses = await asyncio.gather(*(node.terminate() for node in named))
         assert statuses == [0] * len(named), statuses
@@ -339,16 +339,16 @@ class ProcessCluster:
         return [node for node in self if node.is_running]
 
     def close(self) -> None:
-        """Leave no process behind: all are ended before one is waited for, which somebody may interrupt."""
+        """Kill all processes before waiting for any, because the wait may be interrupted."""
         for node in self:
             node.end()
         for node in self:
             node.close()
 
-    # --- Looking at it --------------------------------------------------------------------------
+    # --- Observing --------------------------------------------------------------------------------
 
     async def status(self, node_id: str) -> log_pb2.StatusResponse | None:
-        """Return what the node knows; None while it does not answer."""
+        """Return the node's status, or None while it does not answer."""
         answer: log_pb2.StatusResponse | None = await self._call(
             node_id, lambda _, cluster: cluster.Status(log_pb2.StatusRequest(), **CALL)
         )
@@ -380,7 +380,7 @@ class ProcessCluster:
         return dict(zip(node_ids, answers, strict=True))
 
     async def all_answer(self, *node_ids: str, timeout_s: float = TIMEOUT_S) -> None:
-        """Wait until these nodes answer a client; none named: all that run."""
+        """Wait until these nodes, or all running ones, answer a client."""
 
         async def answered() -> bool:
             wanted = node_ids or [node.node_id for node in self.running]
@@ -389,7 +389,7 @@ class ProcessCluster:
         await until(answered, "the nodes answer", timeout_s=timeout_s, describe=self.describe)
 
     async def leader(self, *node_ids: str, timeout_s: float = TIMEOUT_S) -> str:
-        """Wait until these nodes, or all that run, name the same of them as leader, which takes writes; return its id."""
+        """Wait until these nodes, or all running ones, agree on one of them as leader and it takes writes; return its id."""
 
         async def agreed() -> str | None:
             names = node_ids or [node.node_id for node in self.running]
@@ -405,7 +405,7 @@ class ProcessCluster:
         return await until(agreed, "one leader", timeout_s=timeout_s, describe=self.describe)
 
     async def leader_of_any(self) -> str:
-        """Wait until a node that runs leads; return its id, whatever the others think."""
+        """Wait until any running node leads, whether or not the others agree; return its id."""
 
         async def found() -> str | None:
             statuses = await self.statuses([node.node_id for node in self.running])
@@ -421,7 +421,7 @@ class ProcessCluster:
         return [node.node_id for node in self.running if node.node_id != leader]
 
     async def high_watermark(self, node_id: str) -> int | None:
-        """Return how far the node has the default topic; None while it does not answer."""
+        """Return the node's high watermark of the default topic, or None while it does not answer."""
         status = await self.status(node_id)
         marks = (
             [each.high_watermark for each in status.topics if each.name == "default"]
@@ -448,7 +448,7 @@ class ProcessCluster:
         )
 
     async def describe(self) -> str:
-        """Say in one line what each node that runs thinks."""
+        """Describe each running node's view in one line."""
         parts = []
         for node in self:
             status = await self.status(node.node_id) if node.is_running else None
@@ -461,7 +461,7 @@ class ProcessCluster:
         return "; ".join(parts)
 
     async def read_log(self, node_id: str, high_watermark: int) -> list[tuple[int, bytes]]:
-        """Return (offset, value) of all records below `high_watermark` from this very node."""
+        """Return (offset, value) of all records below `high_watermark`, read from this node only."""
         records: list[tuple[int, bytes]] = []
         if not high_watermark:
             return records

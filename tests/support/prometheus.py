@@ -1,4 +1,4 @@
-"""Prometheus and its promtool, where they are installed: the package `prometheus` of Debian."""
+"""Prometheus and promtool, if Debian's package `prometheus` is installed."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ needs_prometheus = pytest.mark.skipif(
 
 
 def promtool(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run promtool; it has a minute."""
+    """Run promtool with a timeout of a minute."""
     return subprocess.run(
         ["promtool", *arguments], capture_output=True, text=True, timeout=60, check=False
     )
 
 
 class Prometheus:
-    """One that runs for a test, on an address and a directory of its own."""
+    """A Prometheus server for one test, with its own address and directory."""
 
     def __init__(
         self, directory: Path, host: str, port: int, targets: Sequence[str], tls: str = ""
     ) -> None:
-        """targets: host:port of each node.  tls: what it says to nodes with certificates, in YAML."""
+        """`targets` has each node's host:port.  `tls` is the TLS configuration for scraping, in YAML."""
         self._tls = tls
         self.address = f"{host}:{port}"
         self._directory = directory
@@ -49,7 +49,7 @@ class Prometheus:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self, rules: str) -> None:
-        """Start it with these rules; it asks the nodes twice in a second."""
+        """Start with these rules, scraping twice a second."""
         (self._directory / "rules.yml").write_text(rules, "utf-8")
         targets = ", ".join(f'"{target}"' for target in self._targets)
         configuration = self._directory / "prometheus.yml"
@@ -79,14 +79,14 @@ class Prometheus:
             self._process.wait(20)
 
     async def query(self, expression: str) -> list[tuple[dict[str, str], float]]:
-        """Return the labels and the value of each series that is a number; none while it does not answer."""
+        """Return the labels and value of each numeric series; none while the server does not answer."""
         answer = await self._get(f"query?{urlencode({'query': expression})}")
         found = answer["data"]["result"] if answer else []
         series = [(each["metric"], float(each["value"][1])) for each in found]
         return [(labels, value) for labels, value in series if not math.isnan(value)]
 
     async def firing(self) -> set[tuple[str, str]]:
-        """Return the alerts that fire, each with the node that it is about, or ""."""
+        """Return the firing alerts, each with its node or ""."""
         answer = await self._get("alerts")
         return {
             (alert["labels"]["alertname"], alert["labels"].get("instance", ""))
@@ -100,7 +100,7 @@ class Prometheus:
 
 
 async def get(address: str, path: str, context: SSLContext | None = None) -> tuple[int, str]:
-    """Return status and body of a page; 0 and "" where nobody answers.  context: with what the connection is encrypted."""
+    """Return a page's status and body, or 0 and "" if nothing answers.  `context` enables TLS."""
     url = f"http{'s' if context else ''}://{address}{path}"
     return await asyncio.to_thread(_get, url, context)
 

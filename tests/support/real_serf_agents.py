@@ -1,4 +1,4 @@
-"""Agents of the real program, where it is installed; without it the tests that need it are skipped, and say so."""
+"""Real Serf agents.  If Serf is not installed, the tests that need it are skipped with a reason."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ needs_serf = pytest.mark.skipif(
     shutil.which(PROGRAM) is None,
     reason="there is no Serf agent here: install the package serf to have this tested",
 )
-# Of this process alone: what finds a free port here, and gives it to an agent a moment later, meets nobody else who does.
+# A loopback address for this process alone, so that no other process takes a port between its choice and the agent's start.
 HOST = random_host()
 POLL_INTERVAL_S = 0.02
 
 
 def free_port(host: str = HOST) -> int:
-    """Return a port for gossip: nobody uses it on UDP or on TCP, and no node of a test was given it."""
+    """Return a gossip port that is free on UDP and TCP, and not assigned to any test node."""
     for _ in range(100):
         (port,) = free_ports(host, 1)
         with socket.socket(type=socket.SOCK_DGRAM) as udp:
@@ -46,7 +46,7 @@ def free_port(host: str = HOST) -> int:
 async def until(
     condition: Callable[[], bool | Awaitable[bool]], what: str, timeout_s: float = 30.0
 ) -> None:
-    """Return when `condition` holds; fail in words if it does not in time.  Other processes tell nobody, so it is looked at often."""
+    """Poll until `condition` holds, because other processes send no notification.  Fail with a message on timeout."""
     never = asyncio.Event()
     loop = asyncio.get_running_loop()
     end = loop.time() + timeout_s
@@ -63,7 +63,7 @@ async def until(
 
 
 class RealAgent:
-    """A process that no node has started."""
+    """An agent process that no node manages."""
 
     def __init__(
         self, directory: Path, name: str, rpc_host: str = HOST, **configuration: object

@@ -1,4 +1,4 @@
-"""Batches for these tests: made by clients' own encoders, or field by field so that one of them is wrong."""
+"""Test batches, built by clients' own encoders, or field by field to make one field wrong."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ ENCODERS = {"aiokafka": AiokafkaBuilder, "kafka-python": KafkaPythonBuilder}
 
 
 def varint(number: int, size: int = 0) -> bytes:
-    """Return a zigzag-encoded number, in `size` bytes if that is more than it needs."""
+    """Return a zigzag-encoded number, padded to `size` bytes."""
     rest = number << 1 if number >= 0 else (-number << 1) - 1
     octets = bytearray()
     while rest > 127 or len(octets) + 1 < size:
@@ -57,13 +57,13 @@ def record(
     value: bytes = varint(1) + b"v",
     headers: bytes = varint(0),
 ) -> bytes:
-    """Return a record; `size` is what it says of itself."""
+    """Return a record.  `size` is its declared size."""
     body = attributes + delta + varint(offset) + key + value + headers
     return varint(len(body) if size is None else size) + body
 
 
 def batch(records: bytes, count: int = 1, **fields: int) -> bytes:
-    """Return a batch with a right checksum around any records; `fields` are those of its header."""
+    """Wrap any records in a batch with a valid checksum.  `fields` override its header."""
     given = {
         "base_offset": 0, "size": 49 + len(records), "epoch": -1, "magic": 2, "attributes": 0,
         "last_offset_delta": count - 1, "first_timestamp": 1_000, "greatest_timestamp": 1_000,
@@ -75,7 +75,7 @@ def batch(records: bytes, count: int = 1, **fields: int) -> bytes:
 
 
 def sealed(data: bytes) -> bytes:
-    """Return a batch with the size and the checksum put right."""
+    """Return a batch with its size and checksum repaired."""
     if len(data) < 61:
         return data
     crc = struct.pack(">I", google_crc32c.value(data[21:]))

@@ -144,7 +144,7 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
 
 
 class _Renamed(ast.NodeTransformer):
-    """Imports of the release's own modules, under the name that they have here."""
+    """Rewrites the release's own imports to its package name in this process."""
 
     def __init__(self, package: str) -> None:
         self._package = package

@@ -1,6 +1,6 @@
-"""Three nodes on virtual time and a network between them, where every disk is as fast as a test says.
+"""Three nodes and a network on virtual time.  The test sets each disk's speed.
 
-The product's own nodes with everything below gRPC, and no faults but those that the test makes.
+The nodes run the real code below gRPC.  Only the test injects faults.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ DISK_DELAY_S = 0.0005
 
 
 class SteadyWorker:
-    """A worker whose jobs take one after the other the time that its node's disk takes."""
+    """A worker that runs jobs in turn, each taking the latency of its node's disk."""
 
     def __init__(self, place: Place) -> None:
         self._place = place
@@ -58,7 +58,7 @@ class SteadyWorker:
 
 
 class Place:
-    """A node and what it runs on."""
+    """A node and its machine."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -76,12 +76,12 @@ class Place:
 
     @property
     def counters(self) -> Any:
-        """What the connections of the node have counted."""
+        """The counters of the node's connections."""
         return self.node.peers.counters
 
 
 class NodeCluster:
-    """The three of them."""
+    """A cluster of three nodes."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class NodeCluster:
         host: Callable[[SimulatedNetwork, str], Network] = SimulatedNetwork.host,
         tracer: Tracer = NO_TRACER,
     ) -> None:
-        """host(network, name) returns the network as a node sees it.  tracer: of all nodes together."""
+        """`host(network, name)` returns a node's view of the network.  All nodes share `tracer`."""
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
         self.loop = loop
@@ -117,7 +117,7 @@ class NodeCluster:
         await self.loop.until(lambda: all(each.log.has_leader for each in self.places.values()))
 
     async def start_one(self, place: Place) -> None:
-        """Start the node of a place, on what its disk has."""
+        """Start a node on its existing disk."""
         settings = NodeSettings(
             node_id=place.name,
             data_dir="data",
@@ -165,7 +165,7 @@ class NodeCluster:
 
 
 def on_virtual_time(main: Callable[[], Awaitable[Any]]) -> Any:
-    """Run `main`; whatever a callback raises fails the test."""
+    """Run `main`.  An exception in any callback fails the test."""
     raised: list[Any] = []
 
     async def run() -> Any:

@@ -1,4 +1,4 @@
-"""Coroutines of tests run in a loop of their own, with a deadline so that none can hang."""
+"""Run a test's coroutine in its own event loop, with a deadline."""
 
 from __future__ import annotations
 

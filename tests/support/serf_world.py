@@ -1,4 +1,4 @@
-"""Nodes with agents of their own, on real time: the world of this backend for the suite that all backends pass."""
+"""The Serf backend's world for the conformance suite: nodes with their own agents, on real time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.real_serf_agents import HOST, PROGRAM, free_port, until
 
 
 class CutNetwork(TcpNetwork):
-    """TCP that can be taken away."""
+    """A TCP network that the test can cut."""
 
     def __init__(self) -> None:
         self.is_cut = False
@@ -97,14 +97,14 @@ class SerfNode:
 
 
 class SerfWorld:
-    """Nodes that know where all the agents are."""
+    """Nodes that know the addresses of all agents."""
 
-    # The view stays as it is while its agent is away.
+    # The view does not change while its agent is down.
     powers = Powers(fails_alone=False)
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        # By place: the node id, but for a twin.
+        # Keyed by place: the node id, except for a twin.
         self.up: dict[str, SerfNode] = {}
         self._ports: dict[str, int] = {}
 
@@ -146,7 +146,7 @@ class SerfWorld:
 
 
 def on_real_time(directory: Path, story: Callable[[World], Awaitable[None]]) -> None:
-    """Run a story in a new world."""
+    """Run a scenario in a new world."""
 
     async def run() -> None:
         world = SerfWorld(directory)

@@ -31,7 +31,7 @@ class Replica:
     def __init__(
         self, disk: Disk | None = None, journal: Sequence[JournalEntry] = (NO_OP,)
     ) -> None:
-        """Open what is on the disk, and apply what the journal has beyond it."""
+        """Open the disk, and apply the journal's later entries."""
         self.disk = disk or SimulatedDisk()
         self.journal = list(journal)
         self.image = read_checkpoint(self.disk, CHECKPOINT)
@@ -72,7 +72,7 @@ class Replica:
         return b"".join(encode_checkpoint(self.capture()))
 
     def records(self, name: str = "default") -> list[bytes]:
-        """Return every record of a topic that is kept."""
+        """Return every retained record of a topic."""
         topic = self.machine.topic_by_name(name)
         assert topic is not None
         found: list[bytes] = []
@@ -84,7 +84,7 @@ class Replica:
         return found
 
     def after_crash(self, random: Random) -> Replica:
-        """Return the node after a power cut and a restart; what was committed is still committed."""
+        """Return the node after a power cut and a restart.  Committed entries stay committed."""
         assert isinstance(self.disk, SimulatedDisk)
         return Replica(self.disk.crash(random), self.journal)
 

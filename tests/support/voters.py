@@ -1,7 +1,7 @@
-"""Three (or more) `Raft` objects whose every message, tick and fsync a test decides.
+"""Three or more `Raft` objects whose every message, tick and fsync the test decides.
 
-Nothing happens by itself: `tick` lets a voter act, `deliver` hands over what is queued from one to another, `sync`
-finishes a group fsync.  Time is a number that `tick` moves.
+Nothing happens by itself.  `tick` advances the time and runs a voter, `deliver` passes queued messages from one voter to another, and
+`sync` finishes a group fsync.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from distlog.storage.journal.journal import FILE_SIZE_MAX, Journal
 from tests.support.simulated_disk import SimulatedDisk
 
 HEARTBEAT_S = RaftSettings().heartbeat_interval_s
-# Enough that space is no concern of a test that is not about it.
+# Large enough that only tests about disk space run out of it.
 RESERVE_SIZE = 32 << 20
 ELECTION_S = 1.2
 RulesMaker = Callable[[Callable[[str, Message], None], int], Rules]
@@ -38,7 +38,7 @@ def directory_of(name: str) -> str:
 
 
 class ManualClock:
-    """Time that a test moves."""
+    """A clock that the test advances."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -104,7 +104,7 @@ class Voter:
         return payload
 
     def sync(self) -> None:
-        """Finish a group fsync of everything written so far; with durability OS, mostly the write alone."""
+        """Finish a group fsync of everything written so far.  With durability OS this is usually only the write."""
         ticket = self.journal.begin_sync()
         if ticket is not None:
             ticket.run()
@@ -113,7 +113,7 @@ class Voter:
 
 
 class Voters:
-    """A cluster in a test's hand."""
+    """A cluster that the test drives."""
 
     def __init__(
         self,
@@ -148,14 +148,14 @@ class Voters:
         return self.voters[name]
 
     def tick(self, *names: str) -> None:
-        """Let time pass by more than a heartbeat and each of `names` act."""
+        """Advance the time by more than a heartbeat, and tick each of `names`."""
         for name in names:
             self.clock.now += 1.1 * HEARTBEAT_S
             self[name].raft.tick()
             self._maybe_sync(name)
 
     def deliver(self, sender: str, receiver: str, count: int | None = None) -> int:
-        """Hand over the oldest `count` messages (all by default) and return how many there were."""
+        """Deliver the oldest `count` messages (all by default) and return their number."""
         queue = self.queues[sender, receiver]
         done = 0
         while queue and (count is None or done < count):
@@ -166,18 +166,18 @@ class Voters:
         return done
 
     def decoded(self, queue: Iterable[bytes]) -> list[Message]:
-        """Return the messages of a queue, which stay in it."""
+        """Return the messages of a queue without removing them."""
         return [messages.decode(payload, "anybody") for payload in queue]
 
     def exchange(self, one: str, other: str) -> None:
-        """Hand over everything between two voters until nothing is left."""
+        """Deliver messages between two voters until none are left."""
         for _ in range(100):
             if not self.deliver(one, other) + self.deliver(other, one):
                 return
         raise AssertionError(f"{one} and {other} never stop talking")
 
     def lose(self, *names: str) -> None:
-        """Lose everything on its way to and from `names`."""
+        """Drop all messages in flight to and from `names`."""
         for (sender, receiver), queue in self.queues.items():
             if sender in names or receiver in names:
                 queue.clear()
@@ -188,7 +188,7 @@ class Voters:
             self.depose(helper)
         for _ in range(20):
             self.clock.now += 2 * ELECTION_S
-            # First it asks whether it would win, then for the votes.
+            # One round for the pre-vote, and one for the vote.
             for _ in range(2):
                 self[candidate].raft.tick()
                 self._maybe_sync(candidate)
@@ -199,7 +199,7 @@ class Voters:
         raise AssertionError(f"{candidate} does not win")
 
     def depose(self, name: str) -> None:
-        """Let a leader, if it is one, step down for lack of answers."""
+        """Make a leader step down for lack of replies.  Does nothing to other voters."""
         if self[name].raft.is_leader:
             self.lose(name)
             self.clock.now += 3 * ELECTION_S
@@ -214,7 +214,7 @@ class Voters:
             )
 
     def settle(self, leader: str, *others: str, rounds: int = 4) -> None:
-        """Let the leader replicate to `others` and everybody apply."""
+        """Let the leader replicate to `others`, and all voters apply."""
         for _ in range(rounds):
             self.tick(leader)
             for other in others:
@@ -226,12 +226,12 @@ class Voters:
         return [command for command, code in self.outcomes if code == 0]
 
     def restore_point(self, name: str, raft_index: int) -> RestorePoint:
-        """Return what a checkpoint at an entry would keep of the journal."""
+        """Return the journal state that a checkpoint at an entry would keep."""
         journal = self[name].journal
         return RestorePoint(journal.entry(raft_index - 1), journal.entry(raft_index))
 
     def _connect(self, name: str) -> None:
-        """Let a voter and all others have new connections."""
+        """Reconnect a voter to all others."""
         for other in self.voters:
             if other != name:
                 for one, far in ((name, other), (other, name)):
@@ -245,25 +245,25 @@ class Voters:
         restore_point: Any = None,
         configuration: Configuration | None = None,
     ) -> None:
-        """Begin again from a disk, with new connections; configuration: that of the restore point."""
+        """Restart from a disk with new connections.  `configuration` is that of the restore point."""
         self.lose(name)
         self.voters[name] = Voter(self, name, disk, restore_point, configuration)
         self._connect(name)
 
     def start_empty(self, name: str, directory_id: str = "") -> None:
-        """Start a node that is to join, or another one in the place of one that was known under this name."""
+        """Start an empty node: a joiner, or a replacement under a known name."""
         self.lose(name)
         self.voters[name] = Voter(self, name, SimulatedDisk(), directory_id=directory_id)
         self._connect(name)
 
     def add_learner(self, leader: str, name: str) -> None:
-        """Let a node that is started ask the leader, which proposes it at once."""
+        """Let a started node ask to join.  The leader proposes it at once."""
         addresses = Addresses(f"{name}:8401", f"{name}:8400")
         self[leader].membership.ask(name, self[name].directory_id, addresses, HIGHEST_LEVEL)
         self[leader].membership.step()
 
     def promote(self, leader: str, *helpers: str) -> None:
-        """Let the leader look after its learners for as long as one needs to show that it keeps up."""
+        """Run the leader for as long as a learner needs to prove that it keeps up."""
         for _ in range(8):
             self.settle(leader, *helpers, rounds=1)
             self[leader].membership.step()

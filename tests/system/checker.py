@@ -1,13 +1,13 @@
-"""Whether a run kept its promises: what the clients were told, against what every node has.
+"""Checks the clients' history against every node's log.
 
-Nothing here speaks to a node: a history and the nodes' logs go in, sentences come out, one for each broken promise.
+This module contacts no node.  It takes a history and the logs, and returns one sentence for each violated guarantee:
 
-- What was acknowledged is where the acknowledgement said, on every node.
-- Nothing is in a log twice, and nothing that nobody sent.
-- The records of one producer stand in the order in which it sent them, without a hole.
+- Each acknowledged record is at its acknowledged offset, on every node.
+- No log has a duplicate, or a record that no client sent.
+- Each producer's records are in sending order, without gaps.
 - Offsets are dense from 0.
-- A tail saw what the log has, from where it began, in order, each record once.
-- All nodes have the same.
+- Each tail saw the log's records from its start on, in order, once each.
+- All nodes have the same log.
 """
 
 from __future__ import annotations
@@ -16,25 +16,25 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-# As many sentences of one kind and node as a person reads: after the first record that is lost, all others are shifted.
+# Show only a few problems of each kind and node: one lost record shifts all later ones.
 PROBLEMS_SHOWN_MAX = 3
 RECORD_SHOWN_MAX = 40
 
 
 @dataclass(slots=True)
 class ProducerHistory:
-    """What one producer sent, and what it was told.  Every value is unique in the whole run."""
+    """One producer's sent records and acknowledgements.  Every value is unique in the whole run."""
 
     name: str
     # In the order of sending.
     sent: list[bytes] = field(default_factory=list)
-    # Place in `sent` -> offset.
+    # Index in `sent` -> offset.
     acknowledged: dict[int, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
 class TailHistory:
-    """What one tail got, in the order of coming: (offset, value)."""
+    """The (offset, value) pairs that one tail received, in order."""
 
     name: str
     first_offset: int = 0
@@ -43,7 +43,7 @@ class TailHistory:
 
 @dataclass(slots=True)
 class History:
-    """What all clients of a run saw."""
+    """The histories of all clients of a run."""
 
     producers: list[ProducerHistory] = field(default_factory=list)
     tails: list[TailHistory] = field(default_factory=list)
@@ -59,16 +59,16 @@ class History:
 
 @dataclass(slots=True)
 class NodeLog:
-    """All records of one node's log as it gives them out, in its order: (offset, value)."""
+    """The (offset, value) pairs of one node's log, in the order in which the node returns them."""
 
     name: str
     records: list[tuple[int, bytes]]
 
 
 def problems_of_run(history: History, logs: Sequence[NodeLog]) -> list[str]:
-    """Return a sentence for each broken promise; none means that the run was right.
+    """Return one sentence for each violated guarantee.
 
-    logs: each node's, read after the last write was settled, at least one.
+    `logs` has at least one node's log, read after the last write was settled.
     """
     origins = _origins(history)
     problems: list[str] = []
@@ -90,7 +90,7 @@ def _few(problems: Iterator[str]) -> list[str]:
 
 
 def _origins(history: History) -> dict[bytes, tuple[int, int]]:
-    """Return who sent each value, and as which of its records."""
+    """Return each value's producer, and its index among that producer's records."""
     origins = {
         value: (number, place)
         for number, producer in enumerate(history.producers)
@@ -141,7 +141,7 @@ def _origin_and_order(
 
 
 def _order(log: NodeLog, producer: ProducerHistory, places: list[int]) -> Iterator[str]:
-    """The places of the records that are there must be 0, 1, 2, ...: what is missing is missing at the end."""
+    """The indexes of the present records must be 0, 1, 2, ...: only a suffix may be missing."""
     for before, after in pairwise(places):
         if after < before:
             earlier, later = show(producer.sent[after]), show(producer.sent[before])
@@ -155,7 +155,7 @@ def _tail(tail: TailHistory, log: NodeLog) -> Iterator[str]:
     for place, (seen, wanted) in enumerate(zip(tail.seen, expected, strict=False)):
         if seen != wanted:
             yield f"{tail.name} got {_at(seen)} as its record {place}, and {log.name} has {_at(wanted)} there"
-            # Whatever follows a skip or a repeat differs too.
+            # Everything after a gap or a duplicate differs too.
             return
     if len(tail.seen) > len(expected):
         yield f"{tail.name} got {len(tail.seen)} records, and {log.name} has only {len(expected)} for it"
@@ -175,6 +175,6 @@ def _at(record: tuple[int, bytes]) -> str:
 
 
 def show(value: bytes) -> str:
-    """Return a value as a person reads it."""
+    """Format a value for humans."""
     more = "" if len(value) <= RECORD_SHOWN_MAX else f"... ({len(value)} bytes)"
     return f"{value[:RECORD_SHOWN_MAX]!r}{more}"

@@ -1,4 +1,4 @@
-"""Commands of the command line, run as a user runs them: processes with arguments, input, output and an exit status."""
+"""Run CLI commands as a user does: as processes with arguments, input, output and an exit status."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ class Finished:
 
     status: int
     output: bytes
-    # Without what it waited for, which a busy machine has it say.
+    # Without the waiting notice, which appears on a busy machine.
     errors: str
 
     @property
     def complaint(self) -> str:
-        """The one line on the error stream.  Fails if there is another number of lines, or a traceback."""
+        """The single line on stderr.  Fails if there is another number of lines, or a traceback."""
         lines = self.errors.splitlines()
         assert len(lines) == 1, self.errors
         return lines[0]
 
 
 def without_waiting(errors: str) -> str:
-    """Return what a command wrote to its error stream without the line that says what it waits for."""
+    """Return a command's stderr without the waiting notice."""
     lines = errors.splitlines(keepends=True)
     return "".join(line for line in lines if not line.startswith("distlog: waiting "))
 
@@ -47,19 +47,19 @@ class Command:
             return await self._process.stdout.readexactly(size)
 
     async def write(self, given: bytes) -> None:
-        """Give it some input, and leave the input open."""
+        """Write some input, and leave stdin open."""
         assert self._process.stdin is not None
         self._process.stdin.write(given)
         await self._process.stdin.drain()
 
     def interrupt(self) -> None:
-        """Do what Ctrl-C does."""
+        """Send SIGINT, as Ctrl-C does."""
         self._process.send_signal(signal.SIGINT)
 
     async def finish(
         self, given: bytes | None = None, timeout_s: float = 2 * TIMEOUT_S
     ) -> Finished:
-        """Give it its input, if any, wait for its end, and return what it said."""
+        """Send any input, wait for the command to exit, and return its output."""
         async with asyncio.timeout(timeout_s):
             output, errors = await self._process.communicate(given)
         assert self._process.returncode is not None
@@ -95,6 +95,6 @@ async def run(
     variables: dict[str, str] | None = None,
     timeout_s: float = 2 * TIMEOUT_S,
 ) -> Finished:
-    """Run `distlog ARGUMENTS` to its end."""
+    """Run `distlog ARGUMENTS` until it exits."""
     async with running(*arguments, variables=variables) as command:
         return await command.finish(given, timeout_s)

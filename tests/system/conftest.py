@@ -1,4 +1,4 @@
-"""Clusters of processes for a test, ended after it whatever happens, their output shown when it fails."""
+"""Fixtures for clusters of processes.  They always stop the nodes, and show their output when a test fails."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MakeCluster = Callable[..., ProcessCluster]
 
 @pytest.fixture
 def disks(tmp_path: Path) -> Iterator[FileSystems]:
-    """Make small file systems, gone after the test.  Name it before what makes nodes: they must be ended first."""
+    """Create small temporary file systems.  List this fixture before those that create nodes, so that the nodes stop first."""
     require_root()
     made = FileSystems(tmp_path / "disks")
     yield made
@@ -29,7 +29,7 @@ def disks(tmp_path: Path) -> Iterator[FileSystems]:
 
 @pytest.fixture
 def make_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MakeCluster]:
-    """Make clusters, not started.  Afterwards none of their nodes may have shown a traceback."""
+    """Create clusters without starting them.  Afterwards, check that no node printed a traceback."""
     clusters: list[ProcessCluster] = request.node.stash.setdefault(clusters_key, [])
 
     def make(node_ids: Sequence[str] = NODE_IDS, *settings: str) -> ProcessCluster:
@@ -62,7 +62,7 @@ def shared_cluster(
 
 @pytest.fixture
 def running_cluster(shared_cluster: ProcessCluster) -> ProcessCluster:
-    """Three nodes that run, for tests that only talk to them: others have written to them, and will."""
+    """Three running nodes, shared by tests that only send requests.  Other tests write to them too."""
     shared_cluster.start_missing()
     return shared_cluster
 
@@ -77,7 +77,7 @@ def cluster(make_cluster: MakeCluster) -> ProcessCluster:
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Show under a failure what the nodes said last."""
+    """Show the nodes' last output with a failure."""
     report = yield
     if report.failed:
         clusters = item.stash.get(clusters_key, [])
@@ -92,5 +92,5 @@ def pytest_runtest_makereport(
 
 @pytest.fixture
 def figure(request: pytest.FixtureRequest) -> Callable[[str], None]:
-    """Say a measured figure in the summary of the run; nothing depends on it."""
+    """Print a measured figure in the run's summary.  Nothing asserts it."""
     return counted.of(request.config).figures.append

@@ -1,8 +1,7 @@
-"""Real small file systems for a node's data: they get full, turn read-only, or lose the disk below them.
+"""Small real file systems for a node's data.  They can fill up, turn read-only, or lose their disk.
 
-Only root may mount.  Run as root, as CI does, everything here must work, or the test fails; anybody else's run skips these
-tests and says so.  Whatever a test mounts is gone after it: unmounted, lazily if something still holds it, and with it
-the loop device.
+Only root may mount.  As root, as in CI, everything here must work or the test fails.  For other users these tests are skipped with a
+reason.  After a test, all its mounts and loop devices are removed, lazily if they are still in use.
 """
 
 from __future__ import annotations
@@ -26,12 +25,12 @@ F_ADD_SEALS, F_SEAL_FUTURE_WRITE = 1033, 0x10
 ATTEMPTS_MAX = 100
 COMMAND_TIMEOUT_S = 30
 BUSY_TIMEOUT_S = 3
-# Where administrators' commands are, also for those who do not have them in their PATH.
+# Add the directories of admin commands, which may be missing from PATH.
 ADMIN_PATH = os.pathsep.join((os.environ.get("PATH", ""), "/usr/sbin", "/sbin"))
 
 
 def require_root() -> None:
-    """Skip the test, in words, where nothing can be mounted."""
+    """Skip the test with a reason if mounting is impossible."""
     if os.geteuid() != 0:
         pytest.skip("only root may mount a file system: run the tests as root to have this one")
 
@@ -48,7 +47,7 @@ def run_as_admin(*command: str) -> str:
 
 
 class FileSystem:
-    """A file system that is mounted."""
+    """A mounted file system."""
 
     def __init__(self, place: Path) -> None:
         self.place = place
@@ -59,12 +58,12 @@ class FileSystem:
         return status.f_bavail * status.f_frsize
 
     def fill(self, left: int = 0) -> int:
-        """Use up all space but `left` bytes, as somebody else's file would; return how much that was."""
+        """Fill all but `left` bytes with a ballast file; return its size."""
         descriptor = os.open(self.place / BALLAST, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
             begun = size = os.fstat(descriptor).st_size
             step = MIB
-            # In ever smaller steps: what a file system still has is not what it says.
+            # Use ever smaller steps, because the reported free space is inexact.
             while step >= 4096:
                 if self.free_size - step < left:
                     step //= 2
@@ -86,9 +85,9 @@ class FileSystem:
         run_as_admin("mount", "-o", f"remount,{options}", str(self.place))
 
     def unmount(self) -> None:
-        """Unmount what nobody uses any more.
+        """Unmount a file system that is no longer in use.
 
-        Whoever looks at a process in /proc keeps its memory, and so its mapped files, a moment longer than it lives.
+        A reader of /proc can keep a process's memory, and so its mapped files, alive for a moment after the process exits.
         """
         end = time.monotonic() + BUSY_TIMEOUT_S
         while True:
@@ -109,15 +108,15 @@ class LoopDevice:
         self.path = _attach(self._memory)
 
     def fail_writes(self) -> None:
-        """From now on every write gets an I/O error, and reads go on.
+        """Fail every further write with an I/O error.  Reads still work.
 
-        (A file in a file system that is full is no such disk: the loop driver takes a short write for a whole one.  Nor is a device
-        that is made smaller: when it cannot read either, ext4 may stop for ever, with all that wait for it.)
+        A backing file on a full file system would not do: the loop driver treats a short write as complete.  Nor would shrinking the
+        device: if reads fail too, ext4 may hang forever, with every process that waits for it.
         """
         fcntl.fcntl(self._memory, F_ADD_SEALS, F_SEAL_FUTURE_WRITE)
 
     def replace(self) -> None:
-        """Put a disk that works in its place, with what was written to this one.  Nothing may use it."""
+        """Replace the disk by a working one with the same contents.  It must not be in use."""
         copy = _new_memory(os.fstat(self._memory).st_size)
         for start, end in _data_ranges(self._memory):
             for position in range(start, end, MIB):
@@ -128,7 +127,7 @@ class LoopDevice:
         self.path = _attach(copy)
 
     def close(self) -> None:
-        """Let the device go; with a file system that is still mounted, as soon as it is not."""
+        """Release the device; if it is still mounted, as soon as it is unmounted."""
         device = os.open(self.path, os.O_RDWR)
         try:
             fcntl.ioctl(device, LOOP_CLR_FD)
@@ -144,7 +143,7 @@ def _new_memory(size: int) -> int:
 
 
 def _attach(memory: int) -> str:
-    """Return the path of the loop device that shows this file."""
+    """Attach this file to a loop device, and return the device's path."""
     control = os.open("/dev/loop-control", os.O_RDWR)
     try:
         for _ in range(ATTEMPTS_MAX):
@@ -153,7 +152,7 @@ def _attach(memory: int) -> str:
             try:
                 fcntl.ioctl(device, LOOP_SET_FD, memory)
             except OSError as error:
-                # Somebody else was faster.
+                # Another process took this device first.
                 if error.errno != errno.EBUSY:
                     raise
             else:
@@ -166,7 +165,7 @@ def _attach(memory: int) -> str:
 
 
 def _data_ranges(file: int) -> Iterator[tuple[int, int]]:
-    """Yield what is no hole."""
+    """Yield the ranges that are not holes."""
     end = 0
     while True:
         try:
@@ -183,7 +182,7 @@ class Ext4(FileSystem):
     """An ext4 on a loop device."""
 
     def __init__(self, place: Path, disk: LoopDevice, options: str) -> None:
-        """Mount what is on `disk`."""
+        """Mount the file system on `disk`."""
         super().__init__(place)
         self.disk = disk
         self._options = options
@@ -193,16 +192,16 @@ class Ext4(FileSystem):
         run_as_admin("mount", "-t", "ext4", "-o", self._options, self.disk.path, str(self.place))
 
     def fail(self) -> None:
-        """Let the kernel find an error in it: with errors=remount-ro, it takes no writes from then on."""
+        """Trigger a file system error.  With errors=remount-ro, it then takes no writes."""
         name = Path(self.disk.path).name
         Path("/sys/fs/ext4", name, "trigger_fs_error").write_text("a test\n")
 
     def fail_writes(self) -> None:
-        """Let the disk below take no writes."""
+        """Make the underlying disk fail all writes."""
         self.disk.fail_writes()
 
     def repair(self) -> None:
-        """Put it on a disk that works, check it and repair it, and mount it again.  Nobody uses it."""
+        """Move it to a working disk, run fsck, and mount it again.  It must not be in use."""
         self.unmount()
         self.disk.replace()
         program = shutil.which("e2fsck", path=ADMIN_PATH)
@@ -243,7 +242,7 @@ class FileSystems:
         place = self._new_place()
         disk = LoopDevice(size)
         try:
-            # Nothing kept back for root, and all tables written now, not by the kernel when it finds time.
+            # Reserve no space for root, and write all tables now instead of in the background.
             lazy = "lazy_itable_init=0,lazy_journal_init=0,nodiscard"
             details = ("-m", "0", "-b", "4096", "-J", "size=4", "-E", lazy)
             run_as_admin("mkfs.ext4", "-q", "-F", *details, disk.path)
@@ -255,7 +254,7 @@ class FileSystems:
         return mounted
 
     def close(self) -> None:
-        """Leave nothing mounted, whatever state it is in."""
+        """Unmount everything, in any state."""
         problems = []
         for each in reversed(self._mounted):
             while os.path.ismount(each.place):

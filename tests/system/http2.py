@@ -1,4 +1,4 @@
-"""A client that speaks just enough HTTP/2 to misbehave: every frame is what the test says, and nothing is answered by itself."""
+"""A minimal HTTP/2 client for misbehaving.  The test chooses every frame, and nothing is answered automatically."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def header_block(path: str, more: Sequence[Header] = ()) -> bytes:
-    """Return the header block of a call of gRPC, every header literally."""
+    """Return the header block of a gRPC call, with literal headers only."""
     headers = [
         (b":method", b"POST"),
         (b":scheme", b"http"),
@@ -36,7 +36,7 @@ def header_block(path: str, more: Sequence[Header] = ()) -> bytes:
 
 
 def text(data: bytes) -> bytes:
-    """Return a string of HPACK, without Huffman's code."""
+    """Return an HPACK string without Huffman coding."""
     if len(data) < 127:
         return bytes([len(data)]) + data
     rest, size = len(data) - 127, bytearray([127])
@@ -48,21 +48,21 @@ def text(data: bytes) -> bytes:
 
 
 def message(data: bytes, claimed_size: int | None = None, *, is_compressed: bool = False) -> bytes:
-    """Return a message of gRPC, which may claim to have another size, or to be compressed."""
+    """Return a gRPC message, which may claim another size or compression."""
     size = len(data) if claimed_size is None else claimed_size
     return bytes([is_compressed]) + size.to_bytes(4, "big") + data
 
 
 class BadClient:
-    """One connection.  What the server says is taken and only looked at."""
+    """One connection.  It reads and records the server's frames."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
-        # Kinds of the frames that came, with their streams.
+        # The type and stream of each received frame.
         self.received: list[tuple[int, int]] = []
         self.is_closed = False
-        # Whether it says that it has taken the server's settings: only who has begun to speak may.
+        # Whether to acknowledge the server's settings.  That is allowed only after sending the preface.
         self._answers = True
         self._reading = asyncio.create_task(self._read())
 
@@ -79,7 +79,7 @@ class BadClient:
             self._writer.write(data)
 
     async def drain(self) -> None:
-        """Return when most of what was sent is on its way, or nobody takes it any more."""
+        """Wait until most of the buffered data is sent, or the server stops reading."""
         with contextlib.suppress(ConnectionError):
             await self._writer.drain()
 
@@ -87,7 +87,7 @@ class BadClient:
         self.send(frame(HEADERS, END_HEADERS, stream, header_block(path, more)))
 
     def send_data(self, stream: int, data: bytes, *, end: bool = False) -> None:
-        """Send data in frames of the largest size that every server takes."""
+        """Send data in frames of the largest size that every server accepts."""
         for start in range(0, len(data), 16384):
             is_last = end and start + 16384 >= len(data)
             self.send(frame(DATA, END_STREAM * is_last, stream, data[start : start + 16384]))
@@ -96,7 +96,7 @@ class BadClient:
         return {kind for kind, of in self.received if of == stream}
 
     async def closed(self) -> None:
-        """Return when the server has hung up."""
+        """Wait until the server has closed the connection."""
         await self._reading
 
     async def close(self) -> None:

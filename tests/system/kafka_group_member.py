@@ -67,7 +67,7 @@ def confluent(address: str, group: str, topic: str, session_ms: int, stop: Stop)
             if message.error() is None:
                 say_read(message.partition(), message.offset(), message.value(), ends)
         if ends:
-            # Whoever comes next reads it again.
+            # If the commit fails, the next owner reads the record again.
             with suppress(KafkaException):
                 offsets = [TopicPartition(topic, *each) for each in ends.items()]
                 done = consumer.commit(offsets=offsets, asynchronous=False)

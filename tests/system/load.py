@@ -1,7 +1,7 @@
-"""Producers and tails of the product's own client, and the history of what they were told.
+"""Producers and tails that use the real client and record their history.
 
-Producers send as many records as they are allowed to, as fast as they are acknowledged, so that a test decides how much is
-sent and still has calls in flight at the moment at which it kills a node.
+Producers send their allowance of records as fast as acknowledgements arrive.  So a test controls the amount, and still has calls in
+flight when it kills a node.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from distlog.client.client import Client
 from tests.support.process_cluster import TIMEOUT_S, ProcessCluster, until
 from tests.system.checker import History, ProducerHistory, TailHistory
 
-# Most records are small; one in a hundred is not.
+# Most records are small; one in a hundred is large.
 SIZE_MAX = 200
 LARGE_SIZE_MAX = 40_000
-# Many small batches: one or two large ones would be acknowledged before anything can happen to them.
+# Use many small batches.  One or two large ones would be acknowledged before any fault could hit them.
 BATCH_RECORD_COUNT = 5
 DELIVERY_TIMEOUT_S = 60.0
-# The producers give up before, and say why.
+# The producers time out earlier, with a reason.
 WAIT_MAX_S = 90.0
-# Of a node that stands still no connection breaks.
+# A paused node breaks no connection, so only a timeout detects it.
 ANSWER_TIMEOUT_S = 1.0
 
 
 class Load:
-    """Use as an async context manager, and `finish` at the end of it."""
+    """Use as an async context manager, and call `finish` before leaving it."""
 
     def __init__(
         self, cluster: ProcessCluster, *, producer_count: int, tail_count: int, seed: int
@@ -43,9 +43,9 @@ class Load:
         self._more = asyncio.Condition()
         self._ending = False
         self.acknowledged_count = 0
-        # Set when the count that a test waits for is acknowledged: at that moment, not at the next look.
+        # Resolved at the moment when the awaited count is acknowledged, without polling.
         self._mark: tuple[int, asyncio.Future[None]] | None = None
-        # Why records were not acknowledged; a producer stops at the first.
+        # Why records were not acknowledged.  A producer stops at its first failure.
         self._failures: list[BaseException] = []
         self._failed = asyncio.Event()
         self._producers: list[asyncio.Task[None]] = []
@@ -77,7 +77,7 @@ class Load:
         self._clients.append(client)
         return client
 
-    # --- What a test does -----------------------------------------------------------------------
+    # --- Controls for tests -----------------------------------------------------------------------
 
     @property
     def in_flight_count(self) -> int:
@@ -91,14 +91,14 @@ class Load:
             self._more.notify_all()
 
     async def acknowledged(self, count: int) -> None:
-        """Return at the moment at which `count` records in all are acknowledged."""
+        """Return as soon as a total of `count` records is acknowledged."""
         if self.acknowledged_count < count:
             reached = asyncio.get_running_loop().create_future()
             self._mark = (count, reached)
             await self._unless_one_fails(reached)
 
     async def all_acknowledged(self) -> None:
-        """Return when everything that was allowed was sent and is acknowledged."""
+        """Wait until all allowed records are sent and acknowledged."""
         await self.acknowledged(self._allowed * self._producer_count)
 
     async def finish(self) -> None:
@@ -124,7 +124,7 @@ class Load:
     async def _describe(self) -> str:
         return ", ".join(f"{tail.name} has {len(tail.seen)}" for tail in self.history.tails)
 
-    # --- What runs ------------------------------------------------------------------------------
+    # --- Background tasks -------------------------------------------------------------------------
 
     async def _produce(self, history: ProducerHistory, client: Client) -> None:
         producer = await client.open_producer(
@@ -172,7 +172,7 @@ class Load:
             history.seen.append((record.offset, record.value))
 
     async def _unless_one_fails(self, wanted: asyncio.Future[None]) -> None:
-        """Wait for `wanted`; a producer or a tail that fails meanwhile fails the test with its own error."""
+        """Wait for `wanted`.  If a producer or a tail fails meanwhile, raise its error."""
         failed = asyncio.create_task(self._failed.wait())
         tasks = [*self._producers, *self._tails]
         ends: list[asyncio.Future[Any]] = [wanted, failed, *tasks]

@@ -1,7 +1,7 @@
-"""The commands of the pages about clusters and failures, run as they stand there.
+"""Runs the commands of the pages about clusters and failures as written.
 
-`@follows("Grow from one node")` makes a test of a story.  The story runs all commands of the first block of that section:
-each `serve` and each `run` takes the next one.
+`@follows("Grow from one node")` turns a scenario into a test.  The scenario must run all commands of that section's first block: each
+`serve` and each `run` takes the next one.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ OPERATE = ROOT / "docs" / "operate"
 PAGES = (OPERATE / "clusters.md", OPERATE / "runbooks.md")
 HEADING = re.compile(r"^#+ (.*)$", re.M)
 BLOCK = re.compile(r"^```\n(.*?)^```$", re.M | re.S)
-# What is left of a placeholder that nothing was put in the place of.
+# Matches a placeholder that was not filled in.
 PLACEHOLDER = re.compile(r"[A-Z_]{3,}|\.\.\.|\[,")
-# A section, and which of its blocks that have commands.
+# A section, and the index among its blocks that have commands.
 Place = tuple[str, int]
-# What stories follow.
+# The blocks that scenarios follow.
 FOLLOWED: dict[Place, str] = {}
 
 
 @cache
 def books() -> Mapping[Place, Sequence[str]]:
-    """Return the commands of distlog of every block of the pages that has any."""
+    """Return the distlog commands of each block that has any."""
     found: dict[Place, Sequence[str]] = {}
     for page in PAGES:
         of_page = _books(page.read_text("utf-8"))
@@ -56,7 +56,7 @@ def _books(text: str) -> dict[Place, Sequence[str]]:
 
 
 def _blank(match: re.Match[str]) -> str:
-    """Return as many characters as a block has: comments of shells begin as headings do."""
+    """Blank out a block and keep its length, because shell comments look like headings."""
     return " " * len(match[0])
 
 
@@ -66,7 +66,7 @@ def _commands(block: str) -> list[str]:
 
 
 def filled(command: str, places: Mapping[str, str], rest: Sequence[str] = ()) -> list[str]:
-    """Return the arguments of a command behind `distlog`, places having been put in.  Fails if one is left."""
+    """Return the arguments after `distlog`, with placeholders filled in.  Fails if one is left."""
     arguments: list[str] = []
     for word in shlex.split(command, comments=True)[1:]:
         if word == "...":
@@ -90,7 +90,7 @@ class Steps:
         self.cluster: ProcessCluster
 
     def stopped(self, *settings: str, spares: Sequence[str] = ()) -> ProcessCluster:
-        """Have three nodes with these settings that have not been started, and places for others."""
+        """Create three stopped nodes with these settings, and slots for more."""
         self._settings = settings
         self.cluster = self._make_cluster(("n1", "n2", "n3", *spares), *settings)
         come_by(self.cluster, "n1", "--bootstrap")
@@ -99,13 +99,13 @@ class Steps:
         return self.cluster
 
     async def grown(self, *settings: str, spares: Sequence[str] = ()) -> ProcessCluster:
-        """Have a cluster of three nodes with these settings, of which the first began it, and places for others."""
+        """Start a cluster of three nodes with these settings, bootstrapped by the first, with slots for more."""
         self.stopped(*settings, spares=spares).start("n1", "n2", "n3")
         await all_vote(self.cluster, "n1", "n2", "n3")
         return self.cluster
 
     def serve(self, node_id: str, **places: str) -> None:
-        """Start a node by the next command."""
+        """Start a node with the next command."""
         node = self.cluster[node_id]
         command = self.left.pop(0)
         assert command.startswith("distlog serve "), command
@@ -121,7 +121,7 @@ class Steps:
         node.start()
 
     async def run(self, typed: str | None = None, status: int = 0, **places: str) -> Finished:
-        """Run the next command, on a terminal if something is typed there.  Fails unless it ends with `status`."""
+        """Run the next command, on a terminal if it needs typed input.  Fails unless it exits with `status`."""
         arguments = filled(self.left.pop(0), _named(places))
         variables = {"DISTLOG_SERVER": self.cluster.addresses}
         if typed is None:
@@ -139,12 +139,12 @@ def node_lines(shown: bytes) -> dict[str, str]:
 
 
 def _named(places: Mapping[str, str]) -> dict[str, str]:
-    """Return places by what the page calls them: HOST_PORT is how a name of Python has HOST:PORT."""
+    """Return placeholders under the page's names: the Python name HOST_PORT stands for HOST:PORT."""
     return {name.replace("HOST_", "HOST:"): value for name, value in places.items()}
 
 
 async def run_at_terminal(arguments: Sequence[str], typed: str) -> Finished:
-    """Run `distlog ARGUMENTS` for somebody who types a line."""
+    """Run `distlog ARGUMENTS` on a terminal, and type one line."""
     person, terminal = pty.openpty()
     try:
         process = await asyncio.create_subprocess_exec(
@@ -172,7 +172,7 @@ async def run_at_terminal(arguments: Sequence[str], typed: str) -> Finished:
 def follows(
     section: str, number: int = 0
 ) -> Callable[[Callable[[Steps], Awaitable[None]]], Callable[[MakeCluster], None]]:
-    """Make a test of a story, which runs every command of a block of a section."""
+    """Turn a scenario into a test that must run every command of one block of a section."""
 
     def decorate(story: Callable[[Steps], Awaitable[None]]) -> Callable[[MakeCluster], None]:
         assert (section, number) not in FOLLOWED

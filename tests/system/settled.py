@@ -1,4 +1,4 @@
-"""The end of a run: what every node has, over gRPC and, after a clean stop, in its files, against what clients were told."""
+"""Final checks of a run: compare the clients' history with every node's log, over gRPC and, after a clean stop, in its files."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.system.stored_log import differences, read_stored_log
 
 
 async def check_over_grpc(cluster: ProcessCluster, history: History, high_watermark: int) -> None:
-    """Read the whole log from every node, and fail on any broken promise."""
+    """Read the whole log from every node, and fail on any violated guarantee."""
     await cluster.reach(high_watermark)
     logs = [
         NodeLog(f"{node.node_id} (gRPC)", await cluster.read_log(node.node_id, high_watermark))
@@ -21,7 +21,7 @@ async def check_over_grpc(cluster: ProcessCluster, history: History, high_waterm
 async def check_files(
     cluster: ProcessCluster, history: History | None = None
 ) -> list[tuple[int, bytes]]:
-    """Stop all nodes, read their files, and fail on a difference or, given a history, on any broken promise.
+    """Stop all nodes and read their files.  Fail on a difference or, given a history, on any violated guarantee.
 
     Return (offset, value) of all records.
     """

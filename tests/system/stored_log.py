@@ -1,7 +1,7 @@
-"""The files of a stopped node's log, read without the product's recovery, and compared byte by byte.
+"""Read a stopped node's log files without the product's recovery, and compare them byte by byte.
 
-`distlog.storage` gives the names, the row of the batch table and the checksum; what must follow from what is said here once
-more, so that a recovery that repairs what it should not have to repair does not hide it.
+`distlog.storage` supplies the file names, the batch table's row format and the checksum.  The consistency rules are restated here, so
+that recovery cannot hide damage by repairing it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ UNWRITTEN = bytes(ROW_SIZE)
 
 @dataclass(slots=True)
 class StoredSegment:
-    """One segment: its rows, and its three files within their sizes, reserved space left out."""
+    """One segment: its rows, and its three files without their preallocated space."""
 
     base_offset: int
     rows: list[BatchRow]
@@ -38,7 +38,7 @@ class StoredSegment:
 
 @dataclass(slots=True)
 class StoredLog:
-    """A log's directory: its segments, its records, and what is wrong with it, in sentences."""
+    """A log's directory: its segments, its records, and descriptions of its problems."""
 
     name: str
     segments: list[StoredSegment]
@@ -50,7 +50,7 @@ class StoredLog:
 
 
 def read_stored_log(name: str, directory: Path) -> StoredLog:
-    """Read a log's directory.  What is wrong is among its `problems`; nothing is changed or repaired."""
+    """Read a log's directory without changing it.  Faults are listed in `problems`."""
     log = StoredLog(name, [], [], [])
     expected = 0
     for path in sorted(directory.glob(f"*{STORE}")):
@@ -90,7 +90,7 @@ def _read_segment(log: StoredLog, path: Path) -> StoredSegment:
 
 
 def _rows(log: StoredLog, path: Path, table: bytes) -> Iterator[BatchRow]:
-    """Yield the rows up to the first unwritten one; one that is neither is a fault."""
+    """Yield the rows up to the first unwritten one.  A row that is neither valid nor unwritten is a fault."""
     for position in range(0, len(table), ROW_SIZE):
         data = table[position : position + ROW_SIZE]
         row = decode_row(data) if len(data) == ROW_SIZE else None
@@ -129,7 +129,7 @@ def _fault(log: StoredLog, path: Path, problem: str) -> None:
 
 
 def differences(logs: Sequence[StoredLog]) -> list[str]:
-    """Return a sentence for each file that is not the same, within its size, on all nodes."""
+    """Return a sentence for each file whose used part differs between nodes."""
     return [problem for other in logs[1:] for problem in _differences_of_two(logs[0], other)]
 
 

@@ -1,7 +1,7 @@
-"""Clients and strangers that mean harm, at real nodes: each costs a bounded amount of memory, and the next good client is served.
+"""Hostile clients against real nodes: each costs bounded memory, and the next good client is served.
 
-Memory is that of the process, as the kernel counts it; the bounds are a few times what was measured, and a tenth of what the attack
-would cost without the limit that it meets.
+Memory is the process's, as the kernel counts it.  Each bound is a few times the measured value, and a tenth of the cost without the
+limit under test.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ from tests.system.http2 import (
 from tests.system.test_bad_input import EXIT_USAGE
 
 MIB = 1 << 20
-# Bytes that a stream may send before the server has said more, in HTTP/2.  What is beyond is refused at some time, for that.
+# HTTP/2's initial stream window in bytes.  The server eventually refuses a stream that exceeds it.
 WINDOW_SIZE = 65_535
 LIMITS = ServerLimits()
 Attack = Callable[["Victim"], Awaitable[None]]
 
 
 class Victim:
-    """A node, as who attacks it sees it, and as the kernel does."""
+    """A node as seen by its clients and by the kernel."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self.cluster = cluster
@@ -66,7 +66,7 @@ class Victim:
 
     @property
     def memory_peak(self) -> int:
-        """The most that it ever had."""
+        """The peak memory use so far."""
         return self._status("VmHWM:")
 
     def _status(self, name: str) -> int:
@@ -84,7 +84,7 @@ class Victim:
         return client
 
     async def serves(self) -> None:
-        """Fail unless a good client gets an answer, and its record a place, soon."""
+        """Fail unless a good client soon gets a response and can write a record."""
         async with asyncio.timeout(5), self.cluster.channel("n1") as channel:
             log = log_pb2_grpc.LogStub(channel)
             produced = await log.Produce(log_pb2.ProduceRequest(record=b"good"))
@@ -92,7 +92,7 @@ class Victim:
             assert (await log.Consume(request)).record == b"good"
 
     async def settled(self) -> None:
-        """Return when every call of the bad clients has begun, and the node takes no more memory for them."""
+        """Wait until all calls of the bad clients have started and the node's memory has stopped growing."""
 
         async def begun() -> bool:
             kinds = [kind for client in self._clients for kind, _ in client.received]
@@ -115,7 +115,7 @@ class Victim:
 async def attacked(
     make_cluster: MakeCluster, growth_max: int, files_max: int
 ) -> AsyncIterator[Victim]:
-    """Yield a node that serves, and must do so afterwards, with at most so much more memory and no descriptor lost."""
+    """Yield a serving node.  Afterwards it must still serve, within the memory bound and without leaked descriptors."""
     cluster = make_cluster(("n1",))
     cluster.start()
     await cluster.leader()
@@ -140,7 +140,7 @@ async def attacked(
 
 
 def attack(make_cluster: MakeCluster, body: Attack, *, growth_max: int, files_max: int = 2) -> None:
-    """files_max: descriptors that the node may have more afterwards, for files."""
+    """`files_max` is the number of extra file descriptors allowed afterwards."""
 
     async def main() -> None:
         async with attacked(make_cluster, growth_max, files_max) as victim:
@@ -152,7 +152,7 @@ def attack(make_cluster: MakeCluster, body: Attack, *, growth_max: int, files_ma
 # --- Connections ---------------------------------------------------------------------------------
 
 
-def test_a_thousand_idle_connections_of_clients_cost_little_and_the_next_is_served(
+def test_idle_connections_cost_little(
     make_cluster: MakeCluster,
 ) -> None:
     async def body(victim: Victim) -> None:
@@ -163,7 +163,7 @@ def test_a_thousand_idle_connections_of_clients_cost_little_and_the_next_is_serv
     attack(make_cluster, body, growth_max=64 * MIB)
 
 
-def test_connections_that_say_nothing_or_half_of_a_beginning_keep_out_nobody(
+def test_silent_connections_block_nobody(
     make_cluster: MakeCluster,
 ) -> None:
     async def body(victim: Victim) -> None:
@@ -175,13 +175,13 @@ def test_connections_that_say_nothing_or_half_of_a_beginning_keep_out_nobody(
     attack(make_cluster, body, growth_max=64 * MIB)
 
 
-def test_pings_settings_and_calls_that_are_reset_at_any_rate_cost_nothing_that_stays(
+def test_ping_settings_and_reset_floods_leak_nothing(
     make_cluster: MakeCluster,
 ) -> None:
     async def body(victim: Victim) -> None:
         pinging = await victim.connect()
         await flood(pinging, lambda _: frame(PING, 0, 0, bytes(8)))
-        # Two more than it may be: it is sent away.
+        # Two pings over the limit make the server disconnect.
         await asyncio.wait_for(pinging.closed(), 10)
         await flood(await victim.connect(), lambda _: frame(SETTINGS, 0, 0, b""))
         await flood(
@@ -206,7 +206,7 @@ async def flood(client: BadClient, make: Callable[[int], bytes], count: int = 20
 # --- Calls ---------------------------------------------------------------------------------------
 
 
-def test_a_thousand_calls_on_one_connection_are_a_hundred_and_the_others_are_refused(
+def test_calls_per_connection_are_limited_to_100(
     make_cluster: MakeCluster,
 ) -> None:
     async def body(victim: Victim) -> None:
@@ -224,19 +224,19 @@ def test_a_thousand_calls_on_one_connection_are_a_hundred_and_the_others_are_ref
     attack(make_cluster, body, growth_max=32 * MIB)
 
 
-def test_metadata_without_end_is_not_kept(make_cluster: MakeCluster) -> None:
+def test_endless_metadata_is_not_buffered(make_cluster: MakeCluster) -> None:
     async def body(victim: Victim) -> None:
         header = b"\x00" + text(b"x-endless") + text(b"v" * 1000)
         for _ in range(3):
             endless = await victim.connect()
             endless.send(frame(HEADERS, 0, 1, header_block(PRODUCE)))
-            # 20 MB of one block of headers, which never ends.
+            # 20 MB of one header block that never ends.
             await flood(endless, lambda _: frame(CONTINUATION, 0, 1, header))
 
     attack(make_cluster, body, growth_max=32 * MIB)
 
 
-def test_a_request_that_is_too_large_or_has_no_end_is_refused_by_what_it_claims(
+def test_oversized_request_is_refused_by_its_header(
     make_cluster: MakeCluster,
 ) -> None:
     async def body(victim: Victim) -> None:
@@ -250,7 +250,7 @@ def test_a_request_that_is_too_large_or_has_no_end_is_refused_by_what_it_claims(
                 return bool({HEADERS, RST_STREAM} & client.kinds(1))
 
             await until(refused, "it is refused before it is there")
-            # It goes on all the same, for 32 MiB, or as far as it is let.
+            # The client keeps sending, up to 32 MiB or until the server stops it.
             for _ in range(32):
                 client.send_data(1, bytes(MIB))
                 await asyncio.wait([asyncio.create_task(client.drain())], timeout=0.02)
@@ -259,10 +259,8 @@ def test_a_request_that_is_too_large_or_has_no_end_is_refused_by_what_it_claims(
 
 
 @pytest.mark.parametrize("encoding", ["gzip", "deflate"])
-def test_a_compressed_request_is_unpacked_to_the_limit_and_no_further(
-    encoding: str, make_cluster: MakeCluster
-) -> None:
-    """A thousandth of what it would become fits into the window that every stream begins with."""
+def test_decompression_stops_at_size_limit(encoding: str, make_cluster: MakeCluster) -> None:
+    """Compressed to a thousandth of its size, the request fits into a stream's initial window."""
     zeros = bytes(60 * MIB)
     bomb = gzip.compress(zeros) if encoding == "gzip" else zlib.compress(zeros)
     assert len(bomb) < WINDOW_SIZE - 5
@@ -287,7 +285,7 @@ def test_a_compressed_request_is_unpacked_to_the_limit_and_no_further(
     attack(make_cluster, body, growth_max=48 * MIB)
 
 
-def test_requests_that_never_become_whole_cost_what_was_sent_and_no_more(
+def test_incomplete_requests_cost_only_their_bytes(
     make_cluster: MakeCluster,
 ) -> None:
     async def body(victim: Victim) -> None:
@@ -303,12 +301,12 @@ def test_requests_that_never_become_whole_cost_what_was_sent_and_no_more(
     attack(make_cluster, body, growth_max=64 * MIB)
 
 
-def test_readers_that_never_read_cost_a_bounded_amount_and_no_other_its_records(
+def test_stalled_readers_cost_bounded_memory(
     make_cluster: MakeCluster,
 ) -> None:
     async def body(victim: Victim) -> None:
         record_count = 20
-        # From the first large record on: what comes first is what each waits to be rid of.
+        # Start at the first large record, because each stream blocks on its first response.
         requests = (
             (CONSUME_STREAM, log_pb2.ConsumeRequest(offset=1).SerializeToString()),
             (CONSUME_BATCH, log_pb2.ConsumeBatchRequest(offset=1).SerializeToString()),
@@ -328,12 +326,12 @@ def test_readers_that_never_read_cost_a_bounded_amount_and_no_other_its_records(
             async with asyncio.timeout(20):
                 await whole_log(log, record_count)
 
-    # 500 readers of records of 1 MiB: 2 GB if each had one in memory, four times as gRPC does.
+    # 500 readers of 1 MiB records would take 2 GB, because gRPC holds four copies of each.
     attack(make_cluster, body, growth_max=600 * MIB, files_max=10)
 
 
 async def whole_log(log: log_pb2_grpc.LogStub, record_count: int) -> None:
-    """Read all of the log, twice, as a good consumer does."""
+    """Read the whole log twice, as a well-behaved consumer."""
     for _ in range(2):
         seen = 0
         call = log.ConsumeStream(log_pb2.ConsumeRequest())
@@ -354,7 +352,7 @@ HALVES = {
 }
 
 
-def test_a_thousand_connections_to_the_peer_port_that_finish_nothing_disturb_no_election(
+def test_idle_peer_connections_disturb_no_election(
     running_cluster: ProcessCluster,
 ) -> None:
     cluster = running_cluster
@@ -379,7 +377,7 @@ def test_a_thousand_connections_to_the_peer_port_that_finish_nothing_disturb_no_
         assert after is not None
         assert (after.leader_id, after.term) == (before.leader_id, before.term)
         assert growth < 32 * MIB
-        # Sixty-four strangers at a time, and what is being closed.
+        # At most 64 unidentified connections, plus those being closed.
         assert descriptors < 300
 
     asyncio.run(main())
@@ -421,7 +419,7 @@ def test_no_topic_name_becomes_a_path(make_cluster: MakeCluster) -> None:
                         grpc.StatusCode.INVALID_ARGUMENT,
                         grpc.StatusCode.NOT_FOUND,
                     ), name
-            # These are legal, and no less harmless.
+            # These names are legal, and just as harmless.
             for name in ("...", "-rf", ".hidden", "CON", "00000000000000000001"):
                 await cluster.CreateTopic(log_pb2.CreateTopicRequest(topic=name))
                 await log.Produce(log_pb2.ProduceRequest(topic=name, record=b"x"))

@@ -1,4 +1,4 @@
-"""Who may do what, on real nodes with certificates and through the command line: one policy for all, at once and after restarts."""
+"""Authorization on real nodes with certificates, through the CLI: one policy for all nodes, at once and after restarts."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ from tests.system.commands import Finished, run
 from tests.system.conftest import MakeCluster
 
 SUBJECTS = ("admin", "alice", "nobody")
-# Subjects that have their rules at a time while those change.
+# How many subjects have rules at any one time during the changes.
 KEPT_COUNT = 20
-# Of two administrators who are at odds.
+# Rounds of conflict between two administrators.
 ROUND_COUNT = 30
 
 
@@ -42,7 +42,7 @@ class Certified:
 
     @classmethod
     async def made(cls, cluster: ProcessCluster, directory: Path) -> Certified:
-        """Give a cluster that does not run yet its certificates."""
+        """Give certificates to a cluster that has not started yet."""
         host = next(iter(cluster)).host
         names = ("--clients", ",".join(SUBJECTS), "--nodes", ",".join(cluster.nodes))
         made = await run("certs", str(directory), *names, "--hosts", host)
@@ -52,7 +52,7 @@ class Certified:
 
     @property
     def ca(self) -> str:
-        """Return the file of the authority."""
+        """Return the CA's certificate file."""
         return str(self._directory / "ca.pem")
 
     def client(self, subject: str) -> Client:
@@ -65,7 +65,7 @@ class Certified:
         return await run(*arguments, *server, *tls_flags(self._directory, subject), given=given)
 
     async def code(self, node: NodeProcess, subject: str, topic: str) -> grpc.StatusCode:
-        """Return what this very node says when a subject consumes."""
+        """Return this node's status code when a subject consumes."""
         ca, cert, key = tls_flags(self._directory, subject)[1::2]
         credentials = tls_credentials(ca, cert, key)
         async with grpc.aio.secure_channel(node.address, credentials, CHANNEL_OPTIONS) as channel:
@@ -91,7 +91,7 @@ class Certified:
         await until(answered, "every node takes calls", describe=describe)
 
     async def everywhere(self, subject: str, topic: str, expected: grpc.StatusCode) -> None:
-        """Wait until every node answers so."""
+        """Wait until every node returns this code."""
 
         async def answered() -> bool:
             codes = [await self.code(node, subject, topic) for node in self.cluster]
@@ -100,7 +100,7 @@ class Certified:
         await until(answered, f"{expected} for {subject} at every node")
 
 
-def test_one_policy_for_all_nodes_at_once_and_after_a_restart(
+def test_policy_applies_everywhere_and_after_restart(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     async def scenario() -> None:
@@ -135,10 +135,8 @@ def test_one_policy_for_all_nodes_at_once_and_after_a_restart(
     asyncio.run(scenario())
 
 
-def test_rules_that_were_acknowledged_outlive_leaders_that_are_killed_while_they_change(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
-    """Of each change that was not acknowledged either all rules are there, on every node, or none."""
+def test_acknowledged_rules_survive_leader_kills(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    """An unacknowledged change is applied on every node completely, or not at all."""
 
     async def scenario() -> None:
         cluster = make_cluster()
@@ -190,7 +188,7 @@ def test_rules_that_were_acknowledged_outlive_leaders_that_are_killed_while_they
     asyncio.run(scenario())
 
 
-def test_administrators_who_take_each_other_s_rules_away_at_once_leave_one(
+def test_mutual_revocation_leaves_one_administrator(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     """Each change alone is fine; both together would open the cluster to everybody."""
@@ -221,7 +219,7 @@ def test_administrators_who_take_each_other_s_rules_away_at_once_leave_one(
 
 
 def check_audit(path: Path) -> None:
-    """The file is for its owner alone, and has the calls that were denied there."""
+    """Check that only the owner can read the file, and that it lists the node's denied calls."""
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     lines = [json.loads(line) for line in path.read_text().splitlines()]
     denied = {(line["subject"], line["topic"]) for line in lines if line["outcome"] == "DENIED"}
@@ -229,7 +227,7 @@ def check_audit(path: Path) -> None:
     assert "two" not in path.read_text()
 
 
-def test_a_policy_file_is_read_again_and_never_beside_a_replicated_policy(
+def test_policy_file_reloads_and_excludes_replicated(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     async def scenario() -> None:
@@ -243,7 +241,7 @@ def test_a_policy_file_is_read_again_and_never_beside_a_replicated_policy(
         await certified.start()
         await certified.everywhere("alice", "default", grpc.StatusCode.PERMISSION_DENIED)
         policy.write_text("p, admin, *, *\np, alice, default, consume\n")
-        # There is nothing to be read yet.
+        # The topic has no records yet.
         await certified.everywhere("alice", "default", grpc.StatusCode.OUT_OF_RANGE)
         policy.write_text("p, admin, *")
         await until(lambda: said(node, "the node keeps the last policy"), "the node complains")

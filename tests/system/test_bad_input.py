@@ -1,4 +1,4 @@
-"""What people and strangers get wrong, on real processes: one clear line, an exit status, nothing lost, and no traceback."""
+"""Bad input to real processes gives one clear line and an exit status, with no data loss and no traceback."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ RECORD_SIZE_MAX = 1 << 20
 
 
 def complaint(finished: Finished, status: int) -> str:
-    """Return the one line that a command ended with."""
+    """Return the command's single error line."""
     assert finished.status == status, finished
     line = finished.complaint
     assert line.startswith("distlog: error: ")
@@ -34,7 +34,7 @@ def complaint(finished: Finished, status: int) -> str:
 
 @contextlib.contextmanager
 def taken_port() -> Iterator[str]:
-    """Yield an address on which somebody else listens."""
+    """Yield an address that is already in use."""
     host = random_host()
     with socket.create_server((host, 0)) as server:
         yield f"{host}:{server.getsockname()[1]}"
@@ -43,7 +43,7 @@ def taken_port() -> Iterator[str]:
 # --- A node that does not start ---------------------------------------------------------------------
 
 
-def test_a_second_process_on_a_data_directory_is_refused(running_cluster: ProcessCluster) -> None:
+def test_locked_data_directory_is_refused(running_cluster: ProcessCluster) -> None:
     async def scenario() -> None:
         await running_cluster.leader()
         node = running_cluster["n1"]
@@ -55,7 +55,7 @@ def test_a_second_process_on_a_data_directory_is_refused(running_cluster: Proces
     asyncio.run(scenario())
 
 
-def test_a_newer_format_is_refused_and_nothing_is_changed(tmp_path: Path) -> None:
+def test_newer_format_is_refused_unchanged(tmp_path: Path) -> None:
     (tmp_path / "FORMAT").write_text("999\n")
     finished = asyncio.run(run("serve", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:0"))
     line = complaint(finished, EXIT_FAILED)
@@ -65,7 +65,7 @@ def test_a_newer_format_is_refused_and_nothing_is_changed(tmp_path: Path) -> Non
     assert {path.name for path in tmp_path.iterdir()} <= {"FORMAT", "LOCK"}
 
 
-def test_a_client_port_in_use_is_named_with_its_flag(tmp_path: Path) -> None:
+def test_taken_client_port_error_names_flag(tmp_path: Path) -> None:
     with taken_port() as address:
         finished = asyncio.run(
             run("serve", "--data-dir", str(tmp_path / "n1"), "--listen", address)
@@ -75,7 +75,7 @@ def test_a_client_port_in_use_is_named_with_its_flag(tmp_path: Path) -> None:
     assert "choose another --listen" in line
 
 
-def test_a_peer_port_in_use_is_named_with_its_flag(tmp_path: Path) -> None:
+def test_taken_peer_port_error_names_flag(tmp_path: Path) -> None:
     with taken_port() as address:
         host = random_host()
         other = f"{host}:{free_ports(host, 1)[0]}"
@@ -87,7 +87,7 @@ def test_a_peer_port_in_use_is_named_with_its_flag(tmp_path: Path) -> None:
     assert "choose another --peer-listen" in line
 
 
-def test_a_data_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
+def test_uncreatable_data_directory_is_named(tmp_path: Path) -> None:
     file = tmp_path / "a file"
     file.write_text("not a directory\n")
     for path in (str(file), str(file / "below"), "/proc/distlog/n1"):
@@ -96,21 +96,21 @@ def test_a_data_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     assert file.read_text() == "not a directory\n"
 
 
-def test_a_directory_of_somebody_else_is_left_alone(tmp_path: Path) -> None:
+def test_foreign_directory_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "letters").write_text("dear\n")
     line = complaint(asyncio.run(run("serve", "--data-dir", str(tmp_path))), EXIT_FAILED)
     assert f"{tmp_path} cannot be used as a data directory" in line
     assert [path.name for path in tmp_path.iterdir()] == ["letters"]
 
 
-def test_an_unknown_flag_is_refused_and_the_nearest_one_named(tmp_path: Path) -> None:
+def test_unknown_flag_suggests_nearest(tmp_path: Path) -> None:
     finished = asyncio.run(run("serve", "--data-dri", str(tmp_path / "n1")))
     line = complaint(finished, EXIT_USAGE)
     assert "--data-dri: there is no such flag; did you mean --data-dir?" in line
     assert not (tmp_path / "n1").exists()
 
 
-def test_an_unknown_variable_is_refused_and_the_nearest_one_named(tmp_path: Path) -> None:
+def test_unknown_variable_suggests_nearest(tmp_path: Path) -> None:
     finished = asyncio.run(
         run(
             "serve", "--data-dir", str(tmp_path / "n1"), variables={"DISTLOG_LISTNE": "127.0.0.1:0"}
@@ -121,7 +121,7 @@ def test_an_unknown_variable_is_refused_and_the_nearest_one_named(tmp_path: Path
     assert not (tmp_path / "n1").exists()
 
 
-def test_an_unknown_key_of_the_file_is_refused_and_the_nearest_one_named(tmp_path: Path) -> None:
+def test_unknown_file_key_suggests_nearest(tmp_path: Path) -> None:
     file = tmp_path / "distlog.toml"
     file.write_text(f'data_dir = "{tmp_path}/n1"\npeer_lisen = "127.0.0.1:0"\n')
     line = complaint(asyncio.run(run("serve", "--config", str(file))), EXIT_USAGE)
@@ -141,14 +141,14 @@ GARBAGE = {
 }
 
 
-def test_garbage_on_the_peer_port_is_turned_away_with_a_reason(
+def test_garbage_on_peer_port_is_refused(
     running_cluster: ProcessCluster,
 ) -> None:
     cluster = running_cluster
 
     async def scenario() -> None:
         node = cluster[await cluster.leader()]
-        # At once: some are only noticed when the time for a handshake is over.
+        # Send them concurrently, because some are noticed only when the handshake times out.
         assert all(await asyncio.gather(*(hung_up(node, data) for data in GARBAGE.values())))
 
         async def said_why() -> bool:
@@ -176,7 +176,7 @@ async def hung_up(node: NodeProcess, data: bytes) -> bool:
         writer.close()
 
 
-def test_a_node_of_another_cluster_is_refused_and_both_say_why(make_cluster: MakeCluster) -> None:
+def test_foreign_node_is_refused_and_both_log_why(make_cluster: MakeCluster) -> None:
     ours, theirs = make_cluster(("n1", "n2")), make_cluster(("n1", "n2"))
 
     async def scenario() -> None:
@@ -184,10 +184,10 @@ def test_a_node_of_another_cluster_is_refused_and_both_say_why(make_cluster: Mak
         theirs.start()
         await asyncio.gather(ours.leader(), theirs.leader())
         before = await known(ours, "n1"), await known(theirs, "n1")
-        # Its own n1 stops too.  If that one connects first, the stranger drops its dial and never reads the refusal.
+        # Stop the stranger's own n1 too.  If it connected first, the stranger would drop its dial and never read the refusal.
         await theirs.terminate()
         stranger = theirs["n2"]
-        # It dials n1 of the other cluster now.
+        # The stranger now dials n1 of the other cluster.
         stranger.arguments = [
             argument.replace(theirs["n1"].peer_address, ours["n1"].peer_address)
             for argument in stranger.arguments
@@ -200,7 +200,7 @@ def test_a_node_of_another_cluster_is_refused_and_both_say_why(make_cluster: Mak
 
         await until(both_say_why, "both say which clusters they belong to")
         assert "this node was refused by a peer" in stranger.says()
-        # Each goes on among its own.
+        # Each cluster continues on its own.
         theirs.start("n1")
         await asyncio.gather(ours.leader(), theirs.leader())
         after = await known(ours, "n1"), await known(theirs, "n1")
@@ -219,7 +219,7 @@ async def known(cluster: ProcessCluster, node_id: str) -> log_pb2.StatusResponse
 # --- Records and offsets ----------------------------------------------------------------------------
 
 
-def test_a_record_that_is_too_large_is_refused_and_what_came_before_is_kept(
+def test_oversized_record_fails_after_earlier_ones(
     running_cluster: ProcessCluster,
 ) -> None:
     cluster = running_cluster
@@ -263,7 +263,7 @@ async def consume_from(cluster: ProcessCluster, offset: int) -> bytes:
     return finished.output
 
 
-def test_an_empty_log_reads_as_nothing_and_an_unknown_offset_is_an_error(
+def test_empty_log_reads_and_unknown_offset_fails(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(("n1",))

@@ -1,4 +1,4 @@
-"""Real nodes that are all started alike: they form a cluster, come back anywhere, replace each other, and leave for good."""
+"""Identically configured real nodes form a cluster, return at new addresses, replace each other, and leave permanently."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MakeAlike = Callable[..., ProcessCluster]
 
 
 def start_alike(cluster: ProcessCluster, *settings: str) -> None:
-    """Have all nodes find each other by the same list from their next start on."""
+    """Give all nodes the same address list from their next start on."""
     for node in cluster:
         come_by(cluster, node.node_id, "--join", cluster.addresses)
         node.arguments += settings
@@ -30,7 +30,7 @@ def start_alike(cluster: ProcessCluster, *settings: str) -> None:
 
 @pytest.fixture
 def make_alike(make_cluster: Callable[..., ProcessCluster]) -> MakeAlike:
-    """Make clusters whose nodes are all started with the same --join and --expect 3, not started."""
+    """Create stopped clusters whose nodes all have the same --join and --expect 3."""
 
     def make(node_ids: Sequence[str] = FOUR, *settings: str) -> ProcessCluster:
         cluster = make_cluster(node_ids, *settings)
@@ -48,7 +48,7 @@ async def shown(cluster: ProcessCluster, server: str = "") -> dict[str, Any]:
     return {node["node_id"]: node for node in json.loads(finished.output)["nodes"]}
 
 
-def test_three_nodes_with_the_same_flags_form_a_cluster_and_find_each_other_at_new_addresses(
+def test_same_flags_form_cluster_and_survive_moves(
     make_alike: MakeAlike, figure: Callable[[str], None]
 ) -> None:
     async def scenario() -> None:
@@ -92,7 +92,7 @@ def test_three_nodes_with_the_same_flags_form_a_cluster_and_find_each_other_at_n
     asyncio.run(scenario())
 
 
-def test_a_dead_node_is_replaced_by_one_that_was_started_like_it(
+def test_dead_node_is_replaced_by_identical_spare(
     make_alike: MakeAlike, figure: Callable[[str], None]
 ) -> None:
     async def scenario() -> None:
@@ -117,7 +117,7 @@ def test_a_dead_node_is_replaced_by_one_that_was_started_like_it(
             status = parsed(cluster_command, None, "status", "--server", cluster.addresses)
 
             async def says_what_it_would_do() -> bool:
-                # In this process: the plan lasts for three seconds, and a command may take as long to start.
+                # Run in this process: the plan lasts three seconds, and a command may take that long to start.
                 text = await cluster_command.view(status)
                 return "it to come back, or" in text and "WAITS FOR" in text
 
@@ -128,7 +128,7 @@ def test_a_dead_node_is_replaced_by_one_that_was_started_like_it(
             await writers.more()
             await writers.finish()
             await same_records(cluster, writers, *left)
-        # It comes back, and is told that it is no longer a member.
+        # The dead node returns, and learns that it is no longer a member.
         cluster.start(dead)
 
         async def is_told() -> bool:
@@ -139,7 +139,7 @@ def test_a_dead_node_is_replaced_by_one_that_was_started_like_it(
     asyncio.run(scenario())
 
 
-def test_parity_b14_who_joins_and_leaves_is_seen_and_whoever_left_stays_seen_as_left(
+def test_parity_b14_joins_and_leaves_stay_visible(
     make_alike: MakeAlike,
 ) -> None:
     async def scenario() -> None:
@@ -148,7 +148,7 @@ def test_parity_b14_who_joins_and_leaves_is_seen_and_whoever_left_stays_seen_as_
         await cluster.leader("n1", "n2", "n3")
 
         async def seen_by(*node_ids: str) -> dict[str, set[str]]:
-            """Return as what each node is seen by these."""
+            """Return each node's status as these nodes see it."""
             views = [await shown(cluster, cluster[each].address) for each in node_ids]
             names = ("n1", "n2", "n3")
             return {
@@ -177,7 +177,7 @@ def test_parity_b14_who_joins_and_leaves_is_seen_and_whoever_left_stays_seen_as_
     asyncio.run(scenario())
 
 
-def test_parity_b15_after_a_node_left_two_are_listed_and_it_gets_no_records(
+def test_parity_b15_left_node_is_unlisted_and_unfed(
     make_alike: MakeAlike,
 ) -> None:
     async def scenario() -> None:
@@ -212,7 +212,7 @@ def test_parity_b15_after_a_node_left_two_are_listed_and_it_gets_no_records(
     asyncio.run(scenario())
 
 
-def test_a_node_with_leave_on_stop_is_no_member_after_a_stop(make_alike: MakeAlike) -> None:
+def test_leave_on_stop_removes_member(make_alike: MakeAlike) -> None:
     async def scenario() -> None:
         cluster = make_alike(("n1", "n2", "n3"), "--leave-on-stop")
         cluster.start()
@@ -227,7 +227,7 @@ def test_a_node_with_leave_on_stop_is_no_member_after_a_stop(make_alike: MakeAli
     asyncio.run(scenario())
 
 
-def test_nodes_that_were_told_different_numbers_say_so(make_alike: MakeAlike) -> None:
+def test_different_expect_counts_are_reported(make_alike: MakeAlike) -> None:
     async def scenario() -> None:
         cluster = make_alike(("n1", "n2"))
         arguments = cluster["n2"].arguments

@@ -1,4 +1,4 @@
-"""Real nodes that were away for longer than the journals of the others reach back, or whose disks change or lose bytes."""
+"""Real nodes that fall behind the other nodes' journals, or whose disks corrupt or lose bytes."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ JOURNAL = (
 )
 COPY = ("--copy-rate-max", "32MiB")
 RECORD_SIZE = 100_000
-# What the node that is away misses: far more than any journal keeps.
+# The bytes that the absent node misses: far more than any journal keeps.
 MISSED_SIZE = 120 * MIB
 
 
 async def load(cluster: ProcessCluster, size: int, topic: str = "") -> None:
-    """Append about so many bytes of records, no two of them the same."""
+    """Append distinct records of about this total size."""
     random = Random(size)
     async with Client(cluster.addresses, random=Random()) as client:
         producer = await client.open_producer(topic)
@@ -39,7 +39,7 @@ async def load(cluster: ProcessCluster, size: int, topic: str = "") -> None:
 
 
 async def left_behind(cluster: ProcessCluster) -> str:
-    """Have a node of a cluster miss most of what there is; return its id.  It is down."""
+    """Stop a node and let it miss most of the data; return its id."""
     cluster.start()
     await load(cluster, 5 * MIB)
     await cluster.leader()
@@ -55,7 +55,7 @@ async def copy_of(cluster: ProcessCluster, node_id: str) -> log_pb2.CopyStatus |
 
 
 async def copies(cluster: ProcessCluster, node_id: str, done_size: int = 1) -> log_pb2.CopyStatus:
-    """Wait until a node has copied so much."""
+    """Wait until a node has copied the given amount."""
 
     async def has_begun() -> log_pb2.CopyStatus | None:
         copy = await copy_of(cluster, node_id)
@@ -65,7 +65,7 @@ async def copies(cluster: ProcessCluster, node_id: str, done_size: int = 1) -> l
 
 
 async def check_equal(cluster: ProcessCluster, *node_ids: str) -> None:
-    """Stop these nodes, or all, and fail unless `distlog verify` finds nothing, and the same bytes everywhere."""
+    """Stop these nodes, or all.  Fail unless `distlog verify` finds no faults and the same bytes everywhere."""
     high_watermark = await cluster.high_watermark(await cluster.leader(*node_ids))
     assert high_watermark is not None
     await cluster.reach(high_watermark, *node_ids)
@@ -76,7 +76,7 @@ async def check_equal(cluster: ProcessCluster, *node_ids: str) -> None:
         assert compared.status == 0, compared
 
 
-def test_a_node_that_is_killed_five_times_while_it_copies_catches_up_and_so_it_does_without_its_source(
+def test_transfer_survives_kills_and_lost_source(
     make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:
     cluster = make_cluster(NODE_IDS, *JOURNAL, *COPY)
@@ -87,7 +87,7 @@ def test_a_node_that_is_killed_five_times_while_it_copies_catches_up_and_so_it_d
         for number in range(5):
             cluster.start(away)
             copy = await copies(cluster, away, done + 8 * MIB)
-            # Nothing that was there when it was killed is fetched again.
+            # Data that was already copied before the kill is not fetched again.
             assert copy.fetched_size <= copy.done_size - done + 4 * MIB
             if number == 2:
                 cluster.kill(copy.source)
@@ -112,10 +112,10 @@ def missed_size(request: pytest.FixtureRequest) -> int:
     return int(request.config.getoption("--missed-mib")) * MIB
 
 
-def test_a_copy_that_finds_no_space_waits_says_so_and_goes_on_when_there_is_some(
+def test_transfer_with_no_space_waits_and_resumes(
     disks: FileSystems, make_cluster: MakeCluster, missed_size: int, figure: Callable[[str], None]
 ) -> None:
-    """`make small-disk` has it miss 1.5 GiB, with the journal's own limit."""
+    """With `make small-disk` the node misses 1.5 GiB, at the journal's default limit."""
     is_long = missed_size >= 1 << 30
     cluster = make_cluster(NODE_IDS, *(() if is_long else JOURNAL))
     disk = disks.tmpfs(2 * missed_size + (512 if is_long else 80) * MIB)
@@ -146,7 +146,7 @@ def test_a_copy_that_finds_no_space_waits_says_so_and_goes_on_when_there_is_some
         left, done = disk.free_size, copy.done_size
         shown = await run("cluster", "status", "--server", cluster.addresses)
         assert "waits" in shown.output.decode()
-        # It lives, votes, and the others take writes.
+        # The node stays up and votes, and the others take writes.
         await load(cluster, MIB)
         assert cluster["n3"].is_running
         assert "the copy waits for space on the disk" in cluster["n3"].says()
@@ -165,7 +165,7 @@ def test_a_copy_that_finds_no_space_waits_says_so_and_goes_on_when_there_is_some
 
 
 def flip(path: Path, position: int) -> None:
-    """Change a bit of a file below the node that has it open."""
+    """Flip a bit in a file that the node has open."""
     descriptor = os.open(path, os.O_RDWR)
     try:
         os.pwrite(descriptor, bytes([os.pread(descriptor, 1, position)[0] ^ 1]), position)
@@ -173,7 +173,7 @@ def flip(path: Path, position: int) -> None:
         os.close(descriptor)
 
 
-def test_bytes_that_a_disk_has_changed_or_lost_are_replaced_from_a_peer_without_a_restart(
+def test_damaged_bytes_are_repaired_without_restart(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(NODE_IDS, "--scrub-interval-s", "1", "--checkpoint-interval-s", "0.5")
@@ -191,7 +191,7 @@ def test_bytes_that_a_disk_has_changed_or_lost_are_replaced_from_a_peer_without_
             found = sorted((cluster[victim].data_dir / "groups/0/topics").glob("*/*.log"))
             return found if len(found) > 8 else None
 
-        # The default topic's, then those of the other one; the last of these is written.
+        # First the default topic's stores, then the other topic's.  The last one is the active segment.
         store = (await until(stores, "it has them all"))[3]
         process_id = cluster[victim].process_id
         flip(store, 150_000)
@@ -213,7 +213,7 @@ def test_bytes_that_a_disk_has_changed_or_lost_are_replaced_from_a_peer_without_
 
 
 async def starts_without_segments(cluster: ProcessCluster, victim: str) -> None:
-    """Take segments from a node that is stopped: it starts, refuses to read them, says so, and has them again."""
+    """Delete segments of a stopped node.  It must start, refuse to read them with a reason, and then restore them."""
     node = cluster[victim]
     await cluster.terminate(victim)
     stores = sorted((node.data_dir / "groups/0/topics").glob("*/*.log"))

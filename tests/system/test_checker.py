@@ -1,4 +1,4 @@
-"""The checker finds every fault that it is there to find, and nothing in a run that was right."""
+"""The checker finds every planted fault, and none in a correct run."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ NODES = ("n1", "n2", "n3")
 
 
 class Run:
-    """A run that was right, to plant a fault in."""
+    """A correct run to plant a fault in."""
 
     def __init__(self) -> None:
         first = ProducerHistory("a", [b"a0", b"a1", b"a2", b"a3"], {0: 0, 1: 2, 2: 3, 3: 5})
-        # b2 is in the log although nobody said so, and b3 is not: both are allowed.
+        # b2 is in the log without an acknowledgement, and b3 is missing.  Both are allowed.
         second = ProducerHistory("b", [b"b0", b"b1", b"b2", b"b3"], {0: 1, 1: 4})
         self.tail = TailHistory("tail", 1, list(enumerate(VALUES))[1:5])
         self.history = History([first, second], [self.tail])
@@ -159,7 +159,7 @@ PLANTED: list[tuple[Callable[[Run], None], str]] = [
 ]
 
 
-def test_a_run_that_was_right_has_no_problem() -> None:
+def test_correct_run_has_no_problem() -> None:
     assert Run().problems() == []
 
 
@@ -172,14 +172,14 @@ def test_a_planted_fault_is_found(plant: Callable[[Run], None], sentence: str) -
     assert any(sentence in problem for problem in run.problems()), run.problems()
 
 
-def test_a_fault_of_one_node_is_found_whichever_it_is() -> None:
+def test_fault_is_found_on_any_node() -> None:
     for number, name in enumerate(NODES):
         run = Run()
         del run.logs[number].records[3:]
         assert any(problem.startswith(f"{name}: ") for problem in run.problems())
 
 
-def test_many_problems_are_counted_and_not_all_shown() -> None:
+def test_many_problems_are_summarized() -> None:
     run = Run()
     run.history.producers[0].sent = [b"a%d" % place for place in range(100)]
     run.history.producers[0].acknowledged = {place: place for place in range(100)}
@@ -190,7 +190,7 @@ def test_many_problems_are_counted_and_not_all_shown() -> None:
     assert problems[PROBLEMS_SHOWN_MAX] == f"... and {99 - PROBLEMS_SHOWN_MAX} more like these"
 
 
-def test_values_that_cannot_be_told_apart_are_refused() -> None:
+def test_duplicate_values_are_refused() -> None:
     run = Run()
     run.history.producers[1].sent[0] = b"a0"
     with pytest.raises(AssertionError):
@@ -199,13 +199,13 @@ def test_values_that_cannot_be_told_apart_are_refused() -> None:
 
 # --- Files ------------------------------------------------------------------------------------------
 
-# Two segments of batches; what is in the second begins at offset 4.
+# Two segments of batches; the second begins at offset 4.
 BATCHES = [[[b"a0", b"b0", b"a1"], [b""]], [[b"b1", b"a3"], [b"b2"]]]
 RESERVED = {".log": bytes(100), ".idx": bytes(64), ".batch": bytes(256)}
 
 
 def write_log(directory: Path) -> None:
-    """Write the files as a node does that was killed: with reserved space behind the data."""
+    """Write the files as a killed node leaves them, with preallocated space after the data."""
     directory.mkdir()
     offset = 0
     for segment in BATCHES:
@@ -254,11 +254,11 @@ def change(path: Path, position: int, data: bytes) -> None:
     path.write_bytes(content)
 
 
-def test_files_that_are_right_and_equal_have_no_problem(directories: list[Path]) -> None:
+def test_correct_equal_files_have_no_problem(directories: list[Path]) -> None:
     assert problems_of_files(directories) == []
 
 
-def test_files_say_what_is_in_the_log(directories: list[Path]) -> None:
+def test_records_are_read_from_files(directories: list[Path]) -> None:
     values = [value for segment in BATCHES for batch in segment for value in batch]
     log = read_stored_log("n1", directories[0])
     assert log.as_node_log().records == list(enumerate(values))
@@ -290,7 +290,7 @@ def test_a_changed_byte_is_found(
     assert any(sentence in problem for problem in problems), problems
 
 
-def test_a_row_with_another_time_is_a_difference_although_it_is_whole(
+def test_intact_row_with_other_time_differs(
     directories: list[Path],
 ) -> None:
     path = directories[2] / f"{0:020d}.batch"
@@ -301,7 +301,7 @@ def test_a_row_with_another_time_is_a_difference_although_it_is_whole(
     ]
 
 
-def test_a_row_that_does_not_follow_is_found(directories: list[Path]) -> None:
+def test_out_of_sequence_row_is_found(directories: list[Path]) -> None:
     path = directories[0] / f"{4:020d}.batch"
     content = path.read_bytes()
     path.write_bytes(content[64:128] + content[128:])
@@ -318,7 +318,7 @@ def test_a_missing_segment_is_found(directories: list[Path]) -> None:
     assert "n1 has segments [0, 4] and n2 [4]" in problems
 
 
-def test_a_store_that_ends_too_early_is_found(directories: list[Path]) -> None:
+def test_truncated_store_is_found(directories: list[Path]) -> None:
     path = directories[1] / f"{4:020d}.log"
     path.write_bytes(path.read_bytes()[:20])
     assert any(

@@ -1,4 +1,4 @@
-"""The command line on a real file and real nodes: what goes in comes out, on every node, whatever is killed meanwhile."""
+"""The CLI with a real file and real nodes: every node returns the input, whichever processes are killed meanwhile."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ from tests.system.settled import check_files
 from tests.system.word_list import word_list
 
 LINE_COUNT = 10_000
-# What a long run takes instead: `make torture`.
+# The line count for `make torture`.
 LONG_LINE_COUNT = 100_000
 LONG_ROUND_COUNT = 60
 SHORT_LINE_COUNT = 5_000
-# The machine may be busy; on a quiet one 1,000 lines are produced in a second, and 3,000 consumed.
+# The machine may be busy.  A quiet one produces 1,000 lines a second, and consumes 3,000.
 LONG_TIMEOUT_S = 900
 TAIL_COUNT = 1_000
-# gRPC's streams for each connection.
+# gRPC's stream limit per connection.
 TAILS_PER_CONNECTION = 100
 STOP_WITHIN_S = 5.0
 # The aim is 3 s; a loaded machine may be slow, and the figure is shown.
@@ -61,7 +61,7 @@ async def produce(cluster: ProcessCluster, path: Path) -> Finished:
 
 
 async def consumed(cluster: ProcessCluster, node_id: str) -> bytes:
-    """Return what `distlog consume --from start` prints of this node."""
+    """Return the output of `distlog consume --from start` for this node."""
     arguments = ("consume", "--from", "start", "--server", cluster[node_id].address)
     finished = await run(*arguments, timeout_s=LONG_TIMEOUT_S)
     assert (finished.status, finished.errors) == (0, "")
@@ -69,7 +69,7 @@ async def consumed(cluster: ProcessCluster, node_id: str) -> bytes:
 
 
 @pytest.mark.timeout(LONG_TIMEOUT_S)
-def test_a_file_comes_back_from_every_node_and_again_after_all_were_killed(
+def test_file_reads_back_everywhere_and_after_kills(
     cluster: ProcessCluster, tmp_path: Path, rounds: int, figure: Callable[[str], None]
 ) -> None:
     line_count = LINE_COUNT if rounds < LONG_ROUND_COUNT else LONG_LINE_COUNT
@@ -108,9 +108,7 @@ async def time_to_leader(cluster: ProcessCluster) -> float:
 
 
 @pytest.mark.timeout(LONG_TIMEOUT_S)
-def test_produce_carries_on_when_the_leader_is_killed_and_the_log_is_exactly_the_file(
-    cluster: ProcessCluster, tmp_path: Path
-) -> None:
+def test_produce_is_exact_despite_leader_kill(cluster: ProcessCluster, tmp_path: Path) -> None:
     content = word_list(SHORT_LINE_COUNT, seed=3)
     path = tmp_path / "words"
     path.write_bytes(content)
@@ -136,7 +134,7 @@ def test_produce_carries_on_when_the_leader_is_killed_and_the_log_is_exactly_the
     asyncio.run(scenario())
 
 
-def test_sigterm_ends_a_node_with_a_thousand_tails_within_five_seconds(
+def test_sigterm_with_1000_tails_takes_under_5_s(
     cluster: ProcessCluster, figure: Callable[[str], None]
 ) -> None:
     async def scenario() -> None:
@@ -175,7 +173,7 @@ async def open_tails(
 
 
 async def end_of(tail: grpc.aio.UnaryStreamCall) -> grpc.StatusCode:
-    """Return how a tail ended, which got nothing more."""
+    """Return how a tail ended.  It must not get further records."""
     try:
         answer = await tail.read()
     except grpc.aio.AioRpcError as error:
@@ -202,7 +200,7 @@ def test_follow_keeps_tailing(running_cluster: ProcessCluster) -> None:
     asyncio.run(scenario())
 
 
-def test_produce_that_gives_up_names_the_first_line_not_acknowledged(
+def test_failed_produce_names_first_unacked_line(
     cluster: ProcessCluster,
 ) -> None:
     lines = [b"line %d" % number for number in range(1, 1001)]
@@ -227,14 +225,14 @@ def test_produce_that_gives_up_names_the_first_line_not_acknowledged(
         await cluster.leader()
         async with Client(cluster.addresses) as client:
             end = (await client.describe_topic()).high_watermark
-        # Those that were on their way, in whole blocks, may be there; nothing else, and no hole.
+        # Whole blocks that were in flight may be in the log, but nothing else, and there is no gap.
         assert len(before) <= end <= len(lines)
         assert await cluster.read_log(leader, end) == list(enumerate(lines[:end]))
 
     asyncio.run(scenario())
 
 
-def test_cluster_status_shows_nodes_roles_terms_high_watermarks_and_lag(
+def test_status_shows_roles_terms_offsets_and_lag(
     running_cluster: ProcessCluster,
 ) -> None:
     cluster = running_cluster
@@ -248,7 +246,7 @@ def test_cluster_status_shows_nodes_roles_terms_high_watermarks_and_lag(
         await cluster.reach(end)
         status = await cluster.status(leader)
         assert status is not None
-        # From a follower: it knows the others, too.
+        # Ask a follower: it knows the other nodes too.
         server = cluster[(await cluster.followers())[0]].address
         as_text = await run("cluster", "status", "--server", server)
         as_json = await run("cluster", "status", "--server", server, "--json")
@@ -295,7 +293,7 @@ def test_cluster_status_shows_nodes_roles_terms_high_watermarks_and_lag(
     asyncio.run(scenario())
 
 
-def test_cluster_status_tells_which_node_is_away(cluster: ProcessCluster) -> None:
+def test_status_shows_unreachable_node(cluster: ProcessCluster) -> None:
     async def scenario() -> None:
         cluster.start()
         away = (await cluster.followers())[0]
@@ -317,7 +315,7 @@ def test_cluster_status_tells_which_node_is_away(cluster: ProcessCluster) -> Non
     asyncio.run(scenario())
 
 
-def test_a_view_of_the_cluster_is_shown_again_and_again_until_ctrl_c(
+def test_watch_refreshes_until_ctrl_c(
     running_cluster: ProcessCluster,
 ) -> None:
     async def scenario() -> None:

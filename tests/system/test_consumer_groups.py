@@ -1,4 +1,4 @@
-"""The program of docs/use/groups.md, started twice: it dies, the leader dies, all nodes restart, and no record is skipped."""
+"""Two instances of the program in docs/use/groups.md.  One dies, the leader dies, and all nodes restart; no record is skipped."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Worker:
             )
 
     def records(self) -> dict[int, list[tuple[int, int]]]:
-        """Return what it has processed, by partition: offsets and values."""
+        """Return the processed offsets and values, by partition."""
         found: dict[int, list[tuple[int, int]]] = defaultdict(list)
         # The last line may not be complete.
         for line in self._output.read_text("utf-8").split("\n")[:-1]:
@@ -56,9 +56,7 @@ def working(directory: Path, addresses: str) -> Iterator[tuple[Worker, Worker]]:
             worker.process.wait()
 
 
-def test_workers_share_and_replace_each_other_whatever_dies(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
+def test_workers_share_work_through_failures(make_cluster: MakeCluster, tmp_path: Path) -> None:
     async def scenario() -> None:
         cluster = make_cluster()
         cluster.start()
@@ -73,7 +71,7 @@ def test_workers_share_and_replace_each_other_whatever_dies(
                     written.append(number)
 
             async def have(*shares: int) -> None:
-                """Return when the members have so many partitions each, and have gone on."""
+                """Wait until each member has the given number of partitions and has made progress."""
 
                 async def found() -> bool:
                     try:
@@ -125,12 +123,12 @@ def values(*workers: Worker) -> set[int]:
 
 
 def check(dead: Worker, alive: Worker) -> None:
-    """Only what the dead worker had not committed is repeated: the end of what it did in a partition."""
+    """Check that only the dead worker's uncommitted records are repeated: its last ones in each partition."""
     before, after = dead.records(), alive.records()
     assert len(before) >= PARTITION_COUNT // 2
     for partition, records in after.items():
         offsets = [offset for offset, _ in records]
-        # It may have had the partition before the other one came, and again after it.
+        # The worker may have owned the partition both before and after the other one.
         earlier = [offset for offset, _ in before[partition]]
         assert len(offsets) == len(set(offsets)), "a worker repeats what it has done"
         repeated = sorted(set(earlier) & set(offsets))

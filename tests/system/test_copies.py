@@ -1,4 +1,4 @@
-"""Copies of a data directory, at real nodes: a backup that is put back, and a clone that runs beside its original."""
+"""Copied data directories on real nodes: a restored backup, and a clone that runs beside its original."""
 
 from __future__ import annotations
 
@@ -35,9 +35,7 @@ async def said(node: NodeProcess, words: str) -> None:
     await until(says, f"{node.node_id} says: {words}")
 
 
-def test_an_old_backup_that_is_put_back_does_not_take_part_and_takes_nothing_away(
-    make_growing: MakeGrowing, tmp_path: Path
-) -> None:
+def test_stale_backup_is_kept_out_and_harmless(make_growing: MakeGrowing, tmp_path: Path) -> None:
     async def scenario() -> None:
         cluster = make_growing(NAMES)
         cluster.start()
@@ -58,7 +56,7 @@ def test_an_old_backup_that_is_put_back_does_not_take_part_and_takes_nothing_awa
         cluster.start(victim)
         await said(cluster[victim], OLD_COPY)
         others = [name for name in NAMES if name != victim]
-        # The rest is a majority, and has everything.
+        # The other nodes are a majority and have all records.
         await produce(cluster, 100, 10)
         await cluster.reach(110, *others)
         for name in others:
@@ -68,9 +66,7 @@ def test_an_old_backup_that_is_put_back_does_not_take_part_and_takes_nothing_awa
     asyncio.run(scenario())
 
 
-def test_a_clone_that_runs_beside_its_original_is_told_and_nothing_is_lost(
-    make_growing: MakeGrowing, tmp_path: Path
-) -> None:
+def test_running_clone_is_detected_without_loss(make_growing: MakeGrowing, tmp_path: Path) -> None:
     async def scenario() -> None:
         cluster = make_growing(NAMES)
         cluster.start()

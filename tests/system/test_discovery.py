@@ -1,4 +1,4 @@
-"""Real nodes find each other, and everybody who asks any of them hears who they are."""
+"""Real nodes discover each other, and any node reports all of them."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from tests.support.process_cluster import ProcessCluster, free_ports, until
 from tests.system.test_membership import SIX, MakeGrowing, all_vote, come_by, removed
 from tests.system.test_membership import make_growing as make_growing
 
-# A second, by the promise; the machine may be busy with everything else.
+# The target is one second, but the machine may be busy.
 KNOWN_WITHIN_S = 3.0
 
 
 def move(cluster: ProcessCluster, node_id: str) -> None:
-    """Have a node that is down come back at other ports."""
+    """Give a stopped node new ports."""
     node = cluster[node_id]
     node.client_port, node.peer_port = free_ports(node.host, 2)
     for flag, address in (("--listen", node.address), ("--peer-listen", node.peer_address)):
         node.arguments[node.arguments.index(flag) + 1] = address
 
 
-def test_a_node_that_is_told_of_no_member_finds_one_by_a_name_and_joins(
+def test_node_finds_member_by_dns_and_joins(
     make_growing: MakeGrowing,
 ) -> None:
     async def scenario() -> None:
         cluster = make_growing(("n1", "n2", "n3"))
-        # An address is a name that stands for itself.
+        # An IP address is a name that resolves to itself.
         name = f"dns://{cluster['n1'].address}"
         come_by(cluster, "n1", "--bootstrap", "--discovery", name)
         for node_id in ("n2", "n3"):
@@ -48,7 +48,7 @@ def test_a_node_that_is_told_of_no_member_finds_one_by_a_name_and_joins(
     asyncio.run(scenario())
 
 
-def test_every_node_and_a_client_in_use_know_of_a_change_within_a_second(
+def test_change_reaches_nodes_and_client_in_a_second(
     make_growing: MakeGrowing, figure: Callable[[str], None]
 ) -> None:
     async def scenario() -> None:
@@ -60,7 +60,7 @@ def test_every_node_and_a_client_in_use_know_of_a_change_within_a_second(
             up = ["n1", "n2", "n3"]
 
             async def known_by_all(change: str, *node_ids: str) -> None:
-                """Measure from when the first of them says so."""
+                """Measure from when the first node reports the change."""
                 wanted = {cluster[node_id].address for node_id in node_ids}
 
                 async def listed(asked: str) -> bool:
@@ -96,7 +96,7 @@ def test_every_node_and_a_client_in_use_know_of_a_change_within_a_second(
     asyncio.run(scenario())
 
 
-def test_gossip_is_on_by_default_and_another_setting_beside_it_is_no_quarrel(
+def test_gossip_is_default_and_mixes_with_others(
     make_growing: MakeGrowing,
 ) -> None:
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Real nodes with --durability os: kill -9 of all of them loses nothing, and everybody who is asked says what they promise."""
+"""Real nodes with --durability os: kill -9 of all of them loses nothing, and they report their durability."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from tests.system.settled import check_files, check_over_grpc
 
 ROUNDS = 3
 ROUND_RECORD_COUNT = 9_000
-# A checkpoint under way now and then, when all are killed.
+# Frequent checkpoints, so that some kills interrupt one.
 SETTINGS = ("--durability", "os", "--checkpoint-interval-s", "0.3")
 
 
-def test_kill_9_of_all_nodes_at_once_loses_nothing_that_they_had_only_written(
+def test_kill_9_of_all_nodes_loses_no_unsynced_data(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(NODE_IDS, *SETTINGS)
@@ -29,7 +29,7 @@ def test_kill_9_of_all_nodes_at_once_loses_nothing_that_they_had_only_written(
                 await cluster.leader()
                 await load.allow(ROUND_RECORD_COUNT)
                 await load.acknowledged(number * ROUND_RECORD_COUNT + ROUND_RECORD_COUNT // 3)
-                # No await in between: the rest of the round's records is on its way now.
+                # There was no await since sending, so the round's remaining records are in flight.
                 assert load.in_flight_count > 0
                 cluster.kill()
                 cluster.start()
@@ -42,7 +42,7 @@ def test_kill_9_of_all_nodes_at_once_loses_nothing_that_they_had_only_written(
     asyncio.run(scenario())
 
 
-def test_nodes_say_what_they_promise(make_cluster: MakeCluster) -> None:
+def test_nodes_report_their_durability(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(NODE_IDS)
     cluster["n2"].arguments += ["--durability", "os"]
 

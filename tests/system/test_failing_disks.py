@@ -1,7 +1,7 @@
-"""Disks that fail under a node, really: an fsync that cannot be kept, and a file system that turns read-only.
+"""Real disk failures under a node: a failed fsync, and a file system that turns read-only.
 
-The node stops, with exit status 1 and words that name the file and say what to do; the others go on, nothing acknowledged is
-lost, and after the repair it catches up.
+The node exits with status 1 and a message that names the file and the remedy.  The others continue and lose no acknowledged record.
+After the repair, the node catches up.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ STEP = 300
 def cluster_on(
     disks: FileSystems, make_cluster: MakeCluster
 ) -> tuple[ProcessCluster, dict[str, Ext4]]:
-    """Make a cluster of which each node has a disk of its own."""
+    """Create a cluster in which each node has its own disk."""
     cluster = make_cluster(NODE_IDS, *SETTINGS)
     found = {}
     for node in cluster:
@@ -45,10 +45,10 @@ async def break_and_mend(
     breaks: Callable[[], object],
     mends: Callable[[], object],
 ) -> str:
-    """Break a node's disk, then write; return what the node said when it stopped.  Then it comes back on what it has.
+    """Break a node's disk, write, and restart the node on the repaired disk; return its exit message.
 
-    No fsync of its journal is under way when the disk breaks: one that waits for a commit of ext4 which is aborted at that moment
-    may return success, and then the node has promised what it does not have.
+    No journal fsync is in progress when the disk breaks.  An fsync that waits for an ext4 commit may return success although the commit
+    is aborted, and the node would then acknowledge data that it does not have.
     """
     node = cluster[victim]
     said_before = len(node.says())
@@ -67,7 +67,7 @@ async def break_and_mend(
 
 
 async def synced(cluster: ProcessCluster) -> None:
-    """Wait until every node has told the leader that it has everything on its disk."""
+    """Wait until every node has told the leader that all entries are on its disk."""
     leader = await cluster.leader()
 
     async def told() -> bool:
@@ -93,7 +93,7 @@ def stop_of(said: str) -> str:
         pytest.param(Ext4.fail, id="turned read-only"),
     ],
 )
-def test_a_node_whose_disk_fails_stops_and_comes_back_after_the_repair(
+def test_disk_failure_stops_node_until_repair(
     disks: FileSystems,
     make_cluster: MakeCluster,
     figure: Callable[[str], None],
@@ -118,7 +118,7 @@ def test_a_node_whose_disk_fails_stops_and_comes_back_after_the_repair(
                 )
                 line = stop_of(said)
                 assert str(cluster[victim].data_dir) in line
-                # Which error it is, the kernel decides: what was begun fails otherwise than what comes after.
+                # The kernel chooses the error: operations in progress fail differently from later ones.
                 assert "dmesg" in line
                 figure(f"disk of the {role}: {line.partition('problem=')[2]}")
             await load.finish()
@@ -130,7 +130,7 @@ def test_a_node_whose_disk_fails_stops_and_comes_back_after_the_repair(
     asyncio.run(scenario())
 
 
-def test_a_read_only_directory_is_not_started_on_but_can_be_looked_at(
+def test_read_only_directory_allows_only_inspection(
     disks: FileSystems, make_cluster: MakeCluster
 ) -> None:
     cluster = make_cluster(("n1",), *SETTINGS)

@@ -1,4 +1,4 @@
-"""The small file systems themselves: they are as small as they say, fail as they should, and leave nothing behind."""
+"""The test file systems have their stated size, fail as intended, and leave nothing behind."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def mounts() -> str:
 
 
 def refused(file: Path) -> int | None:
-    """Return the error number of writing a block to a new file, None if it was taken."""
+    """Write a block to a new file; return the errno, or None on success."""
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
@@ -36,7 +36,7 @@ def refused(file: Path) -> int | None:
 
 
 @pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
-def test_a_file_system_is_full_with_its_ballast_and_not_without(directory: Path, kind: str) -> None:
+def test_ballast_fills_and_frees_file_system(directory: Path, kind: str) -> None:
     disks = FileSystems(directory)
     try:
         disk: FileSystem = disks.tmpfs(8 * MIB) if kind == "tmpfs" else disks.ext4(16 * MIB)
@@ -52,7 +52,7 @@ def test_a_file_system_is_full_with_its_ballast_and_not_without(directory: Path,
     assert str(directory) not in mounts()
 
 
-def test_an_ext4_that_found_an_error_is_read_only_until_it_is_repaired(directory: Path) -> None:
+def test_ext4_is_read_only_from_error_to_repair(directory: Path) -> None:
     disks = FileSystems(directory)
     try:
         disk = disks.ext4(16 * MIB, options="errors=remount-ro")
@@ -66,7 +66,7 @@ def test_an_ext4_that_found_an_error_is_read_only_until_it_is_repaired(directory
     assert str(directory) not in mounts()
 
 
-def test_a_disk_that_takes_no_write_keeps_what_was_synced(directory: Path) -> None:
+def test_failing_disk_keeps_synced_data(directory: Path) -> None:
     disks = FileSystems(directory)
     try:
         disk = disks.ext4(16 * MIB, options="errors=remount-ro")
@@ -81,7 +81,7 @@ def test_a_disk_that_takes_no_write_keeps_what_was_synced(directory: Path) -> No
     assert str(directory) not in mounts()
 
 
-def test_what_is_still_in_use_is_unmounted_all_the_same_and_reported(directory: Path) -> None:
+def test_busy_mount_is_unmounted_and_reported(directory: Path) -> None:
     disks = FileSystems(directory)
     disk = disks.ext4(16 * MIB)
     with (disk.place / "held").open("wb"), pytest.raises(AssertionError, match="busy"):

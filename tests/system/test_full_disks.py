@@ -1,7 +1,7 @@
-"""Full disks, really: small file systems that somebody else fills up, or the records themselves.
+"""Real full disks: small file systems that another file or the records themselves fill.
 
-Nothing acknowledged is lost, reads go on, `cluster status` says which node is full, and when there is space again writes are
-taken without a restart.
+No acknowledged record is lost, reads continue, and `cluster status` names the full node.  When space returns, writes resume without a
+restart.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SETTINGS = (
 )
 DISK_SIZE = 128 * MIB
 STEP = 300
-# As large as a call takes well: a disk is full sooner.
+# The largest size that suits one call, so that the disk fills sooner.
 RECORD_SIZE = 200_000
 CALL_TIMEOUT_S = 2.0
 
@@ -39,7 +39,7 @@ CALL_TIMEOUT_S = 2.0
 def cluster_on(
     disks: FileSystems, make_cluster: MakeCluster
 ) -> tuple[ProcessCluster, dict[str, FileSystem]]:
-    """Make a cluster of which each node has a small disk of its own."""
+    """Create a cluster in which each node has its own small disk."""
     cluster = make_cluster(NODE_IDS, *SETTINGS)
     found = {}
     for node in cluster:
@@ -55,7 +55,7 @@ async def full_nodes(cluster: ProcessCluster) -> set[str]:
 
 
 async def until_full(cluster: ProcessCluster, wanted: Collection[str]) -> None:
-    """Wait until these nodes, and no others, say that they are full."""
+    """Wait until exactly these nodes report that they are full."""
 
     async def said() -> bool:
         statuses = await cluster.statuses(NODE_IDS)
@@ -67,7 +67,7 @@ async def until_full(cluster: ProcessCluster, wanted: Collection[str]) -> None:
 
 
 async def check_equal(cluster: ProcessCluster) -> None:
-    """Fail unless `distlog verify` finds nothing, and the same bytes on all nodes.  They are stopped."""
+    """Stop the nodes.  Fail unless `distlog verify` finds no faults and the same bytes on all."""
     first, *others = [str(node.data_dir) for node in cluster]
     for other in others:
         compared = await run("verify", "--compare", first, other)
@@ -75,7 +75,7 @@ async def check_equal(cluster: ProcessCluster) -> None:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_one_full_node_takes_no_part_in_writing_until_there_is_space_again(
+def test_full_node_skips_writes_until_space_returns(
     disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None], role: str
 ) -> None:
     cluster, found = cluster_on(disks, make_cluster)
@@ -89,7 +89,7 @@ def test_one_full_node_takes_no_part_in_writing_until_there_is_space_again(
             victim = leader if role == "leader" else (await cluster.followers())[0]
             found[victim].fill()
             begun = time.monotonic()
-            # What is acknowledged may be on the other two alone.
+            # Acknowledged records may be on the other two nodes only.
             await load.allow(2 * STEP)
             await until_full(cluster, [victim])
             noticed = time.monotonic() - begun
@@ -117,7 +117,7 @@ def test_one_full_node_takes_no_part_in_writing_until_there_is_space_again(
     asyncio.run(scenario())
 
 
-def test_with_all_disks_full_reads_go_on_also_after_kill_9_and_writes_when_there_is_space(
+def test_full_cluster_reads_and_later_resumes_writes(
     disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:
     cluster, found = cluster_on(disks, make_cluster)
@@ -160,7 +160,7 @@ def test_with_all_disks_full_reads_go_on_also_after_kill_9_and_writes_when_there
 
 
 async def refused(cluster: ProcessCluster) -> None:
-    """Check that no record and no new topic is taken, and that both are told why."""
+    """Check that records and new topics are refused with a reason."""
     async with client_of(cluster) as client:
         with pytest.raises((StorageFull, NoLeader)):
             await client.produce(b"never")
@@ -173,10 +173,10 @@ def client_of(cluster: ProcessCluster) -> Client:
     return Client(addresses, timeout_s=CALL_TIMEOUT_S, random=Random(8))
 
 
-def test_a_disk_that_records_fill_up_holds_what_was_acknowledged_and_goes_on_when_it_grows(
+def test_disk_filled_by_records_loses_none(
     disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:
-    """Segments roll, checkpoints are due, and the journal is forgotten while the last space goes."""
+    """Segments roll, checkpoints are due, and the journal is compacted while the last space is used up."""
     cluster = make_cluster(("n1",), *SETTINGS)
     node = cluster["n1"]
     disk = disks.ext4(DISK_SIZE)
@@ -213,7 +213,7 @@ def test_a_disk_that_records_fill_up_holds_what_was_acknowledged_and_goes_on_whe
             with pytest.raises(StorageFull):
                 await client.produce(b"never")
             await check_read(client)
-            # Everything above was on the disk itself; this is somebody else's file that goes.
+            # The records filled the disk themselves.  Now remove the ballast file.
             disk.empty()
             second = await fill_up(client)
             await check_read(client)

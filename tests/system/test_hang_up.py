@@ -1,4 +1,4 @@
-"""SIGHUP to a node without certificates: it goes on, unless the signal comes because its terminal was closed."""
+"""A node without certificates ignores SIGHUP, unless its terminal was closed."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def test_a_node_without_certificates_outlives_sighup(make_cluster: MakeCluster) 
     asyncio.run(scenario())
 
 
-def test_a_node_whose_terminal_is_closed_stops_in_order(tmp_path: Path) -> None:
+def test_closed_terminal_stops_node_cleanly(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     terminal = os.ttyname(theirs)
 
     def take_terminal() -> None:
-        # The first terminal that the leader of a session opens is that of the session.
+        # The first terminal that a session leader opens becomes its controlling terminal.
         os.close(os.open(terminal, os.O_RDWR))
 
     log = tmp_path / "log"

@@ -1,4 +1,4 @@
-"""A node whose disk was wiped is no voter: it cannot vote away what it had acknowledged."""
+"""A wiped node is not a voter, so it cannot help elect a leader that lacks the records it acknowledged."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ def keep(node: NodeProcess) -> None:
 
 
 def forget_the_cluster(node: NodeProcess) -> None:
-    """Put the node back to where a crash leaves it that comes after its first hello and before its own forming."""
+    """Reset the node to its state after a crash between its first hello and forming the cluster."""
     path = node.data_dir / "node.json"
     identity = json.loads(path.read_text())
-    # One that is written by hand needs no checksum.
+    # A hand-written file needs no checksum.
     del identity["crc32c"]
     path.write_text(json.dumps({**identity, "cluster_id": None, "voters": None}))
     shutil.rmtree(node.data_dir / "groups")
 
 
 @pytest.mark.parametrize("third", [keep, forget_the_cluster])
-def test_a_wiped_node_and_one_that_was_away_elect_nobody(
+def test_wiped_and_stale_node_elect_nobody(
     cluster: ProcessCluster, third: Callable[[NodeProcess], None]
 ) -> None:
     async def scenario() -> None:
@@ -63,7 +63,7 @@ def test_a_wiped_node_and_one_that_was_away_elect_nobody(
 
 
 async def acknowledge_without_n3(cluster: ProcessCluster) -> None:
-    """Form the cluster, and have records acknowledged that only n1 and n2 have.  All are stopped afterwards."""
+    """Form the cluster, write acknowledged records that only n1 and n2 have, and stop all nodes."""
     cluster.start()
     await cluster.leader()
     await cluster.terminate("n3")
@@ -75,7 +75,7 @@ async def acknowledge_without_n3(cluster: ProcessCluster) -> None:
 
 
 async def watch_nobody_lead(cluster: ProcessCluster, *node_ids: str) -> None:
-    """Fail if one of these nodes knows a leader while elections are tried."""
+    """Fail if any of these nodes learns of a leader during several election timeouts."""
     loop = asyncio.get_running_loop()
     end = loop.time() + WATCH_S
 

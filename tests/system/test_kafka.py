@@ -1,4 +1,4 @@
-"""Unmodified Kafka clients at three real nodes, one of which is killed or stopped while they write."""
+"""Unmodified Kafka clients write to three real nodes while one node is killed or stopped."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.support.process_cluster import ProcessCluster, until
 from tests.system.conftest import MakeCluster
 
 VALUES = [b"record %d" % number for number in range(500)]
-# Records that are acknowledged between two changes of the leader.
+# Records acknowledged between two leader changes.
 RECORDS_BETWEEN = 300
 GIVEN_UP_S = 3.0
 # Made by `make kafka-tools`.
@@ -107,7 +107,7 @@ def in_cluster(make_cluster: MakeCluster, story: Callable[[ProcessCluster, str],
     asyncio.run(body())
 
 
-def test_what_one_client_writes_another_one_reads_from_any_node(make_cluster: MakeCluster) -> None:
+def test_clients_read_each_others_records(make_cluster: MakeCluster) -> None:
     async def story(cluster: ProcessCluster, address: str) -> None:
         if KCAT is None:
             pytest.skip(NO_KCAT)
@@ -119,7 +119,7 @@ def test_what_one_client_writes_another_one_reads_from_any_node(make_cluster: Ma
             assert list(await asyncio.to_thread(reader.read, first, topic, len(VALUES))) == VALUES
 
         nodes = [node.kafka_address for node in cluster]
-        # One after the other: a follower is the first that some of them ask for a topic, and for the id of a producer.
+        # Rotate the addresses, so that some clients first ask a follower for a topic and a producer id.
         for place, (writer, reader) in enumerate(zip(CLIENTS, READERS, strict=True)):
             await pass_on(writer, reader, nodes[place % len(nodes)])
         assert "WARNING distlog.kafka" not in "".join(node.says() for node in cluster)
@@ -137,7 +137,7 @@ def test_an_idempotent_producer_outlives_leaders(make_cluster: MakeCluster) -> N
                 await writer.more()
                 cluster.start(leader)
                 await cluster.leader()
-            # This one hands over before it stops.
+            # This leader transfers leadership before it stops.
             leader = await cluster.leader()
             await cluster.terminate(leader)
             await writer.more()
@@ -151,7 +151,7 @@ def test_an_idempotent_producer_outlives_leaders(make_cluster: MakeCluster) -> N
     in_cluster(make_cluster, story)
 
 
-def test_leadership_moves_while_the_waits_of_many_consumers_end(make_cluster: MakeCluster) -> None:
+def test_leader_changes_while_many_fetches_wake(make_cluster: MakeCluster) -> None:
     values = fetch_values({"default": {0: 0}}, max_wait_s=0.005)
 
     async def fetch_until_sent_away(consumer: RawClient) -> int:
@@ -180,10 +180,10 @@ def test_leadership_moves_while_the_waits_of_many_consumers_end(make_cluster: Ma
     in_cluster(make_cluster, story)
 
 
-def test_a_topic_that_is_deleted_under_a_producer_gets_nothing_twice_or_in_another_order(
+def test_topic_deletion_causes_no_dups_or_reorder(
     make_cluster: MakeCluster,
 ) -> None:
-    """librdkafka may give up then; a new producer goes on."""
+    """librdkafka may give up after the deletion.  A new producer then continues."""
 
     async def story(cluster: ProcessCluster, address: str) -> None:
         def write_on() -> None:
@@ -201,7 +201,7 @@ def test_a_topic_that_is_deleted_under_a_producer_gets_nothing_twice_or_in_anoth
             admin.delete_topics(["orders"])["orders"].result(TIMEOUT_S)
             with suppress(KafkaException):
                 write(VALUES[250:])
-                # A producer that has given up may wait for its own messages until this time is over.
+                # A producer that has given up may wait for its messages until this timeout.
                 producer.flush(GIVEN_UP_S)
 
         await asyncio.to_thread(write_on)
@@ -222,7 +222,7 @@ def end_of(address: str, topic: str) -> int:
     return int(end)
 
 
-def test_with_certificates_clients_must_show_one(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_tls_requires_client_certificate(make_cluster: MakeCluster, tmp_path: Path) -> None:
     async def story() -> None:
         cluster = make_cluster(("n1",))
         pki = tmp_path / "pki"
@@ -246,7 +246,7 @@ def test_with_certificates_clients_must_show_one(make_cluster: MakeCluster, tmp_
         for settings in ({}, trusted):
             with pytest.raises(AssertionError):
                 await asyncio.to_thread(write, **settings)
-        # It says one of the two in five seconds.
+        # The log is throttled to one of the two messages in five seconds.
         assert "Kafka client not secured" in cluster["n1"].says()
 
     asyncio.run(story())
@@ -257,7 +257,7 @@ def test_with_certificates_clients_must_show_one(make_cluster: MakeCluster, tmp_
 
 def tool(name: str, *arguments: str, data: bytes = b"") -> bytes:
     """Run one of Kafka's command line tools; return what it prints."""
-    # A short life needs neither the best code nor threads that collect garbage.
+    # A short-lived JVM needs neither full optimization nor garbage collector threads.
     quick = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
     command = ["java", *quick, "-cp", f"{JARS}/*", f"org.apache.kafka.tools.{name}", *arguments]
     done = subprocess.run(command, input=data, capture_output=True, timeout=2 * TIMEOUT_S)
@@ -272,7 +272,7 @@ needs_java = pytest.mark.skipif(
 
 
 @needs_java
-def test_kafka_s_console_tools_write_and_read(make_cluster: MakeCluster) -> None:
+def test_kafka_console_tools_write_and_read(make_cluster: MakeCluster) -> None:
     async def story(cluster: ProcessCluster, address: str) -> None:
         to = ("--bootstrap-server", address)
         data = b"\n".join(VALUES) + b"\n"

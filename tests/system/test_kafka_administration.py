@@ -1,4 +1,4 @@
-"""Administration clients of Kafka, unmodified, at three real nodes: each does everything that it can do to topics."""
+"""Unmodified Kafka admin clients run all their topic operations against three real nodes."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from tests.support.process_cluster import ProcessCluster
 from tests.system.conftest import MakeCluster
 from tests.system.test_kafka import in_cluster, needs_java, tool
 
-# The cluster's usual value, that a tool nevertheless sets, and others.
+# One config that a tool sets to the cluster's default, and others.
 SETTINGS = {"cleanup.policy": "delete", "retention.ms": "604800000"}
 
 
 def test_python_clients_administer_topics(make_cluster: MakeCluster) -> None:
     async def story(cluster: ProcessCluster, address: str) -> None:
-        # Whichever node they ask, the leader included.
+        # Ask each node, including the leader.
         for node in cluster:
             await asyncio.to_thread(by_librdkafka, node.kafka_address, f"c-{node.node_id}")
             await asyncio.to_thread(by_kafka_python, node.kafka_address, f"p-{node.node_id}")
@@ -49,7 +49,7 @@ def by_librdkafka(address: str, topic: str) -> None:
         return future.result(TIMEOUT_S)
 
     def explicit() -> dict[str, str]:
-        """Return what somebody has set."""
+        """Return the explicitly set configs."""
         found = done(admin.describe_configs([ConfigResource("topic", topic)]))
         return {name: entry.value for name, entry in found.items() if entry.source == 1}
 
@@ -83,7 +83,7 @@ def by_kafka_python(address: str, topic: str) -> None:
     assert explicit() == SETTINGS
     refused = admin.alter_configs([resource(cleanup_policy="compact")])
     assert "does not compact" in refused["topic"][topic]
-    # By the older request, which names everything that is to be set.
+    # Use the legacy request, which lists every config to set.
     admin.alter_configs([resource(retention_bytes="1000")], incremental=False)
     assert explicit() == SETTINGS | {"retention.bytes": "1000"}
     admin.create_partitions({topic: 3})
@@ -106,7 +106,7 @@ def by_kafka_python(address: str, topic: str) -> None:
 
 
 @needs_java
-def test_kafka_s_own_tools_administer_topics(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_kafka_tools_administer_topics(make_cluster: MakeCluster, tmp_path: Path) -> None:
     async def story(cluster: ProcessCluster, address: str) -> None:
         to, topic = ("--bootstrap-server", address), ("--topic", "orders")
         entity = ("--entity-type", "topics", "--entity-name", "orders")
@@ -120,7 +120,7 @@ def test_kafka_s_own_tools_administer_topics(make_cluster: MakeCluster, tmp_path
         await run("ConfigCommand", *entity, "--alter", *changes)
         written = await asyncio.to_thread(confluent_write, address, "orders", [b"a", b"b"], "none")
         assert list(written) == [0, 1]
-        # Together: each begins with a second of its own.
+        # Run them concurrently, because each takes a second to start.
         described, offsets, directories = await asyncio.gather(
             run("TopicCommand", "--describe", *topic),
             run("GetOffsetShell", *topic, "--time", "max-timestamp"),

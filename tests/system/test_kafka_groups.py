@@ -1,4 +1,4 @@
-"""Consumer groups of unmodified Kafka clients at three real nodes: members and nodes come, go and die."""
+"""Consumer groups of unmodified Kafka clients on three real nodes, while members and nodes join, leave and die."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.system.test_kafka import needs_java, tool
 
 PARTITION_COUNT = 6
 RECORD_COUNT = 300
-# Of a member that is killed, and of those that must outlive a change of the leader on a busy machine.
+# Session timeouts for a member that is killed, and for members that must survive a leader change on a busy machine.
 SHORT_MS, LONG_MS = 1000, 20_000
 # Without it librdkafka fills one partition for a while, and then the next one.
 EVENLY = {"sticky.partitioning.linger.ms": 0}
@@ -28,12 +28,12 @@ EVENLY = {"sticky.partitioning.linger.ms": 0}
 
 @pytest.fixture(scope="module")
 def address(shared_cluster: ProcessCluster) -> str:
-    """Return where Kafka clients reach the cluster, whose nodes have not started yet."""
+    """Return the Kafka addresses of the cluster, whose nodes have not started yet."""
     return shared_cluster.serve_kafka()
 
 
 class Members:
-    """Members of one group, each a process, and what they have said."""
+    """The member processes of one group, and their output."""
 
     def __init__(self, directory: Path, address: str, topic: str) -> None:
         self._directory, self._address, self._topic = directory, address, topic
@@ -58,7 +58,7 @@ class Members:
             process.wait()
 
     def said(self, name: str) -> list[list[str]]:
-        """Return the complete lines of a member, in words."""
+        """Return a member's complete output lines, split into words."""
         text = (self._directory / name).read_text()
         return [line.split() for line in text[: text.rfind("\n") + 1].splitlines()]
 
@@ -90,7 +90,7 @@ class Members:
         return set(range(wanted)) - read
 
     def check_repeats(self) -> None:
-        """Fail if somebody was assigned a partition and read what had been committed before."""
+        """Fail if a newly assigned member read records that were already committed."""
         commits = [
             (float(words[0]), *map(int, words[2:]))
             for name in self.processes
@@ -128,13 +128,13 @@ def make_members(tmp_path: Path, address: str) -> Iterator[Callable[[str], Membe
 
 
 def create(address: str, topic: str) -> AdminClient:
-    """Create a topic; return the client that did."""
+    """Create a topic; return the admin client."""
     admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
     admin.create_topics([NewTopic(topic, PARTITION_COUNT)])[topic].result(TIMEOUT_S)
     return admin
 
 
-def test_no_record_is_skipped_and_only_uncommitted_ones_repeat(
+def test_no_skips_and_only_uncommitted_repeats(
     address: str, running_cluster: ProcessCluster, make_members: Callable[[str], Members]
 ) -> None:
     """Three libraries in one group: a member dies, one leaves, one joins; the leader dies, and all nodes at once."""
@@ -183,15 +183,13 @@ def test_no_record_is_skipped_and_only_uncommitted_ones_repeat(
     asyncio.run(story())
 
 
-def test_a_tool_sees_changes_and_deletes_groups(
-    address: str, running_cluster: ProcessCluster
-) -> None:
+def test_admin_client_manages_groups(address: str, running_cluster: ProcessCluster) -> None:
     async def story() -> None:
         await running_cluster.leader()
         await asyncio.to_thread(body)
 
     def read() -> int:
-        """Have kcat read on to the end, and leave."""
+        """Let kcat read to the end and leave the group."""
         assert KCAT is not None
         command = [KCAT, "-b", address, "-G", "readers", "-q", "-e", "orders"]
         settings = ("auto.offset.reset=earliest", "session.timeout.ms=1000")
@@ -226,7 +224,7 @@ def test_a_tool_sees_changes_and_deletes_groups(
 
 
 def offsets(address: str, group: str, topic: str) -> Sequence[TopicPartition]:
-    """Return what a group has committed for a topic; a negative offset is none."""
+    """Return a group's committed offsets for a topic.  A negative offset means none."""
     admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
     partitions = [TopicPartition(topic, each) for each in range(PARTITION_COUNT)]
     wanted = [ConsumerGroupTopicPartitions(group, partitions)]
@@ -235,9 +233,7 @@ def offsets(address: str, group: str, topic: str) -> Sequence[TopicPartition]:
 
 
 @needs_java
-def test_kafka_s_own_consumer_and_its_tool_for_groups(
-    address: str, running_cluster: ProcessCluster
-) -> None:
+def test_kafka_consumer_and_group_tool_work(address: str, running_cluster: ProcessCluster) -> None:
     to = ("--bootstrap-server", address)
 
     def groups(*arguments: str) -> str:

@@ -1,4 +1,4 @@
-"""Passwords and permissions as Kafka's own tools look after them, at three real nodes with certificates."""
+"""Kafka's own tools manage passwords and permissions on three real nodes with certificates."""
 
 from __future__ import annotations
 
@@ -17,9 +17,7 @@ LOGIN = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 
 
 @needs_java
-def test_kafka_s_own_tools_look_after_users_and_acls(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
+def test_kafka_tools_manage_users_and_acls(make_cluster: MakeCluster, tmp_path: Path) -> None:
     async def story() -> None:
         cluster = make_cluster()
         certified, address = await secured(cluster, tmp_path)
@@ -43,7 +41,7 @@ def test_kafka_s_own_tools_look_after_users_and_acls(
         await run("ConfigCommand", "--alter", *alice, "--add-config", password)
         described = await run("ConfigCommand", "--describe", *alice)
         assert "SCRAM-SHA-256=iterations=4096" in described
-        # One after the other, so that followers are asked, too.
+        # Run them in turn, so that followers get requests too.
         who = "--allow-principal", "User:alice"
         await run("AclCommand", "--add", *who, "--producer", "--topic", "orders")
         await run("AclCommand", "--add", *who, "--consumer", "--topic", "orders", "--group", "jobs")
@@ -55,7 +53,7 @@ def test_kafka_s_own_tools_look_after_users_and_acls(
             "p, alice, orders, describe",
             "p, alice, orders, produce",
         ]
-        # Nobody has created the topic.
+        # The topic does not exist yet.
         assert list(await write(certified, address, "orders", "alice", "another")) == [0]
         shown = await run("AclCommand", "--list", "--principal", "User:alice")
         assert "operation=WRITE, permissionType=ALLOW" in shown
@@ -65,7 +63,7 @@ def test_kafka_s_own_tools_look_after_users_and_acls(
     asyncio.run(story())
 
 
-def test_a_cluster_may_know_passwords_alone(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_cluster_may_use_only_passwords(make_cluster: MakeCluster, tmp_path: Path) -> None:
     async def story() -> None:
         cluster = make_cluster(["n1"], "--client-certificates", "none")
         certified, kafka_address = await secured(cluster, tmp_path)
@@ -90,7 +88,7 @@ def test_a_cluster_may_know_passwords_alone(make_cluster: MakeCluster, tmp_path:
         assert produced.status == 0, produced.errors
         offsets = await write(certified, kafka_address, "default", "root", "secret")
         assert list(offsets) == [1]
-        # A certificate means nothing here.
+        # A certificate grants nothing here.
         denied = await certified.say("admin", "acl", "list")
         assert "'anonymous' may not administer" in denied.errors
         password.write_text("another")
@@ -101,7 +99,7 @@ def test_a_cluster_may_know_passwords_alone(make_cluster: MakeCluster, tmp_path:
 
 
 async def secured(cluster: ProcessCluster, directory: Path) -> tuple[Certified, str]:
-    """Prepare a cluster that Kafka clients reach with a password; return it, and where they do."""
+    """Prepare a cluster for Kafka clients with passwords; return it and its Kafka address."""
     certified = await Certified.made(cluster, directory / "certs")
     address = cluster.serve_kafka()
     for node in cluster:
@@ -126,7 +124,7 @@ async def write(
 
 
 async def say(certified: Certified, *arguments: str, given: bytes | None = None) -> bytes:
-    """Run a command as the administrator, who has a certificate; return what it prints."""
+    """Run a command with the administrator's certificate; return its output."""
     done = await certified.say("admin", *arguments, given=given)
     assert done.status == 0, done.errors
     return done.output

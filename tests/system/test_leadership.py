@@ -1,4 +1,4 @@
-"""The leader of three real processes is stopped, or told to hand over, while clients write: no call fails."""
+"""Stopping the leader of three real nodes, or transferring its leadership, fails no writes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.process_cluster import ProcessCluster
 from tests.system.commands import run
 
 WRITER_COUNT = 4
-# Between two changes of the leader so many records are acknowledged.
+# Records acknowledged between two leader changes.
 RECORDS_BETWEEN = 100
 
 
@@ -22,9 +22,9 @@ class Writers:
         self._client = Client(cluster.addresses, random=Random(1))
         self._stopping = False
         self._count = asyncio.Condition()
-        # By record, its offset.
+        # Record -> offset.
         self.acknowledged: dict[bytes, int] = {}
-        # Seconds between two acknowledgements, the longest since `gap_s` was set to 0.
+        # The longest time between two acknowledgements since `gap_s` was last reset.
         self.gap_s = 0.0
         self._last = 0.0
         self._tasks: list[asyncio.Task[None]] = []
@@ -53,7 +53,7 @@ class Writers:
                 self._count.notify_all()
 
     async def more(self, count: int = RECORDS_BETWEEN) -> None:
-        """Return when so many further records are acknowledged.  Raises what a call raised."""
+        """Wait for the given number of further acknowledgements.  Raises the error of any failed call."""
         wanted = len(self.acknowledged) + count
 
         async def reached() -> None:
@@ -74,7 +74,7 @@ class Writers:
 
 
 async def check_log(cluster: ProcessCluster, writers: Writers) -> None:
-    """Every acknowledged record is where it was said to be, once, on every node."""
+    """Check that every node has each acknowledged record once, at its offset."""
     count = len(writers.acknowledged)
     await cluster.reach(count)
     for node in cluster.running:
@@ -82,7 +82,7 @@ async def check_log(cluster: ProcessCluster, writers: Writers) -> None:
         assert {value: offset for offset, value in log.items()} == writers.acknowledged
 
 
-def test_every_node_is_restarted_in_turn_under_load_and_no_call_fails(
+def test_rolling_restart_under_load_fails_no_call(
     cluster: ProcessCluster, figure: Callable[[str], None]
 ) -> None:
     async def story() -> None:
@@ -94,7 +94,7 @@ def test_every_node_is_restarted_in_turn_under_load_and_no_call_fails(
             await writers.more()
             while left:
                 leader = await cluster.leader()
-                # The leader first, and again whoever leads then.
+                # Always restart the current leader next, if it has not been restarted yet.
                 node_id = leader if leader in left else min(left)
                 left.remove(node_id)
                 writers.gap_s = 0.0
@@ -112,7 +112,7 @@ def test_every_node_is_restarted_in_turn_under_load_and_no_call_fails(
     asyncio.run(story())
 
 
-def test_leadership_is_handed_over_by_command_under_load_and_no_call_fails(
+def test_leader_transfer_under_load_fails_no_call(
     cluster: ProcessCluster, figure: Callable[[str], None]
 ) -> None:
     async def story() -> None:

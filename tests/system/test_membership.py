@@ -1,4 +1,4 @@
-"""Members of a cluster of real processes come and go: by flags, by commands, under load, and after failures."""
+"""Real nodes join and leave a cluster: by flags, by commands, under load, and after failures."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MakeGrowing = Callable[..., ProcessCluster]
 
 
 def come_by(cluster: ProcessCluster, node_id: str, *way: str) -> None:
-    """Have a node come to its cluster in this way from its next start on, and not as one of a fixed set."""
+    """Make a node use this way of joining from its next start on, instead of a fixed set."""
     arguments = cluster[node_id].arguments
     for flag, width in (("--peers", 2), ("--join", 2), ("--bootstrap", 1)):
         if flag in arguments:
@@ -29,7 +29,7 @@ def come_by(cluster: ProcessCluster, node_id: str, *way: str) -> None:
 
 @pytest.fixture
 def make_growing(make_cluster: Callable[..., ProcessCluster]) -> MakeGrowing:
-    """Make clusters of which n1 begins and the others join by any of the first three, not started."""
+    """Create stopped clusters in which n1 bootstraps and the others join through any of the first three."""
 
     def make(node_ids: Sequence[str] = SIX, *settings: str) -> ProcessCluster:
         cluster = make_cluster(node_ids, *settings)
@@ -53,7 +53,7 @@ async def members(cluster: ProcessCluster, *, voters: bool) -> list[str]:
 
 
 async def all_vote(cluster: ProcessCluster, *node_ids: str) -> None:
-    """Wait until exactly these nodes vote, and nobody learns."""
+    """Wait until exactly these nodes are voters and there are no learners."""
 
     async def voting() -> bool:
         is_quiet = await members(cluster, voters=False) == []
@@ -69,7 +69,7 @@ async def removed(cluster: ProcessCluster, node_id: str, *flags: str) -> None:
 
 
 async def same_records(cluster: ProcessCluster, writers: Writers, *node_ids: str) -> None:
-    """Every acknowledged record is where it was said to be, on each of these nodes."""
+    """Check that each of these nodes has every acknowledged record at its offset."""
     count = len(writers.acknowledged)
     await cluster.reach(count, *node_ids)
     for node_id in node_ids:
@@ -77,7 +77,7 @@ async def same_records(cluster: ProcessCluster, writers: Writers, *node_ids: str
         assert records == writers.acknowledged
 
 
-def test_three_nodes_started_together_become_a_cluster_and_start_again_with_the_same_flags(
+def test_three_nodes_form_and_restart_with_same_flags(
     make_growing: MakeGrowing,
 ) -> None:
     async def scenario() -> None:
@@ -96,7 +96,7 @@ def test_three_nodes_started_together_become_a_cluster_and_start_again_with_the_
         await all_vote(cluster, "n1", "n2", "n3")
         await cluster.reach(1)
         assert identities == [(node.data_dir / "node.json").read_bytes() for node in cluster]
-        # The flags mean nothing any more, and need not be there.
+        # The flags no longer have an effect, and may be omitted.
         cluster.kill("n1", "n2")
         for node_id in ("n1", "n2"):
             come_by(cluster, node_id)
@@ -106,7 +106,7 @@ def test_three_nodes_started_together_become_a_cluster_and_start_again_with_the_
     asyncio.run(scenario())
 
 
-def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(make_growing: MakeGrowing) -> None:
+def test_grows_to_five_and_shrinks_to_one_under_load(make_growing: MakeGrowing) -> None:
     async def scenario() -> None:
         cluster = make_growing()
         cluster.start("n1")
@@ -128,7 +128,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_load(make_growing: Mak
     asyncio.run(scenario())
 
 
-def test_a_removed_or_wiped_node_says_what_to_do_and_comes_back_with_an_empty_disk(
+def test_removed_or_wiped_node_rejoins_when_empty(
     make_growing: MakeGrowing,
 ) -> None:
     async def scenario() -> None:
@@ -168,10 +168,10 @@ async def says(node: NodeProcess, *words: str) -> None:
     await until(has_said, f"{node.node_id} says {words}")
 
 
-def test_a_fixed_set_takes_a_node_that_joins_and_is_started_with_the_flags_of_one_that_grew(
+def test_fixed_set_accepts_joiner_and_join_flags(
     make_growing: MakeGrowing,
 ) -> None:
-    """Then none of them has an address of the others; they ask at the client addresses that they are given."""
+    """With those flags no node has the others' peer addresses, so each asks at the given client addresses."""
 
     async def scenario() -> None:
         cluster = make_growing(SIX[:4])
@@ -196,7 +196,7 @@ def test_a_fixed_set_takes_a_node_that_joins_and_is_started_with_the_flags_of_on
     asyncio.run(scenario())
 
 
-def test_a_node_that_joins_when_journals_have_forgotten_their_beginning_copies_and_votes_for_one_that_goes(
+def test_late_joiner_gets_snapshot_and_replaces_voter(
     make_growing: MakeGrowing,
 ) -> None:
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Three nodes and a real Prometheus that asks them: each panel of the dashboard has data, and a drill is told as it is."""
+"""A real Prometheus scrapes three nodes: each dashboard panel has data, and a failure drill is reported correctly."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.system.test_tls import secured
 from tests.unit.node.monitoring.test_deployed import panels, queries
 
 CAPTURE = ROOT / "docs" / "operate" / "dashboard.svg"
-# What the drill brings about; they need not wait as long here as where somebody sleeps.
+# The alerts that the drill causes.  The test shortens their production delays.
 EXPECTED = ("NodeDown", "StorageFull", "DiskFillsUp", "MajorityAtRisk")
 SMALL_DISK = ("--disk-reserve-size", "40MiB", "--checkpoint-interval-s", "0.5")
 
@@ -53,7 +53,7 @@ def prometheus(cluster: ProcessCluster, tmp_path: Path) -> Iterator[Prometheus]:
     made.stop()
 
 
-def test_probes_are_answered_from_the_start_to_the_end(cluster: ProcessCluster) -> None:
+def test_probes_answer_from_start_to_stop(cluster: ProcessCluster) -> None:
     async def scenario() -> None:
         node = cluster["n1"]
         cluster.start("n1")
@@ -88,7 +88,7 @@ def test_probes_are_answered_from_the_start_to_the_end(cluster: ProcessCluster) 
     asyncio.run(scenario())
 
 
-def test_with_certificates_probes_need_none_and_who_shows_one_is_told_when_the_node_s_ends(
+def test_tls_probes_need_no_cert_and_expiry_is_shown(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     pki = tmp_path / "pki"
@@ -121,7 +121,7 @@ def test_with_certificates_probes_need_none_and_who_shows_one_is_told_when_the_n
 
 
 @needs_prometheus
-def test_prometheus_asks_nodes_with_certificates_as_the_page_says(
+def test_prometheus_scrapes_tls_nodes_as_documented(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     cluster = make_cluster(["n1"])
@@ -172,7 +172,7 @@ def test_every_panel_of_the_dashboard_has_data(
         prometheus.start(RULES.read_text("utf-8"))
         missing = dict(queries())
         if is_captured:
-            # Enough of it that rates are those of all nodes.
+            # Wait for enough scrapes that the rates cover all nodes.
             missing["asked often"] = "min(count_over_time(up[5m])) >= 20"
         is_over: list[bool] = []
         async with Client(cluster.addresses) as client, asyncio.TaskGroup() as tasks:
@@ -198,7 +198,7 @@ def test_every_panel_of_the_dashboard_has_data(
                 if is_captured:
                     CAPTURE.write_text(await captured(prometheus, cluster), "utf-8")
             finally:
-                # The writer ends with it.
+                # This also stops the writer.
                 is_over.append(True)
         assert await prometheus.firing() == set()
 
@@ -219,7 +219,7 @@ async def captured(prometheus: Prometheus, cluster: ProcessCluster) -> str:
 
 
 @needs_prometheus
-def test_a_drill_with_one_dead_node_and_one_full_disk_is_told_as_it_is(
+def test_drill_reports_dead_node_and_full_disk(
     disks: FileSystems, cluster: ProcessCluster, prometheus: Prometheus
 ) -> None:
     disk = disks.tmpfs(128 * MIB)
@@ -260,7 +260,7 @@ def test_a_drill_with_one_dead_node_and_one_full_disk_is_told_as_it_is(
             return str(await prometheus.firing())
 
         await until(told, "the alerts fire that should, and no others", describe=said)
-        # Readiness: the leader leads, the full one says what it does not do, the dead one says nothing.
+        # Readiness: the leader is ready, the full node reports its limitation, and the dead node does not answer.
         assert await get(cluster[leader].http_address, "/readyz") == (200, "ready: leading\n")
         full_words = "ready: following: it takes no writes: its disk is full\n"
         assert await get(full, "/readyz") == (200, full_words)
@@ -295,7 +295,7 @@ async def is_full(cluster: ProcessCluster) -> bool:
 
 
 def rules_at_once() -> str:
-    """Return the rules, those that the drill brings about firing at once."""
+    """Return the rules, changed so that the drill's alerts fire at once."""
     rules = RULES.read_text("utf-8")
     for name in EXPECTED:
         rules, count = re.subn(rf"(alert: Distlog{name}\n.*\n.*\n +for: )\S+", r"\g<1>1s", rules)

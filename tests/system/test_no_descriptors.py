@@ -1,6 +1,6 @@
-"""Nodes that may open no more files: too low a limit at start, clients that take all they get, a limit lowered under a running node.
+"""Nodes without file descriptors: a limit too low at start, clients that use all they can, and a limit lowered at run time.
 
-Nothing acknowledged is lost, reads go on, and writes are taken again, without a restart, when the limit is raised.
+No acknowledged record is lost and reads continue.  When the limit is raised, writes resume without a restart.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ BUSY = (
     *("--checkpoint-journal-size", "1MiB", "--journal-size-max", "2MiB"),
 )
 STEP = 300
-# Fewer than a node has open: it can open nothing at all.
+# Fewer than a node already has open, so it can open nothing.
 TOO_FEW = 8
 FEW = 256
-# The leader may open no files; another node does not lead; or a new leader cannot apply what the one before has left to it.
+# The leader cannot open files, a follower is not the leader, or a new leader cannot apply its predecessor's entries.
 REFUSED = (
     grpc.StatusCode.RESOURCE_EXHAUSTED,
     grpc.StatusCode.FAILED_PRECONDITION,
@@ -41,7 +41,7 @@ REFUSED = (
 
 
 def limited(node: NodeProcess, count: int) -> None:
-    """Let the running node open only so many files from now on."""
+    """Set the running node's limit on open files."""
     hard = resource.prlimit(node.process_id, resource.RLIMIT_NOFILE)[1]
     resource.prlimit(node.process_id, resource.RLIMIT_NOFILE, (min(count, hard), hard))
 
@@ -58,7 +58,7 @@ def cpu_s(node: NodeProcess) -> float:
 
 
 async def says(node: NodeProcess, text: str, since: int = 0) -> None:
-    """Wait until the node has said this, after the first `since` characters."""
+    """Wait until this text appears in the node's output after the first `since` characters."""
 
     async def said() -> bool:
         return text in node.says()[since:]
@@ -67,7 +67,7 @@ async def says(node: NodeProcess, text: str, since: int = 0) -> None:
 
 
 async def refused(channels: Iterable[grpc.aio.Channel]) -> None:
-    """Check that none of these nodes takes a record, and each says in words why."""
+    """Check that each of these nodes refuses a record with a reason."""
     for channel in channels:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await log_pb2_grpc.LogStub(channel).Produce(
@@ -79,7 +79,7 @@ async def refused(channels: Iterable[grpc.aio.Channel]) -> None:
 
 
 async def first_record(channel: grpc.aio.Channel) -> bytes:
-    """Read from this very node."""
+    """Read from this node only."""
     answer = await log_pb2_grpc.LogStub(channel).Consume(
         log_pb2.ConsumeRequest(), timeout=TIMEOUT_S
     )
@@ -87,7 +87,7 @@ async def first_record(channel: grpc.aio.Channel) -> bytes:
 
 
 def value_at(history: History, offset: int) -> bytes:
-    """Return what was acknowledged at an offset."""
+    """Return the acknowledged value at an offset."""
     return next(
         producer.sent[place]
         for producer in history.producers
@@ -96,7 +96,7 @@ def value_at(history: History, offset: int) -> bytes:
     )
 
 
-def test_a_limit_on_which_no_node_can_live_is_refused_at_the_start(
+def test_too_low_limit_is_refused_at_start(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(("n1",))
@@ -113,7 +113,7 @@ def test_a_limit_on_which_no_node_can_live_is_refused_at_the_start(
     asyncio.run(scenario())
 
 
-def test_clients_that_open_more_connections_than_there_may_be_take_no_file_away(
+def test_excess_connections_leave_files_available(
     make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:
     cluster = make_cluster(NODE_IDS, *BUSY)
@@ -128,7 +128,7 @@ def test_clients_that_open_more_connections_than_there_may_be_take_no_file_away(
         ):
             leader = cluster[await cluster.leader()]
             await load.allow(STEP)
-            # Each producer has its connection: a client that comes when none is left has to wait until some are closed.
+            # Let each producer connect first: once no connection is left, a new client must wait for others to close.
             await load.all_acknowledged()
             for _ in range(2 * FEW):
                 _, writer = await asyncio.open_connection(leader.host, leader.client_port)
@@ -148,7 +148,7 @@ def test_clients_that_open_more_connections_than_there_may_be_take_no_file_away(
 
 
 @pytest.mark.parametrize("victims", ["leader", "follower", "all"])
-def test_a_node_whose_limit_is_lowered_goes_on_and_recovers_when_it_is_raised(
+def test_node_survives_lowered_limit_and_recovers(
     make_cluster: MakeCluster, figure: Callable[[str], None], victims: str
 ) -> None:
     cluster = make_cluster(NODE_IDS, *BUSY)
@@ -162,7 +162,7 @@ def test_a_node_whose_limit_is_lowered_goes_on_and_recovers_when_it_is_raised(
             followers = [node_id for node_id in NODE_IDS if node_id != leader]
             named = {"leader": [leader], "follower": followers[:1], "all": list(NODE_IDS)}[victims]
             async with AsyncExitStack() as stack:
-                # Connections from before: no new ones can be accepted.
+                # Connect beforehand, because the node cannot accept new connections.
                 channels = {
                     node_id: await stack.enter_async_context(cluster.channel(node_id))
                     for node_id in named

@@ -1,7 +1,7 @@
-"""Unpickling runs whatever the pickle says, and pysyncobj has code that unpickles: nodes live without it.
+"""Nodes never unpickle, although pysyncobj has code that does.  Unpickling can run arbitrary code.
 
-Every node of the cluster is a process in which to unpickle anything is to end at once.  It elects, replicates, forgets its journal, is
-copied, and is sent pickles on both of its ports.
+Here every node exits at once if it unpickles anything.  The cluster elects, replicates, compacts its journals, transfers a snapshot,
+and receives pickles on both ports.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.system.http2 import RST_STREAM, BadClient, message
 from tests.system.test_catch_up import JOURNAL, MIB, load
 
 EXIT_UNPICKLED = 77
-# Run by Python before anything else: it has no way around the functions, and the audit event comes from the C code as well.
+# Python runs this before anything else, so nothing can bypass it.  The C implementation raises the audit event too.
 GUARD = f"""
 import os, pickle, sys, _pickle
 
@@ -44,14 +44,14 @@ sys.addaudithook(lambda event, _: refuse() if event == "pickle.find_class" else 
 
 @pytest.fixture
 def guard(tmp_path: Path) -> tuple[str, ...]:
-    """What a process is started with so that it ends when it unpickles."""
+    """The environment that makes a process exit when it unpickles."""
     directory = tmp_path / "guard"
     directory.mkdir()
     (directory / "sitecustomize.py").write_text(GUARD)
     return ("env", f"PYTHONPATH={directory}")
 
 
-def test_the_guard_ends_a_process_that_unpickles(guard: Sequence[str]) -> None:
+def test_guard_stops_process_that_unpickles(guard: Sequence[str]) -> None:
     async def status_of(code: str) -> int | None:
         process = await asyncio.create_subprocess_exec(*guard, sys.executable, "-c", code)
         return await process.wait()
@@ -68,7 +68,7 @@ def test_the_guard_ends_a_process_that_unpickles(guard: Sequence[str]) -> None:
     asyncio.run(main())
 
 
-def test_a_cluster_lives_without_unpickling_anything(
+def test_cluster_never_unpickles(
     make_cluster: MakeCluster, guard: tuple[str, ...], tmp_path: Path
 ) -> None:
     cluster = make_cluster(("n1", "n2", "n3"), *JOURNAL)
@@ -82,7 +82,7 @@ def test_a_cluster_lives_without_unpickling_anything(
         first = await cluster.leader()
         away = (await cluster.followers())[-1]
         await cluster.terminate(away)
-        # Beyond what the journals keep: the node that is away is copied when it is back.
+        # More than the journals keep, so the absent node needs a snapshot when it returns.
         await load(cluster, 24 * MIB)
         cluster.start(away)
         high_watermark = await cluster.high_watermark(first)
@@ -109,7 +109,7 @@ async def feed(cluster: ProcessCluster, path: Path) -> None:
         f"/{service.full_name}/{method.name}"
         for service in DESCRIPTOR.services_by_name.values()
         for method in service.methods
-        # It would have the node go, if a pickle were such a request.
+        # Skip Leave: if a pickle parsed as this request, the node would leave.
         if method.name != "Leave"
     ]
     for node in cluster:
@@ -134,7 +134,7 @@ def send(node: NodeProcess, data: bytes) -> None:
 
 
 async def answered(client: BadClient, stream: int) -> None:
-    """Return when a call is over, however it ended."""
+    """Wait until a call has ended, with any result."""
 
     async def is_over() -> bool:
         return client.is_closed or bool({1, RST_STREAM} & client.kinds(stream))

@@ -1,4 +1,4 @@
-"""The behaviour of three nodes as the system before this one had it, on real processes."""
+"""The predecessor system's behaviour of three nodes, on real processes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ APPEND_COUNT = 50
 
 
 class Readers:
-    """A connection to each of some nodes, to time when a record is readable there."""
+    """Connections to some nodes, to measure when a record becomes readable on each."""
 
     def __init__(self, cluster: ProcessCluster, *node_ids: str) -> None:
         self._channels = {node_id: cluster.channel(node_id) for node_id in node_ids}
@@ -33,7 +33,7 @@ class Readers:
         await asyncio.gather(*(channel.close() for channel in self._channels.values()))
 
     async def all_read(self, offset: int, value: bytes) -> None:
-        """Fail unless every node gives out this record within half a second from now."""
+        """Fail unless every node returns this record within half a second."""
         loop = asyncio.get_running_loop()
         begin = loop.time()
         request = log_pb2.ConsumeRequest(
@@ -55,7 +55,7 @@ async def append_and_read(client: Client, readers: Readers, name: str) -> None:
         await readers.all_read(await client.produce(value), value)
 
 
-def test_parity_b15_three_nodes_replicate_and_list_each_other(
+def test_parity_b15_nodes_replicate_and_list_peers(
     cluster: ProcessCluster, figure: Callable[[str], None]
 ) -> None:
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Topics with several partitions at three real nodes, and what Kafka clients wrote as `distlog consume` prints it."""
+"""Partitioned topics on three real nodes, and how `distlog consume` prints Kafka clients' records."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ ROUND_COUNT, RECORDS_IN_ROUND = 3, 2000
 
 
 async def told(*arguments: str) -> bytes:
-    """Return what a command prints.  Fails unless it ends well."""
+    """Return a command's output.  The command must succeed."""
     finished = await run(*arguments)
     assert (finished.status, finished.errors) == (0, "")
     return finished.output
 
 
-def test_every_node_prints_exactly_what_a_kafka_client_wrote(make_cluster: MakeCluster) -> None:
+def test_every_node_prints_kafka_records_exactly(make_cluster: MakeCluster) -> None:
     values = [b"", "größer".encode(), b"\xff\0\r", *(b"word %d" % number for number in range(5000))]
 
     async def scenario() -> None:
@@ -42,7 +42,7 @@ def test_every_node_prints_exactly_what_a_kafka_client_wrote(make_cluster: MakeC
     asyncio.run(scenario())
 
 
-def test_each_partition_has_every_record_once_and_in_order_whoever_leads(
+def test_partitions_stay_exact_across_leader_kill(
     make_cluster: MakeCluster,
 ) -> None:
     async def scenario() -> None:
@@ -70,11 +70,11 @@ def test_each_partition_has_every_record_once_and_in_order_whoever_leads(
 
 
 async def check_rounds(cluster: ProcessCluster, client: Client, producer: Producer) -> None:
-    """Write to an empty topic while its leader is killed, and compare what is there."""
+    """Write to an empty topic while its leader is killed, and check the result."""
     expected: dict[int, list[bytes]] = defaultdict(list)
     for number in range(ROUND_COUNT):
         values = [b"%d-%d" % (number, each) for each in range(RECORDS_IN_ROUND)]
-        # The second half has none.
+        # The second half has no keys.
         keys: list[bytes | None] = [KEYS[each % len(KEYS)] for each in range(RECORDS_IN_ROUND // 2)]
         keys += [None] * (RECORDS_IN_ROUND - len(keys))
         futures = [

@@ -1,4 +1,4 @@
-"""Forked nodes are what a new interpreter would be."""
+"""Forked nodes behave like new interpreters."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.process_cluster import EXIT_TIMEOUT_S, NODE_IDS, environment
     ("arguments", "status", "printed"),
     [(["--version"], 0, f"distlog {__version__}"), (["serv"], 2, "serv: there is no such command")],
 )
-def test_a_fork_runs_a_command_line_and_tells_how_it_ended(
+def test_fork_runs_command_and_reports_exit_status(
     tmp_path: Path, arguments: list[str], status: int, printed: str
 ) -> None:
     with (tmp_path / "output").open("wb") as output:
@@ -24,5 +24,5 @@ def test_a_fork_runs_a_command_line_and_tells_how_it_ended(
     assert printed in (tmp_path / "output").read_text()
 
 
-def test_nodes_of_a_cluster_are_forked_from_processes_with_different_hash_seeds() -> None:
+def test_cluster_nodes_have_different_hash_seeds() -> None:
     assert len({prepared_nodes(node_id) for node_id in NODE_IDS}) == len(NODE_IDS)

@@ -1,4 +1,4 @@
-"""The clusters of processes that tests make."""
+"""The process clusters that tests create."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.process_cluster import ProcessCluster, free_ports
 
 
 def test_no_two_nodes_have_a_port_in_common(tmp_path: Path) -> None:
-    # So many that two of them would be given the same one, were each given any that is free.
+    # So many nodes that picking any free port would cause a collision.
     cluster = ProcessCluster(tmp_path, [f"n{number}" for number in range(150)])
     nodes = list(cluster)
     ports = [port for each in nodes for port in (each.client_port, each.peer_port, each.http_port)]

@@ -1,4 +1,4 @@
-"""The programs of docs/use/recipes.md run as they stand there, in an empty directory, and type checkers accept them."""
+"""The programs of docs/use/recipes.md run as written in an empty directory, and type checkers accept them."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def environment(log: Cluster) -> dict[str, str]:
         ("A million messages, with progress", "1,000,000 of 1,000,000 are safe"),
     ],
 )
-def test_a_program_runs_to_its_end(title: str, output: str, log: Cluster, tmp_path: Path) -> None:
+def test_program_runs_to_completion(title: str, output: str, log: Cluster, tmp_path: Path) -> None:
     # As Excel saves it.
     (tmp_path / "people.csv").write_text(PEOPLE, "utf-8-sig", newline="")
     finished = subprocess.run(
@@ -85,10 +85,10 @@ def test_workers_share_the_work(log: Cluster, tmp_path: Path) -> None:
     assert done == {f"done: {number}\n" for number in range(16)}
 
 
-def test_a_browser_sees_what_is_said_and_misses_nothing(log: Cluster, tmp_path: Path) -> None:
+def test_browser_receives_every_message(log: Cluster, tmp_path: Path) -> None:
     title = "A web page that shows events as they happen"
     (tmp_path / "chat.py").write_text(PROGRAMS[title])
-    # The server takes over a socket that listens already, so nobody has to wait for it.
+    # The server inherits a listening socket, so the test need not wait for it.
     with socket.create_server(("127.0.0.1", 0)) as listening:
         port, number = listening.getsockname()[1], listening.fileno()
         server = subprocess.Popen(
@@ -115,8 +115,8 @@ def test_a_browser_sees_what_is_said_and_misses_nothing(log: Cluster, tmp_path: 
         server.wait()
 
 
-def test_a_notebook_cell_works_where_an_event_loop_runs(log: Cluster, tmp_path: Path) -> None:
-    # A notebook shows the value of the last expression, and has a loop.
+def test_notebook_cell_works_in_running_loop(log: Cluster, tmp_path: Path) -> None:
+    # A notebook shows the value of the last expression, and runs an event loop.
     *lines, last = PROGRAMS["A notebook cell"].strip().split("\n")
     body = "\n".join(f"    {line}" for line in (*lines, f"print({last})"))
     program = f"import asyncio\n\nasync def cell():\n{body}\n\nasyncio.run(cell())\n"

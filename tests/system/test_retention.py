@@ -1,4 +1,4 @@
-"""A topic that does not keep everything, on real nodes and through the command line: all trim the same, to the same files."""
+"""Retention on real nodes, through the CLI: all nodes trim alike and keep identical files."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def topic(cluster: ProcessCluster, *arguments: str, node_id: str = "") -> 
 
 
 async def trimmed_everywhere(cluster: ProcessCluster) -> int:
-    """Wait until all nodes have the topic trimmed to its size; return where it begins."""
+    """Wait until all nodes have trimmed the topic to its size; return its start offset."""
 
     async def trimmed() -> int | None:
         statuses = await cluster.statuses(NODE_IDS)
@@ -64,7 +64,7 @@ def segments_of(node: NodeProcess, topic_id: int) -> dict[str, bytes]:
 
 
 async def check_files(cluster: ProcessCluster, topic_id: int, start_offset: int) -> None:
-    """Fail unless the stopped nodes have the same files of the topic, the first of which begins where it does."""
+    """Fail unless the stopped nodes have identical files for the topic, and the first begins at its start offset."""
     files = {node.node_id: segments_of(node, topic_id) for node in cluster}
     assert files["n1"] == files["n2"] == files["n3"]
     assert min(files["n1"]) == f"{start_offset:020d}.batch"
@@ -79,7 +79,7 @@ async def consumed(cluster: ProcessCluster, node_id: str, *arguments: str) -> Fi
 
 
 async def produce_in_small_batches(cluster: ProcessCluster) -> None:
-    """Write the lines in batches of which some fit a segment, one after the other: what waits together is stored as one."""
+    """Write the lines in sequential batches, several of which fit a segment.  Concurrent batches would be merged."""
     async with Client(cluster.addresses) as client:
         producer = await client.open_producer("lines", batch_record_count=100)
         async with producer:
@@ -90,7 +90,7 @@ async def produce_in_small_batches(cluster: ProcessCluster) -> None:
 
 
 @pytest.mark.timeout(240)
-def test_a_topic_is_kept_to_its_size_with_the_same_files_on_all_nodes_and_after_a_restart(
+def test_size_retention_leaves_identical_files(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(
@@ -142,7 +142,7 @@ async def look_at_what_is_kept(cluster: ProcessCluster, start_offset: int) -> No
 
 
 @pytest.mark.timeout(120)
-def test_topics_are_made_and_changed_through_any_node_and_gone_when_they_are_deleted(
+def test_topics_are_managed_through_any_node(
     running_cluster: ProcessCluster,
 ) -> None:
     cluster = running_cluster

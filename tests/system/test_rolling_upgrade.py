@@ -18,7 +18,7 @@ ROUND_RECORD_COUNT = 2_000
 
 
 async def levels(cluster: ProcessCluster) -> dict[str, tuple[int, int]]:
-    """Return the cluster's level on each node that runs, and the highest one that its version knows, as the leader sees it."""
+    """Return each running node's cluster level, and the highest level that its version supports, as the leader sees it."""
     leader = await cluster.leader()
     seen = await cluster.status(leader)
     assert seen is not None
@@ -42,7 +42,7 @@ def test_rolling_upgrade_loses_nothing(
             for number, node in enumerate(cluster):
                 await load.allow(ROUND_RECORD_COUNT)
                 await load.acknowledged(number * ROUND_RECORD_COUNT + ROUND_RECORD_COUNT // 3)
-                # No await in between: records are on their way.
+                # There was no await since sending, so records are in flight.
                 assert load.in_flight_count > 0
                 await cluster.terminate(node.node_id)
                 node.variables = {}

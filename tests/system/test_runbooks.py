@@ -1,4 +1,4 @@
-"""The commands of the pages about clusters and failures do what these pages say."""
+"""The commands on the pages about clusters and failures work as documented."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.system.test_catch_up import JOURNAL, MIB, check_equal, copies, flip, 
 from tests.system.test_membership import all_vote
 
 ALONE = "Most voters are lost"
-# Sections whose state needs a disk that fails, and the tests that have one.
+# Sections that need a failing disk, and the tests that cover them.
 ELSEWHERE = {
     "The disk is full": "test_full_disks.py",
     "An fsync failed": "test_failing_disks.py",
@@ -24,7 +24,7 @@ RECORD_COUNT = 50
 
 
 async def write(cluster: ProcessCluster) -> list[tuple[int, bytes]]:
-    """Append some records; return all that the log has then."""
+    """Append some records; return all records of the log."""
     async with Client(cluster.addresses) as client:
         for number in range(RECORD_COUNT):
             await client.produce(b"record %d" % number)
@@ -35,7 +35,7 @@ async def write(cluster: ProcessCluster) -> list[tuple[int, bytes]]:
 
 
 async def have(cluster: ProcessCluster, records: list[tuple[int, bytes]], *node_ids: str) -> None:
-    """Each of these nodes comes to have these records, and takes more together with the others."""
+    """Check that each of these nodes gets these records, and that the cluster takes more."""
     await cluster.reach(len(records), *node_ids)
     for node_id in node_ids:
         assert await cluster.read_log(node_id, len(records)) == records
@@ -45,7 +45,7 @@ async def have(cluster: ProcessCluster, records: list[tuple[int, bytes]], *node_
 
 
 @follows("Form a cluster")
-async def test_nodes_that_are_started_alike_become_a_cluster(steps: Steps) -> None:
+async def test_identical_nodes_form_a_cluster(steps: Steps) -> None:
     cluster = steps.stopped()
     command = steps.left[0]
     for node_id in ("n1", "n2", "n3"):
@@ -63,7 +63,7 @@ async def test_nodes_that_are_started_alike_become_a_cluster(steps: Steps) -> No
 
 
 @follows("Remove a node", 1)
-async def test_the_leader_leaves_and_its_process_ends(steps: Steps) -> None:
+async def test_leader_leaves_and_exits(steps: Steps) -> None:
     cluster = await steps.grown()
     records = await write(cluster)
     gone = await cluster.leader()
@@ -76,7 +76,7 @@ async def test_the_leader_leaves_and_its_process_ends(steps: Steps) -> None:
 
 
 @follows("Spare nodes")
-async def test_a_spare_takes_the_place_of_a_dead_node(steps: Steps) -> None:
+async def test_spare_replaces_dead_node(steps: Steps) -> None:
     cluster = await steps.grown("--dead-after-s", "2", spares=("n4",))
     records = await write(cluster)
     await steps.run()
@@ -128,7 +128,7 @@ async def test_a_cluster_of_one_grows_to_three(steps: Steps) -> None:
 
 
 @follows("Remove a node")
-async def test_the_leader_is_removed_and_the_others_go_on(steps: Steps) -> None:
+async def test_cluster_continues_after_leader_removal(steps: Steps) -> None:
     cluster = await steps.grown()
     records = await write(cluster)
     gone = await cluster.leader()
@@ -145,14 +145,14 @@ async def test_the_leader_is_removed_and_the_others_go_on(steps: Steps) -> None:
 
 
 @follows("Replace a dead node")
-async def test_a_node_whose_disk_is_lost_comes_back_with_an_empty_one(steps: Steps) -> None:
+async def test_node_with_lost_disk_rejoins_empty(steps: Steps) -> None:
     cluster = await steps.grown()
     records = await write(cluster)
     node = cluster["n2"]
     cluster.kill("n2")
     node.wipe()
     await until(lambda: _is_missed(cluster, "n2"), "it is missed")
-    # With two of three up, the third is not given away.
+    # With only two of three nodes up, removing a live one is refused.
     other = (await cluster.followers())[0]
     refused = await run("cluster", "remove", other, "--server", cluster.addresses)
     assert (refused.status, "which is no majority" in refused.complaint) == (1, True)
@@ -172,7 +172,7 @@ async def _is_missed(cluster: ProcessCluster, node_id: str) -> bool:
 
 
 @follows("A node with a damaged journal")
-async def test_a_node_whose_journal_cannot_be_read_comes_back_with_its_segments(
+async def test_node_with_bad_journal_reuses_segments(
     steps: Steps,
 ) -> None:
     cluster = await steps.grown("--checkpoint-interval-s", "0.5")
@@ -206,7 +206,7 @@ async def _end(cluster: ProcessCluster) -> int:
 
 
 @follows("Move a node to another address")
-async def test_a_node_that_moved_is_found_at_its_new_address(steps: Steps) -> None:
+async def test_moved_node_is_found_at_new_address(steps: Steps) -> None:
     cluster = await steps.grown()
     records = await write(cluster)
     node = cluster["n2"]
@@ -222,7 +222,7 @@ async def test_a_node_that_moved_is_found_at_its_new_address(steps: Steps) -> No
         return (known.client_address, known.peer_address) == (node.address, node.peer_address)
 
     await until(is_known, "the new address is known", describe=cluster.describe)
-    # All others forget what they heard; the log has it.
+    # A restart makes the others forget the address that they heard, but the log has it.
     cluster.kill()
     cluster.start()
     await cluster.leader()
@@ -231,8 +231,8 @@ async def test_a_node_that_moved_is_found_at_its_new_address(steps: Steps) -> No
 
 
 @follows("A node was away for long")
-async def test_a_node_that_was_away_copies_and_says_how_far_it_is(steps: Steps) -> None:
-    # So slowly that the copy is not over before somebody has looked at it, however long that takes.
+async def test_returning_node_reports_copy_progress(steps: Steps) -> None:
+    # So slow that the copy cannot finish before the test has seen it.
     slow = ("--copy-rate-max", "64KiB")
     cluster = await steps.grown(*JOURNAL, *slow)
     away = (await cluster.followers())[0]
@@ -256,7 +256,7 @@ async def test_a_node_that_was_away_copies_and_says_how_far_it_is(steps: Steps) 
 
 
 @follows("A segment is damaged")
-async def test_rot_is_shown_until_a_peer_has_given_the_segment(steps: Steps) -> None:
+async def test_damage_is_shown_until_peer_repairs_it(steps: Steps) -> None:
     cluster = await steps.grown("--scrub-interval-s", "1", "--checkpoint-interval-s", "0.5")
     server = ("--server", cluster.addresses)
     created = await run("topic", "create", "events", "--segment-size", "300KiB", *server)
@@ -271,7 +271,7 @@ async def test_rot_is_shown_until_a_peer_has_given_the_segment(steps: Steps) -> 
         return found if len(found) > 8 else None
 
     store = (await until(stores, "it has them all"))[3]
-    # Nobody is left who could give the segment, and no majority.
+    # No peer is left to supply the segment, and there is no majority.
     cluster.kill(*others)
     flip(store, 150_000)
 
@@ -284,7 +284,7 @@ async def test_rot_is_shown_until_a_peer_has_given_the_segment(steps: Steps) -> 
 
     await until(is_found, "it is found")
     await until(is_alone, "it knows that nobody leads")
-    # The command ends with 1 as nobody does.
+    # The command exits with 1 because there is no leader.
     assert "damaged" in node_lines((await steps.run(status=1)).output)[victim]
     cluster.start(*others)
 
@@ -293,7 +293,7 @@ async def test_rot_is_shown_until_a_peer_has_given_the_segment(steps: Steps) -> 
 
     await until(is_replaced, "it is replaced", describe=cluster.describe)
     again = await run("cluster", "status", "--server", cluster.addresses)
-    # The log goes on to say that it was.
+    # The status's log section still mentions the damage, so check only the node table.
     assert not any("damaged" in line for line in node_lines(again.output).values())
     await check_equal(cluster)
 
@@ -320,7 +320,7 @@ async def test_the_last_node_goes_on_alone(steps: Steps) -> None:
 
 
 @follows(ALONE, 1)
-async def test_a_node_that_comes_back_to_the_new_cluster_joins_it(steps: Steps) -> None:
+async def test_returning_node_joins_recovered_cluster(steps: Steps) -> None:
     cluster = await steps.grown()
     records = await write(cluster)
     await cluster.reach(len(records))
@@ -344,7 +344,7 @@ def test_every_command_of_the_pages_is_run() -> None:
         assert (Path(__file__).parent / file).exists()
 
 
-def test_a_place_that_nothing_was_put_in_is_seen() -> None:
+def test_unfilled_placeholder_is_detected() -> None:
     command = "distlog serve --node-id NODE_ID --join HOST:PORT[,HOST:PORT] ...  # said"
     places = {"NODE_ID": "n1", "HOST:PORT": "127.0.0.1:1"}
     expected = ["serve", "--node-id", "n1", "--join", "127.0.0.1:1", "--x"]

@@ -1,4 +1,4 @@
-"""What is secret stays so: it is in the file that the operator gave and in the agent's own, and nowhere that others can look."""
+"""Secrets are only in the operator's file and the agent's own file, and nowhere that other users can read."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.system.test_serf import agent_of, key_file, with_agents
 
 @contextmanager
 def open_umask() -> Iterator[None]:
-    """Make files that a process creates readable to everybody, unless it sees to that itself."""
+    """Make new files world-readable unless the process restricts them itself."""
     before = os.umask(0)
     try:
         yield
@@ -37,7 +37,7 @@ def readable_by_others(directory: Path) -> list[str]:
     ]
 
 
-def test_nothing_that_a_node_keeps_is_readable_by_others_whatever_the_umask(
+def test_node_files_are_private_under_any_umask(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = make_cluster(("n1",), "--checkpoint-interval-s", "0.2")
@@ -59,14 +59,12 @@ def test_nothing_that_a_node_keeps_is_readable_by_others_whatever_the_umask(
 
 
 @needs_serf
-def test_no_key_is_in_a_log_a_process_table_an_answer_or_a_file_that_others_may_read(
-    make_growing: MakeGrowing, tmp_path: Path
-) -> None:
+def test_keys_never_leak(make_growing: MakeGrowing, tmp_path: Path) -> None:
     cluster, key = make_growing(("n1",)), key_file(tmp_path)
     with_agents(cluster, key)
     for node in cluster:
         node.arguments += ["--log-level", "debug"]
-        # Its own command line is in the process table.
+        # With a prefix the node is not forked, so the process table shows its own command line.
         node.prefix = ("env",)
 
     async def main() -> None:
@@ -90,7 +88,7 @@ def test_no_key_is_in_a_log_a_process_table_an_answer_or_a_file_that_others_may_
 
 
 def said_of(pid: int) -> str:
-    """Return what everybody on the machine, and the user, may see of a process."""
+    """Return the information about a process that other users, and its own user, can see."""
     return "".join(
         Path(f"/proc/{pid}/{name}").read_bytes().decode("utf-8", "replace")
         for name in ("cmdline", "environ", "comm")
@@ -107,7 +105,7 @@ def holds(path: Path, secrets: tuple[str, ...]) -> bool:
 
 
 def rpc_key(cluster: ProcessCluster, node_id: str) -> str:
-    """Return the key that a node and its agent share, which nobody gave them."""
+    """Return the generated key that a node and its agent share."""
     (path,) = cluster[node_id].data_dir.rglob("agent.json")
     key = json.loads(path.read_text())["rpc_auth"]
     assert isinstance(key, str)
@@ -115,7 +113,7 @@ def rpc_key(cluster: ProcessCluster, node_id: str) -> str:
     return key
 
 
-def test_a_key_that_is_refused_is_not_shown(tmp_path: Path) -> None:
+def test_refused_key_is_not_printed(tmp_path: Path) -> None:
     async def main() -> None:
         for text, mode in (("not-a-key-of-32-bytes", 0o600), ("too open a key", 0o644)):
             path = key_file(tmp_path, text, mode)

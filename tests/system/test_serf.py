@@ -1,4 +1,4 @@
-"""Real nodes with real Serf agents: a cluster that they found by them, agents and nodes that are killed, and what people get wrong."""
+"""Real nodes with real Serf agents: forming a cluster, killed agents and nodes, and configuration mistakes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def key_file(directory: Path, text: str = "", mode: int = 0o600) -> Path:
 
 
 def with_agents(cluster: ProcessCluster, key: Path) -> None:
-    """Have each node start an agent of its own, and all but n1 find the cluster by them alone."""
+    """Make each node start its own agent.  All but n1 find the cluster only through the agents."""
     ports = {node.node_id: free_port(node.host) for node in cluster}
     seeds = ",".join(f"{cluster[node_id].host}:{port}" for node_id, port in ports.items())
     for node_id, port in ports.items():
@@ -55,9 +55,7 @@ def is_there(pid: int) -> bool:
 
 
 @needs_serf
-def test_nodes_find_each_other_by_their_agents_and_again_when_all_have_moved(
-    make_growing: MakeGrowing, tmp_path: Path
-) -> None:
+def test_agents_find_nodes_even_after_all_move(make_growing: MakeGrowing, tmp_path: Path) -> None:
     async def scenario() -> None:
         cluster, key = make_growing(THREE), key_file(tmp_path)
         with_agents(cluster, key)
@@ -80,7 +78,7 @@ def test_nodes_find_each_other_by_their_agents_and_again_when_all_have_moved(
 
 
 @needs_serf
-def test_killed_agents_cost_a_cluster_nothing_and_killed_nodes_leave_none(
+def test_agent_kill_is_harmless_node_kill_ends_agent(
     make_growing: MakeGrowing, tmp_path: Path
 ) -> None:
     async def scenario() -> None:
@@ -124,9 +122,7 @@ async def until_said(node: NodeProcess, words: str) -> None:
 
 
 @needs_serf
-def test_agents_that_others_run_are_used_and_left_alone(
-    make_growing: MakeGrowing, tmp_path: Path
-) -> None:
+def test_external_agents_are_used_and_left_alone(make_growing: MakeGrowing, tmp_path: Path) -> None:
     async def scenario() -> None:
         cluster = make_growing(("n1", "n2"))
         with (
@@ -168,7 +164,7 @@ async def serve(data_dir: Path, *flags: str, status: int) -> str:
     return complaint(await run("serve", *SERVE, "--data-dir", str(data_dir), *flags), status)
 
 
-def test_what_people_get_wrong_is_said_in_one_line(tmp_path: Path) -> None:
+def test_configuration_mistake_is_one_line(tmp_path: Path) -> None:
     async def scenario() -> None:
         data = tmp_path / "data"
         serf = ("--discovery", "serf", "--serf-listen", "127.0.0.1:0")
@@ -192,7 +188,7 @@ def test_what_people_get_wrong_is_said_in_one_line(tmp_path: Path) -> None:
 
 
 @needs_serf
-def test_an_agent_that_does_not_start_or_does_not_know_the_node_is_said_in_one_line(
+def test_agent_failure_is_one_line(
     tmp_path: Path,
 ) -> None:
     async def scenario() -> None:

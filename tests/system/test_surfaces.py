@@ -1,4 +1,4 @@
-"""Everybody who may knock, at every port of a real node with certificates and a policy: who gets what, cell by cell."""
+"""The access matrix of a real node with certificates and a policy: every kind of caller at every port."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.test_membership import come_by
 
-# find: GetServers; read: Consume; list: ListTopics; rule: GetPolicy.  peer: whether its greeting is read at the port for nodes.
+# find: GetServers; read: Consume; list: ListTopics; rule: GetPolicy.  peer: whether the peer port reads the caller's greeting.
 TABLE = """
              find read list rule  peer  /livez /readyz /metrics /status
 plain        -    -    -    -     -     -      -       -        -
@@ -41,14 +41,14 @@ reader       +    +    -    -     -     +      +       +        +
 admin        +    +    +    +     -     +      +       +        +
 n2           +    -    -    -     +     +      +       +        +
 """
-# Those of them that have a certificate of the authority.
+# The callers that have a certificate from the CA.
 NAMED = ("nobody", "reader", "admin", "n2")
 HELLO = Hello(node_id="n2", directory_id="d" * 32, joins=True)
 
 
 @dataclass(frozen=True)
 class Visitor:
-    """Who knocks: the files that it shows, "" for none, and whether it speaks TLS at all."""
+    """A caller: its certificate files ("" for none), and whether it uses TLS at all."""
 
     ca: str
     cert: str = ""
@@ -85,7 +85,7 @@ CALLS: dict[str, Callable[[Any, Any], Awaitable[Any]]] = {
 
 
 async def may_call(node: NodeProcess, visitor: Visitor, name: str) -> bool:
-    """Tell whether a call is answered; what it is refused with must be the policy, or that there was no connection."""
+    """Tell whether a call succeeds.  A failure must be a policy denial or a failed connection."""
     credentials = visitor.credentials
     channel = (
         grpc.aio.insecure_channel(node.address, CHANNEL_OPTIONS)
@@ -107,7 +107,7 @@ async def may_call(node: NodeProcess, visitor: Visitor, name: str) -> bool:
 
 
 async def is_heard(node: NodeProcess, visitor: Visitor) -> bool:
-    """Tell whether the port for nodes answers a greeting with one."""
+    """Tell whether the peer port answers a greeting with its own."""
     try:
         reader, writer = await asyncio.open_connection(
             node.host, node.peer_port, ssl=visitor.context
@@ -122,7 +122,7 @@ async def is_heard(node: NodeProcess, visitor: Visitor) -> bool:
     try:
         frame = decoder.next_frame()
     except MalformedFrame:
-        # An alert of TLS, in clear.
+        # A plaintext TLS alert.
         return False
     return frame is not None and isinstance(decode_message(frame.payload), Greeting)
 
@@ -150,7 +150,7 @@ async def cell(node: NodeProcess, visitor: Visitor, surface: str) -> bool:
         return await is_shown(node, visitor, surface)
 
 
-def test_each_port_lets_in_whom_the_table_says(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_each_port_admits_callers_as_in_table(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, pki, others = make_cluster(["n1"]), tmp_path / "pki", tmp_path / "others"
 
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Real nodes with the certificates of `distlog certs`: everything that works without works with them, and nobody else gets in."""
+"""Real nodes with certificates from `distlog certs`: every feature works with TLS, and callers without a certificate are refused."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def secured(cluster: ProcessCluster, directory: Path) -> None:
     cluster.start()
 
 
-def test_parity_b16_three_nodes_with_certificates_hold_each_record_once(
+def test_parity_b16_tls_nodes_hold_each_record_once(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     async def scenario() -> None:
@@ -72,9 +72,7 @@ def test_parity_b16_three_nodes_with_certificates_hold_each_record_once(
     asyncio.run(scenario())
 
 
-def test_every_command_works_with_certificates_and_says_so_without(
-    cluster: ProcessCluster, tmp_path: Path
-) -> None:
+def test_commands_work_with_certs_and_fail_without(cluster: ProcessCluster, tmp_path: Path) -> None:
     async def scenario() -> None:
         await secured(cluster, tmp_path / "pki")
         server = ["--server", cluster.addresses]
@@ -115,7 +113,7 @@ def test_a_node_joins_and_leaves_with_its_certificate(
         waited = await commands.run("cluster", "wait", "--expect", "3", *flags)
         assert waited.status == 0, waited.errors
         leader = await cluster.leader()
-        # Whoever does not lead has to ask the leader, at its port for clients.
+        # A follower must ask the leader, at the leader's client port.
         leaving = next(name for name in NODE_IDS if name != leader)
         flags[1] = cluster[leaving].address
         left = await commands.run("leave", *flags)
@@ -127,9 +125,7 @@ def test_a_node_joins_and_leaves_with_its_certificate(
     asyncio.run(scenario())
 
 
-def test_health_is_told_to_a_probe_and_to_nobody_without_a_certificate(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
+def test_health_check_needs_a_certificate(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(["n1"])
 
     async def scenario() -> None:
@@ -164,7 +160,7 @@ def context(certificates: Path, name: str) -> ssl.SSLContext:
 
 
 async def shown(node: NodeProcess, port: int, how: ssl.SSLContext) -> bytes:
-    """Return the certificate that a port of a node shows, in PEM.  Raises OSError if the handshake fails."""
+    """Return the certificate that a node's port presents, in PEM.  Raises OSError if the handshake fails."""
     loop = asyncio.get_running_loop()
     transport, _ = await loop.create_connection(
         asyncio.Protocol, node.host, port, ssl=how, server_hostname=""
@@ -174,7 +170,7 @@ async def shown(node: NodeProcess, port: int, how: ssl.SSLContext) -> bytes:
     return ssl.DER_cert_to_PEM_cert(certificate).encode()
 
 
-def test_no_port_speaks_an_older_tls(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_no_port_accepts_old_tls(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(["n1", "n2"])
     pki = tmp_path / "pki"
 
@@ -195,7 +191,7 @@ def test_no_port_speaks_an_older_tls(make_cluster: MakeCluster, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("how", ["by itself", "at SIGHUP"])
-def test_certificates_are_renewed_while_nodes_run_and_clients_write(
+def test_certificates_are_renewed_under_load(
     how: str, cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     pki = tmp_path / "pki"
@@ -228,7 +224,7 @@ def test_certificates_are_renewed_while_nodes_run_and_clients_write(
                     within_s = TIMEOUT_S if how == "by itself" else POLL_INTERVAL_S
                     await until(is_renewed, f"{node.node_id} is renewed", timeout_s=within_s)
                 assert "certificates renewed names=URI:distlog://node/" in node.says()
-            # A node that comes back meets the others with what is new at both ends.
+            # A restarted node connects to the others with new certificates on both ends.
             cluster.kill("n2")
             cluster.start("n2")
             await cluster.leader()
@@ -239,10 +235,10 @@ def test_certificates_are_renewed_while_nodes_run_and_clients_write(
     asyncio.run(scenario())
 
 
-def test_a_node_that_is_still_starting_takes_over_what_is_new_at_sighup(
+def test_sighup_during_start_reloads_certificates(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    """A start may take minutes, and the signal would end a process that does not expect it."""
+    """A start may take minutes, and SIGHUP would kill a process without a handler."""
     cluster, pki = make_cluster(["n1"]), tmp_path / "pki"
     node = cluster["n1"]
 
@@ -250,7 +246,7 @@ def test_a_node_that_is_still_starting_takes_over_what_is_new_at_sighup(
         await secured(cluster, pki)
         await cluster.leader()
         await cluster.terminate()
-        # A disk that does not answer: it opens this for as long as nobody writes there.
+        # Imitate a hung disk: opening this file blocks until something writes to it.
         checkpoint = node.data_dir / "groups" / "0" / "checkpoint"
         checkpoint.unlink()
         os.mkfifo(checkpoint)
@@ -268,10 +264,8 @@ def test_a_node_that_is_still_starting_takes_over_what_is_new_at_sighup(
     asyncio.run(scenario())
 
 
-def test_a_client_with_a_certificate_is_no_peer_and_is_told(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
-    """A node that was given a client's certificate does not even start; its holder gets no further at the peer port."""
+def test_client_certificate_is_refused_as_peer(make_cluster: MakeCluster, tmp_path: Path) -> None:
+    """A node with a client's certificate does not start, and the peer port refuses such a certificate."""
     cluster = make_cluster(["n1", "n2"])
     pki = tmp_path / "pki"
 
@@ -301,7 +295,7 @@ def test_a_client_with_a_certificate_is_no_peer_and_is_told(
     asyncio.run(scenario())
 
 
-def test_a_node_with_the_certificate_of_another_does_not_start(
+def test_node_with_wrong_certificate_does_not_start(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     cluster = make_cluster(["n1", "n2"])

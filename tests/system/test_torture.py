@@ -1,4 +1,4 @@
-"""kill -9 while records are on their way, again and again: nothing acknowledged is lost, doubled or reordered.
+"""Repeated kill -9 with records in flight: no acknowledged record is lost, duplicated or reordered.
 
 `make torture ROUNDS=60` runs more rounds.
 """
@@ -20,7 +20,7 @@ PRODUCER_COUNT = 4
 TAIL_COUNT = 2
 ACKNOWLEDGED_COUNT_MIN = 20_000
 ROUND_RECORD_COUNT_MIN = 400
-# So that a node is also killed while it writes one, and starts from one with a journal behind it.
+# Frequent checkpoints, so that nodes are also killed while writing one, and start from one with later journal entries.
 MANY_CHECKPOINTS = ("--checkpoint-interval-s", "0.5")
 PAUSE_RECORD_COUNT = 3_000
 # No test may hang; each round waits at most for an election and the start of three processes.
@@ -28,7 +28,7 @@ ROUND_TIMEOUT_S = 30
 
 
 class Torture:
-    """One run: the cluster under load, and who is killed in each round."""
+    """One run: the cluster under load, and the nodes to kill in each round."""
 
     def __init__(self, cluster: ProcessCluster, load: Load, round_record_count: int) -> None:
         self.cluster = cluster
@@ -44,7 +44,7 @@ class Torture:
             sent_before = number * self.round_record_count
             await self.load.allow(self.round_record_count)
             await self.load.acknowledged(sent_before + self.round_record_count // 3)
-            # No await in between: the rest of the round's records is on its way now.
+            # There was no await since sending, so the round's remaining records are in flight.
             assert self.load.in_flight_count > 0
             await kill(leader, sent_before + self.round_record_count * 2 // 3)
 
@@ -69,7 +69,7 @@ class Torture:
 
 
 @pytest.mark.timeout(0)
-def test_nothing_acknowledged_is_lost_doubled_or_reordered_by_kill_9(
+def test_kill_9_keeps_acknowledged_records_exact(
     make_cluster: MakeCluster, rounds: int, figure: Callable[[str], None]
 ) -> None:
     cluster = make_cluster(NODE_IDS, *MANY_CHECKPOINTS)
@@ -98,7 +98,7 @@ def test_nothing_acknowledged_is_lost_doubled_or_reordered_by_kill_9(
     asyncio.run(scenario())
 
 
-def test_a_leader_that_stood_still_while_another_was_elected_changes_nothing(
+def test_paused_deposed_leader_changes_nothing(
     cluster: ProcessCluster,
 ) -> None:
     async def scenario() -> None:
@@ -112,7 +112,7 @@ def test_a_leader_that_stood_still_while_another_was_elected_changes_nothing(
             assert load.in_flight_count > 0
             await cluster.leader(*others)
             await load.acknowledged(PAUSE_RECORD_COUNT * 2 // 3)
-            # It still believes that it leads, and has the producers' old calls before it.
+            # The node still believes that it leads, and has the producers' old calls queued.
             cluster[leader].resume()
             await cluster.leader()
             await load.finish()

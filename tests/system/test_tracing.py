@@ -1,4 +1,4 @@
-"""Nodes as processes with the standard variables, and a collector on loopback that the test is."""
+"""Node processes with OpenTelemetry's standard variables.  The test acts as their collector on loopback."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ from tests.system.conftest import MakeCluster
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 SECRET = b"a value that nobody must see"
-# Less than an exporter waits for its collector by itself.
+# Shorter than the exporter's own timeout.
 STOP_TIMEOUT_S = 8.0
 SOON = {"OTEL_BSP_SCHEDULE_DELAY": "50"}
 
 
 class Collector:
-    """Takes traces by OTLP over HTTP."""
+    """Receives traces by OTLP over HTTP."""
 
     def __init__(self) -> None:
-        # (node, name of the span, trace id in hexadecimal), and all that came.
+        # (node, span name, hexadecimal trace id) of each span, and all received data.
         self.spans: list[tuple[str, str, str]] = []
         self.bytes = b""
-        # What it answers, and when: a collector that hangs does so at the end of the test.
+        # The response's status and timing.  A hanging collector responds at the end of the test.
         self.status = 200
         self.answers = threading.Event()
         self.answers.set()
@@ -95,16 +95,14 @@ def asked(cluster: ProcessCluster, **variables: str) -> ProcessCluster:
 
 
 async def values(cluster: ProcessCluster, node_id: str, name: str) -> dict[str, float]:
-    """Return the samples of one metric, by what is in their braces."""
+    """Return the samples of one metric, keyed by their labels."""
     _, body = await get(cluster[node_id].http_address, "/metrics")
     lines = [line for line in body.splitlines() if line.startswith(f"distlog_{name}")]
     found = [line.removeprefix(f"distlog_{name}").rpartition(" ") for line in lines]
     return {labels.strip("{}"): float(value) for labels, _, value in found}
 
 
-def test_a_collector_is_sent_one_trace_by_all_three_nodes(
-    make_cluster: MakeCluster, collector: Collector
-) -> None:
+def test_one_trace_spans_all_three_nodes(make_cluster: MakeCluster, collector: Collector) -> None:
     cluster = asked(make_cluster(), OTEL_EXPORTER_OTLP_ENDPOINT=collector.endpoint)
 
     async def scenario() -> None:
@@ -141,9 +139,7 @@ def test_a_collector_is_sent_one_trace_by_all_three_nodes(
     asyncio.run(scenario())
 
 
-def test_a_node_that_stops_sends_what_waits(
-    make_cluster: MakeCluster, collector: Collector
-) -> None:
+def test_stopping_node_flushes_spans(make_cluster: MakeCluster, collector: Collector) -> None:
     cluster = asked(make_cluster(("n1",)), OTEL_EXPORTER_OTLP_ENDPOINT=collector.endpoint)
     cluster["n1"].variables["OTEL_BSP_SCHEDULE_DELAY"] = "3600000"
 
@@ -170,7 +166,7 @@ def test_a_node_that_stops_sends_what_waits(
     ],
     ids=["ratio 0", "always_off", "disabled", "no exporter", "a mistake"],
 )
-def test_what_is_not_to_be_sampled_is_not_exported(
+def test_unsampled_trace_is_not_exported(
     variables: dict[str, str], make_cluster: MakeCluster, collector: Collector
 ) -> None:
     cluster = asked(
@@ -191,9 +187,7 @@ def test_what_is_not_to_be_sampled_is_not_exported(
     asyncio.run(scenario())
 
 
-def test_the_sampler_s_part_of_all_traces_is_exported(
-    make_cluster: MakeCluster, collector: Collector
-) -> None:
+def test_sampler_ratio_is_obeyed(make_cluster: MakeCluster, collector: Collector) -> None:
     cluster = asked(
         make_cluster(("n1",)),
         OTEL_EXPORTER_OTLP_ENDPOINT=collector.endpoint,
@@ -206,18 +200,18 @@ def test_the_sampler_s_part_of_all_traces_is_exported(
         cluster.start()
         await cluster.leader()
         async with Client(cluster.addresses) as client:
-            # One after the other: calls at the same time would share batches, and traces.
+            # Write sequentially: concurrent calls would share batches and traces.
             for number in range(count):
                 await client.produce(b"%d" % number)
         await cluster.terminate()
-        # By chance less or more, once in many millions of runs.
+        # The count falls outside this range once in many millions of runs.
         assert 50 < collector.names("n1").count("log.v1.Log/ProduceBatch") < 160
 
     asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("hangs", [False, True], ids=["refuses", "hangs"])
-def test_a_collector_that_takes_nothing_disturbs_no_write_and_no_stop(
+def test_failing_collector_delays_no_write_or_stop(
     hangs: bool, make_cluster: MakeCluster, collector: Collector
 ) -> None:
     cluster = asked(
@@ -228,7 +222,7 @@ def test_a_collector_that_takes_nothing_disturbs_no_write_and_no_stop(
     )
     if hangs:
         collector.answers.clear()
-    # It asks to be tried again, later.
+    # This status asks the exporter to retry later.
     collector.status = 503
 
     async def scenario() -> None:
@@ -246,7 +240,7 @@ def test_a_collector_that_takes_nothing_disturbs_no_write_and_no_stop(
     asyncio.run(scenario())
 
 
-def test_spans_on_the_console_are_lines_and_lines_of_the_log_name_them(
+def test_console_spans_are_lines_and_logs_name_them(
     make_cluster: MakeCluster,
 ) -> None:
     cluster = asked(make_cluster(("n1",)), OTEL_TRACES_EXPORTER="console")
@@ -261,7 +255,7 @@ def test_spans_on_the_console_are_lines_and_lines_of_the_log_name_them(
         await cluster.terminate()
 
     asyncio.run(scenario())
-    # Nothing that it says is anything else.
+    # Every line of output must be JSON.
     lines = [json.loads(line) for line in node.says().splitlines()]
     spans = [line for line in lines if "context" in line]
     assert "log.v1.Log/ProduceBatch" in {span["name"] for span in spans}

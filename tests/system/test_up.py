@@ -1,4 +1,4 @@
-"""The Procfile, as `make up` starts it: three nodes, and a last line that says what to type next."""
+"""The Procfile as `make up` starts it: three nodes, and a last line with the next command."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Up:
 
     @contextmanager
     def start(self, *names: str) -> Iterator[subprocess.Popen[str]]:
-        """Run honcho; stop it at the end, and let nothing that it started live on."""
+        """Run honcho.  At the end, stop it and all its children."""
         scripts = sysconfig.get_path("scripts")
         kept = {
             name: value for name, value in os.environ.items() if not name.startswith("DISTLOG_")
@@ -72,7 +72,7 @@ class Up:
 
 
 def arguments_of(pid: int) -> str:
-    """Return the command line of a process, its parts ended by NUL; empty when it is gone."""
+    """Return a process's command line with NUL separators; empty if it is gone."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_text("utf-8", "replace")
     except (FileNotFoundError, ProcessLookupError):
@@ -83,7 +83,7 @@ def arguments_of(pid: int) -> str:
 def up(tmp_path: Path) -> Up:
     shutil.copy(ROOT / "Procfile", tmp_path)
     shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
-    # The Procfile's own ports, on an address of 127.0.0.0/8 that nobody else has.
+    # Use the Procfile's own ports, on a loopback address that nothing else uses.
     address = (
         f"127.{1 + secrets.randbelow(254)}.{secrets.randbelow(256)}.{1 + secrets.randbelow(254)}"
     )
@@ -98,7 +98,7 @@ def up(tmp_path: Path) -> Up:
 
 @pytest.fixture
 def up_tls(up: Up) -> Up:
-    """The same nodes with certificates, as `make up-tls` makes them first."""
+    """The same nodes with certificates, created as `make up-tls` does."""
     host = (up.directory / "Procfile").read_text("utf-8").partition("--server ")[2].split(":")[0]
     directory = str(up.directory / "data" / "pki")
     command = [sys.executable, "-m", "distlog", "certs", directory, "--hosts", host]
@@ -107,7 +107,7 @@ def up_tls(up: Up) -> Up:
 
 
 def lines_until(process: subprocess.Popen[str], words: str) -> list[str]:
-    """Return what was printed up to the line that holds `words`; fail with all of it when there is none."""
+    """Return the output up to the line that contains `words`; fail with all output if there is none."""
     assert process.stdout is not None
     lines: list[str] = []
     for line in process.stdout:
@@ -117,17 +117,17 @@ def lines_until(process: subprocess.Popen[str], words: str) -> list[str]:
     pytest.fail(f"it ended without {words!r}:\n" + "\n".join(lines))
 
 
-def test_the_last_line_says_what_to_type_next(up: Up) -> None:
+def test_last_line_shows_next_command(up: Up) -> None:
     with up.start() as process:
         lines = lines_until(process, "Next, in another shell")
     assert "leads 3 nodes" in lines[-1]
-    # Its nodes are not where other commands look by themselves.
+    # The nodes are not at the default addresses, so the command needs --server.
     assert re.search(r"distlog produce --server [0-9.:,]+ FILE$", lines[-1])
     for node in NODES:
         assert any(f"{node} is ready for clients" in line for line in lines)
 
 
-def test_with_certificates_the_last_line_has_the_flags_that_are_needed(up_tls: Up) -> None:
+def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:
     with up_tls.start() as process:
         lines = lines_until(process, "Next, in another shell")
         command = lines[-1].partition("distlog produce ")[2].removesuffix(" FILE")
@@ -145,7 +145,7 @@ def test_with_certificates_the_last_line_has_the_flags_that_are_needed(up_tls: U
         assert lines_until(process, "Start it again")[-1].endswith("make n1-tls")
 
 
-def test_a_stop_ends_every_node_in_good_order(up: Up) -> None:
+def test_stop_ends_every_node_cleanly(up: Up) -> None:
     with up.start() as process:
         lines_until(process, "Next, in another shell")
         process.send_signal(signal.SIGINT)
@@ -156,7 +156,7 @@ def test_a_stop_ends_every_node_in_good_order(up: Up) -> None:
     assert "Traceback" not in printed
 
 
-def test_a_killed_node_is_started_again_and_begins_no_second_cluster_without_its_disk(
+def test_killed_node_restarts_and_never_splits(
     up: Up,
 ) -> None:
     with up.start() as process:
@@ -178,17 +178,17 @@ def test_a_killed_node_is_started_again_and_begins_no_second_cluster_without_its
 
 
 def kill_as_the_page_says(up: Up) -> None:
-    """Kill n1 of this directory, whatever other nodes run on the machine."""
+    """Kill n1 of this directory, and no other node on the machine."""
     n1, page = up.pid("n1"), (ROOT / "docs" / "use" / "start.md").read_text("utf-8")
     (command,) = re.findall(r"^p?kill .+$", page, re.MULTILINE)
-    # Anything else could be the id, or a part of the command line, of another process.
+    # Anything but the pid file could match another process's id or command line.
     (file,) = re.fullmatch(r'kill -9 "\$\(cat (\S+)\)"', command).groups()
     assert (up.directory / file).read_text("utf-8") == f"{n1}\n"
     subprocess.run(["sh", "-c", command], cwd=up.directory, check=True)
 
 
 @needs_serf
-def test_nodes_that_find_each_other_by_serf_and_no_agent_that_outlives_its_node(up: Up) -> None:
+def test_serf_cluster_forms_and_leaves_no_agent(up: Up) -> None:
     with replace(up, procfile="deploy/Procfile.serf").start() as process:
         lines = lines_until(process, "Next, in another shell")
         assert "leads 3 nodes" in lines[-1]
@@ -217,7 +217,7 @@ def has_ended(process: int) -> bool:
     return bool(readable)
 
 
-def test_a_node_that_cannot_start_ends_everything(up: Up) -> None:
+def test_failed_node_start_stops_everything(up: Up) -> None:
     (up.directory / "data").write_text("a file where the directory belongs", "utf-8")
     with up.start() as process:
         printed, _ = process.communicate()

@@ -18,14 +18,14 @@ from tests.support.paths import ROOT
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """A wheel, the environment that it is installed in, and a directory far from the source."""
+    """A wheel, the environment that it is installed in, and a directory outside the source tree."""
 
     wheel: Path
     environment: Path
     elsewhere: Path
 
     def run(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run a program of the environment, away from the source."""
+        """Run a program of the environment outside the source tree."""
         return subprocess.run(
             [str(self.environment / "bin" / command), *arguments],
             cwd=self.elsewhere,
@@ -38,10 +38,10 @@ class Installation:
 
 @pytest.fixture(scope="module")
 def installation(tmp_path_factory: pytest.TempPathFactory) -> Installation:
-    """Build the wheel from a copy of the source, and install it where only its dependencies are."""
+    """Build the wheel from a copy of the source, and install it with only its dependencies."""
     directory = tmp_path_factory.mktemp("wheel")
     source = directory / "source"
-    # A copy: a build leaves its files beside the source, and would take up what an earlier one left there.
+    # Build from a copy: a build leaves files beside the source, and would pick up those of an earlier build.
     shutil.copytree(
         ROOT / "distlog", source / "distlog", ignore=shutil.ignore_patterns("__pycache__")
     )
@@ -63,8 +63,7 @@ def installation(tmp_path_factory: pytest.TempPathFactory) -> Installation:
     paths = sysconfig.get_paths(
         "venv", vars={"base": str(environment), "platbase": str(environment)}
     )
-    # The dependencies are those of the running environment.  Nothing of its own .pth files is followed, so an editable
-    # installation there stays out of sight.
+    # The dependencies come from the running environment.  Its .pth files are not followed, so an editable install there stays hidden.
     own = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
     Path(paths["purelib"], "dependencies.pth").write_text(
         "".join(f"{path}\n" for path in sorted(own)), "utf-8"
@@ -85,7 +84,7 @@ def pip(*arguments: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_wheel_holds_generated_code_types_and_the_proto_file(
+def test_wheel_has_generated_code_types_and_proto(
     installation: Installation,
 ) -> None:
     with zipfile.ZipFile(installation.wheel) as archive:
@@ -99,20 +98,20 @@ def test_the_wheel_holds_generated_code_types_and_the_proto_file(
     assert proto == (ROOT / "proto/log/v1/log.proto").read_bytes()
 
 
-def test_the_wheel_holds_every_module_and_nothing_else(installation: Installation) -> None:
+def test_wheel_has_exactly_the_modules(installation: Installation) -> None:
     with zipfile.ZipFile(installation.wheel) as archive:
         packed = {name for name in archive.namelist() if name.endswith(".py")}
     assert packed == {path.relative_to(ROOT).as_posix() for path in ROOT.glob("distlog/**/*.py")}
 
 
-def test_the_generated_code_imports_away_from_the_source(installation: Installation) -> None:
+def test_installed_generated_code_imports(installation: Installation) -> None:
     program = "import distlog.api.log.v1.log_pb2 as module; print(module.__file__)"
     done = installation.run("python", "-c", program)
     assert done.returncode == 0, done.stderr
     assert str(installation.environment) in done.stdout
 
 
-def test_every_module_imports_away_from_the_source(installation: Installation) -> None:
+def test_every_installed_module_imports(installation: Installation) -> None:
     program = (
         "import importlib, pkgutil, distlog\n"
         "for module in pkgutil.walk_packages(distlog.__path__, 'distlog.'):\n"
@@ -125,21 +124,21 @@ def test_every_module_imports_away_from_the_source(installation: Installation) -
     assert [name for name in files if not name.startswith(str(installation.environment))] == []
 
 
-def test_the_command_runs_away_from_the_source(installation: Installation) -> None:
+def test_installed_command_runs(installation: Installation) -> None:
     done = installation.run("distlog", "--help")
     assert done.returncode == 0, done.stderr
     assert "produce" in done.stdout
     assert done.stderr == ""
 
 
-def test_the_proto_file_is_found_from_the_installed_package(installation: Installation) -> None:
+def test_installed_package_finds_proto_file(installation: Installation) -> None:
     program = "from importlib.resources import files; print(files('distlog.api.log.v1').joinpath('log.proto').read_text())"
     done = installation.run("python", "-c", program)
     assert done.returncode == 0, done.stderr
     assert "service Log {" in done.stdout
 
 
-def test_pytest_finds_the_fixtures_and_leaves_the_package_as_it_is(
+def test_plugin_loads_without_rewriting_package(
     installation: Installation,
 ) -> None:
     test = (

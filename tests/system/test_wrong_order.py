@@ -1,4 +1,4 @@
-"""A client that pipelines the blocks of one producer in any order but the right one, again and again, while the leader is killed."""
+"""A client repeatedly pipelines one producer's blocks in random order while the leader is killed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.process_cluster import TIMEOUT_S, ProcessCluster
 
 BLOCK_COUNT = 30
 KILLED_AFTER = 8
-# About two blocks of each permutation come at their turn.
+# About two blocks of each permutation arrive in sequence.
 ATTEMPTS_MAX = 400
 
 
@@ -35,7 +35,7 @@ def request_of(
 async def sent(
     cluster: ProcessCluster, leader: str, requests: list[log_pb2.ProduceBatchRequest]
 ) -> dict[int, int]:
-    """Send blocks on one stream; return the base offsets of those that were taken, by sequence."""
+    """Send blocks on one stream; return the base offsets of the accepted ones, by sequence."""
     taken: dict[int, int] = {}
     async with cluster.channel(leader) as channel:
         stream = log_pb2_grpc.LogStub(channel).ProduceBatch(iter(requests), timeout=TIMEOUT_S)
@@ -46,12 +46,12 @@ async def sent(
                     taken[requests[position].sequence] = answer.base_offset
                 position += 1
         except grpc.aio.AioRpcError:
-            # The node was killed: what is behind the last answer may be written or not.
+            # The node was killed, so the blocks after the last response may or may not be written.
             pass
     return taken
 
 
-def test_blocks_in_a_wrong_order_are_written_once_and_in_the_right_one(
+def test_shuffled_blocks_are_written_once_in_order(
     cluster: ProcessCluster,
 ) -> None:
     async def scenario() -> None:
@@ -67,7 +67,7 @@ def test_blocks_in_a_wrong_order_are_written_once_and_in_the_right_one(
         for _ in range(ATTEMPTS_MAX):
             if len(offsets) == BLOCK_COUNT:
                 break
-            # Each block twice, anywhere: most come too early, some too late.
+            # Each block appears twice, at random places: most arrive too early, some too late.
             order = list(range(BLOCK_COUNT)) * 2
             random.shuffle(order)
             leader = await cluster.leader()

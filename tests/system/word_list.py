@@ -1,17 +1,17 @@
-"""A file as people have them, made from a seed: mostly words, and everything that a line may hold."""
+"""A realistic input file, generated from a seed: mostly words, but also everything else that a line may hold."""
 
 from __future__ import annotations
 
 from random import Random
 
 LETTERS = b"abcdefghijklmnopqrstuvwxyz"
-# Every value of a byte but the line feed, so that a line stays one.
+# Every byte value except the line feed.
 BYTES = bytes(set(range(256)) - {ord("\n")})
 LONG_SIZE = 300_000
 
 
 def word_list(line_count: int, seed: int) -> bytes:
-    """Return that many lines, the last one without its line feed, which does not make it another line."""
+    """Return that many lines.  The last one has no line feed, which does not change its content."""
     random = Random(seed)
     lines = [_line(random, number) for number in range(line_count)]
     lines[line_count // 2] = bytes(random.choices(BYTES, k=LONG_SIZE))
@@ -27,5 +27,5 @@ def _line(random: Random, number: int) -> bytes:
         return b"carriage\r returns \r"
     if kind == 2:
         return bytes(random.choices(BYTES, k=random.randrange(1, 100)))
-    # The number tells where a difference is.
+    # The number helps to locate a difference.
     return b"%d %s" % (number, bytes(random.choices(LETTERS, k=random.randrange(1, 12))))

@@ -1,4 +1,4 @@
-"""Crashes at every disk operation of a life: what the crash matrices of the journal and of a whole data directory share."""
+"""Crashes at every disk operation of a workload.  Shared by the crash matrices of the journal and of the data directory."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from distlog.errors import DistlogError
 from tests.support.damage import READING, power_cuts
 from tests.support.simulated_disk import Hook, SimulatedDisk
 
-# What a second crash may leave of a disk, to be opened one after the other.
+# The disk states that a second crash can leave, to be opened in turn.
 Survivors = Callable[[SimulatedDisk, Random], Iterable[SimulatedDisk]]
 
 
 class Life(Protocol):
-    """What happens on a disk, and what any disk that a crash leaves of it must hold."""
+    """A workload on a disk, and the invariants that must hold after any crash."""
 
     disk: SimulatedDisk
 
     def live(self, seed: int, hook: Hook | None) -> None:
-        """Do what `seed` says; `hook` is called before each operation of the disk."""
+        """Run the workload for `seed`; `hook` is called before each disk operation."""
 
     def check(self, disk: SimulatedDisk) -> None:
-        """Open what a crash left, and hold it against what was promised by now."""
+        """Open the crashed disk, and check it against everything acknowledged so far."""
 
 
 def cut_everywhere(life: Life, seed: int, *, count: int, full: bool, singles_every: int = 1) -> int:
-    """Live, and open what each power cut of that life may leave; return how many cases that were.
+    """Run the workload and check the disk after every possible power cut; return the number of cases.
 
-    count: random subsets of what was not synced.  singles_every: each single thing is tried at one operation in so many, nothing
-    and everything at all of them.
+    `count` is the number of random subsets of unsynced changes.  Each single change is tried at every `singles_every`-th operation.
+    Keeping none and keeping all are tried at every operation.
     """
     random = Random(seed)
     cases = operations = 0
@@ -52,7 +52,7 @@ def cut_everywhere(life: Life, seed: int, *, count: int, full: bool, singles_eve
 
 
 def kill_everywhere(life: Life, seed: int) -> int:
-    """Live, and open what the process leaves that is killed before each operation; return how many cases that were."""
+    """Run the workload and check the disk after a kill before each operation; return the number of cases."""
     cases = 0
 
     def kill(operation: str, path: str) -> None:
@@ -66,7 +66,7 @@ def kill_everywhere(life: Life, seed: int) -> int:
 
 
 def crash_twice(life: Life, seed: int, survivors: Survivors, *, step: int = 1) -> int:
-    """Live, crash at one operation in `step`, and again while what is left is opened; return how many cases that were."""
+    """Crash at every `step`-th operation, and again during recovery; return the number of cases."""
     random = Random(seed)
     cases = operations = 0
 
@@ -82,7 +82,7 @@ def crash_twice(life: Life, seed: int, survivors: Survivors, *, step: int = 1) -
 
 
 def crash_again(life: Life, disk: SimulatedDisk, random: Random, survivors: Survivors) -> int:
-    """Crash at every operation of opening `disk`; return how many cases that were."""
+    """Crash at every operation of opening `disk`; return the number of cases."""
     cases = 0
 
     def again(operation: str, path: str) -> None:
@@ -101,7 +101,7 @@ def crash_again(life: Life, disk: SimulatedDisk, random: Random, survivors: Surv
 def fail_every_sync(
     begin: Callable[[], Life], seed: int, raised: tuple[type[DistlogError], ...]
 ) -> int:
-    """Fail each sync of a life, which ends with an error that is `raised`, restart, and cut the power; return how many cases that were."""
+    """Fail each sync of the workload with the error `raised`, restart, and cut the power; return the number of cases."""
     whole = begin()
     syncs: list[int] = []
 

@@ -1,4 +1,4 @@
-"""One life of a node's data directory, beside it what every entry led to, and what any disk that it leaves must hold."""
+"""A workload on a node's data directory, a model of the state after each entry, and the invariants after a crash."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ RESERVE_SIZE = 8 << 10
 
 
 class TopicState(NamedTuple):
-    """What one topic is after an entry."""
+    """The state of one topic after an entry."""
 
     topic_id: int
     name: str
@@ -47,7 +47,7 @@ class TopicState(NamedTuple):
 
 
 class Opened(NamedTuple):
-    """What a node begins with."""
+    """The parts that a node opens at its start."""
 
     directory: DataDirectory
     recovered: Recovered
@@ -67,7 +67,7 @@ class Opened(NamedTuple):
 
 
 def open_node(disk: SimulatedDisk, through: Through) -> Opened | DataDirectory:
-    """Open all that a node opens; only the directory, if the cluster is not formed yet."""
+    """Open everything that a node opens, or only the directory if the cluster is not formed yet."""
     ported = through(disk)
     directory = DataDirectory.open(ported, PATH, "n1", Random(5))
     Reserve(ported, f"{PATH}/reserve", RESERVE_SIZE)
@@ -98,26 +98,26 @@ def state_of(machine: StateMachine) -> tuple[TopicState, ...]:
 
 
 class Life:
-    """A node on its own disk.  `live` can be cut anywhere by the disk's hook."""
+    """A node on its own disk.  The disk's hook can interrupt `live` anywhere."""
 
-    # What a checkpoint does, in this order; a planted fault changes it.
+    # The steps of a checkpoint, in order.  A planted fault changes them.
     checkpoint_steps = ("sync_logs", "write", "remove_files", "compact")
 
     def __init__(self, through: Through = lambda disk: disk) -> None:
         self.disk = SimulatedDisk()
         self.through = through
-        # What any later start must find: the directory's id, and whether the cluster was formed.
+        # Every later start must find the directory's id, and whether the cluster was formed.
         self.directory_id = ""
         self.is_formed = False
         self.history: History | None = None
         # The entries that are committed, by raft index - 1, and the state after each.
         self.committed: list[JournalEntry] = []
         self.states: dict[int, tuple[TopicState, ...]] = {}
-        # The checkpoint that is durable, and the newest that was begun.
+        # The durable checkpoint, and the newest one that was started.
         self.checkpointed = 0
         self.checkpoint_begun = 0
 
-    # --- Live -----------------------------------------------------------------------------------
+    # --- Workload ---------------------------------------------------------------------------------
 
     def live(self, seed: int, hook: Hook | None = None) -> None:
         """Begin, append, roll, trim, delete and create again, truncate and compact the journal, checkpoint, stop."""
@@ -146,7 +146,7 @@ class Life:
         self.disk.hook = None
 
     def _commands(self, opened: Opened, random: Random) -> Iterator[Command]:
-        """Yield what is proposed; ids are known only when it is."""
+        """Yield the commands to propose.  Ids are known only after proposing."""
 
         def records(topic_id: int) -> Append:
             sizes = [random.choice((0, 30, 700, 3_000)) for _ in range(random.randint(1, 4))]
@@ -233,10 +233,10 @@ class Life:
         }
         return [found[base_offset] for base_offset in sorted(found)]
 
-    # --- What must hold -------------------------------------------------------------------------
+    # --- Invariants -------------------------------------------------------------------------------
 
     def check(self, disk: SimulatedDisk) -> None:
-        """Open what a crash left, apply what is committed; then take away all that was not synced, and open that."""
+        """Open the crashed disk and apply the committed entries.  Then drop all unsynced changes and open it again."""
         self._check_opens(disk)
         self._check_opens(disk.crash_keeping([]))
 
@@ -248,7 +248,7 @@ class Life:
         if isinstance(found, DataDirectory):
             assert not self.is_formed, "it forgot its cluster"
             assert self.directory_id in ("", found.directory_id), "it forgot who it is"
-            # What this start has drawn is durable now.
+            # The id that this start generated is durable now.
             found.close()
             return
         assert found.directory.directory_id == self.directory_id

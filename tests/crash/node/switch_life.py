@@ -1,8 +1,7 @@
-"""One life of a node that copies the state of another and goes over to it, and what any disk that it leaves must hold.
+"""A node that installs another node's snapshot, and the invariants after a crash.
 
-The disk has two directories: `source`, a node that has all entries, and `node`, one that has a first part of them and some that were
-never committed.  A check opens what a crash left: it must be the state before or the state after, whole, with the term and the
-vote that the node had.
+The disk has two directories.  `source` has all entries.  `node` has a prefix of them, and some that were never committed.  After a
+crash, `node` must have the intact old or new state, with its term and vote.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ Change = Callable[["SwitchLife"], None]
 
 
 class Place:
-    """Where a node keeps its group."""
+    """The directory of a node's replica."""
 
     def __init__(self, root: str) -> None:
         self.journal = f"{root}/journal"
@@ -75,7 +74,7 @@ def entries(random: Random, count: int) -> list[JournalEntry]:
 
 
 class SwitchLife:
-    """What happens on the disk.  `live` can be cut anywhere by the disk's hook."""
+    """The workload.  The disk's hook can interrupt `live` anywhere."""
 
     def __init__(
         self, through: Through = lambda disk: disk, put: Callable[..., None] = put_in_place
@@ -86,7 +85,7 @@ class SwitchLife:
         self.before: tuple[TopicState, ...] = ()
         self.after: tuple[TopicState, ...] = ()
         self.image: CheckpointImage | None = None
-        # The copy has begun, and the switch to it; the switch is durable.
+        # Whether the transfer has begun, the install has begun, and the install is durable.
         self.has_begun = self.may_switch = self.has_switched = False
         self.own_index = 0
 
@@ -117,7 +116,7 @@ class SwitchLife:
         *,
         checkpoint: bool,
     ) -> None:
-        """Have a node apply entries, and journal others behind them."""
+        """Make a node apply some entries, and journal further ones."""
         self.disk.make_directory(place.topics)
         recovered = place.open(self.disk)
         journal, machine = recovered.journal, recovered.state_machine
@@ -147,7 +146,7 @@ class SwitchLife:
         return state_of(machine)
 
     def _copy(self, source: Place, node: Place) -> None:
-        """Do what a round and a switch do, without a network."""
+        """Transfer and install a snapshot, without a network."""
         disk, image = self.through(self.disk), self.image
         assert image is not None
         incoming = Incoming(disk, node.incoming, node.topics)
@@ -187,10 +186,10 @@ class SwitchLife:
             part.write(suffix, start, read(suffix, start, sizes[suffix]))
         incoming.finish(part)
 
-    # --- What must hold -------------------------------------------------------------------------
+    # --- Invariants -------------------------------------------------------------------------------
 
     def check(self, disk: SimulatedDisk) -> None:
-        """Open what a crash left; then take away all that was not synced, and open that."""
+        """Open the crashed disk.  Then drop all unsynced changes and open it again."""
         if self.has_begun:
             self._check_opens(disk)
             self._check_opens(disk.crash_keeping([]))

@@ -1,4 +1,4 @@
-"""Every byte and every bit of what a node keeps: it refuses in words, or starts with exactly what was committed."""
+"""With any byte or bit damaged, a node refuses to start with a clear error, or starts with exactly the committed data."""
 
 from __future__ import annotations
 
@@ -37,22 +37,22 @@ REFUSALS = (
 
 
 class Damaged:
-    """What became of a node whose files were damaged."""
+    """The result of starting a node with damaged files."""
 
     def __init__(self, life: Life, disk: SimulatedDisk, path: str) -> None:
-        """Open it.  It refuses in words with every file as it was, or it starts with what was committed, except
+        """Open the node.  It either refuses with a clear error and changes no file, or starts with the committed data, except for
         batches that it refuses to read.
         """
         before = files_of(disk, PATH)
         self.refusal = ""
         self.notes: tuple[str, ...] = ()
-        # Batches that cannot be read, and committed entries that the journal has no more.
+        # Unreadable batches, and committed entries that the journal has lost.
         self.unread = self.lost = 0
         try:
             found = open_node(disk, lambda disk: disk)
         except REFUSALS as error:
             self.refusal = str(error)
-            # A log may have been repaired or cut before another one was refused; the damaged file itself is evidence.
+            # One log may be repaired or truncated before another is refused.  The damaged file itself must stay as evidence.
             assert content(disk, path) == before[path]
             return
         assert isinstance(found, Opened), "it forgot its cluster"
@@ -92,7 +92,7 @@ def life() -> Life:
     return life
 
 
-def test_the_node_of_these_tests_has_everything_that_a_node_can_have(life: Life) -> None:
+def test_sample_node_covers_all_kinds_of_state(life: Life) -> None:
     names = {path.removeprefix(f"{PATH}/") for path in files_of(life.disk, PATH)}
     assert {"FORMAT", "LOCK", "node.json", "reserve", "groups/0/checkpoint"} <= names
     assert any("journal/" in name for name in names)
@@ -103,9 +103,7 @@ def test_the_node_of_these_tests_has_everything_that_a_node_can_have(life: Life)
 
 
 @pytest.mark.parametrize("name", ["FORMAT", "node.json"])
-def test_every_flipped_bit_of_what_says_whose_directory_it_is_is_refused(
-    name: str, life: Life, tally: CrashTally
-) -> None:
+def test_bit_flips_in_identity_files_are_refused(name: str, life: Life, tally: CrashTally) -> None:
     path = f"{PATH}/{name}"
     for position in range(len(content(life.disk, path))):
         for bit in range(8):
@@ -115,20 +113,18 @@ def test_every_flipped_bit_of_what_says_whose_directory_it_is_is_refused(
 
 
 @pytest.mark.parametrize("name", ["FORMAT", "node.json"])
-def test_what_says_whose_directory_it_is_is_refused_when_it_is_cut(
-    name: str, life: Life, tally: CrashTally
-) -> None:
+def test_truncated_identity_files_are_refused(name: str, life: Life, tally: CrashTally) -> None:
     path = f"{PATH}/{name}"
     data = content(life.disk, path)
     for size in range(len(data)):
         for disk in (cut(life.disk, path, size), torn(life.disk, path, size, b"")):
             damaged = Damaged(life, disk, path)
-            # Without its last newline the object is still whole.
+            # Without its last newline, the JSON object is still complete.
             assert damaged.refusal or (name == "node.json" and size == len(data) - 1)
             tally.count("data directory", f"{name} cut, and torn, at every byte")
 
 
-def test_every_flipped_bit_of_a_checkpoint_is_refused(life: Life, tally: CrashTally) -> None:
+def test_bit_flips_in_checkpoint_are_refused(life: Life, tally: CrashTally) -> None:
     small = Replica()
     small.apply(CreateTopic("orders", SMALL), OpenProducer(0))
     small.checkpoint()
@@ -151,7 +147,7 @@ def test_every_flipped_bit_of_a_checkpoint_is_refused(life: Life, tally: CrashTa
     assert "checkpoint" in damaged.refusal
 
 
-def test_a_checkpoint_is_the_old_one_or_the_new_one_at_every_operation(tally: CrashTally) -> None:
+def test_checkpoint_replacement_is_atomic(tally: CrashTally) -> None:
     kind = "power cut at every operation, any part kept"
     for seed in range(40 if tally.full else 10):
         tally.count("checkpoint", kind, replace_checkpoint(Random(seed)))
@@ -159,7 +155,7 @@ def test_a_checkpoint_is_the_old_one_or_the_new_one_at_every_operation(tally: Cr
 
 
 def replace_checkpoint(random: Random) -> int:
-    """Replace a checkpoint, with a power cut at every operation; return how many cases that were."""
+    """Replace a checkpoint, with a power cut at every operation; return the number of cases."""
     cases = 0
     replica = Replica()
     old = replica.checkpoint()
@@ -190,7 +186,7 @@ def test_flipped_bits_anywhere_in_a_data_directory(life: Life, tally: CrashTally
     for path, data in files_of(life.disk, PATH).items():
         used = len(data.rstrip(b"\0"))
         for position in range(0, len(data), step):
-            # Reserved space is looked at less often: it is most of the bytes.
+            # Preallocated space makes up most of the bytes, so sample it less often.
             if position >= used and (position // step) % 40:
                 continue
             number += 1
@@ -201,7 +197,7 @@ def test_flipped_bits_anywhere_in_a_data_directory(life: Life, tally: CrashTally
 
 
 def kind_of(life: Life, path: str, position: int, damaged: Damaged) -> str:
-    """Return what a flipped bit led to; fail if it was not found out and is not known to mean nothing."""
+    """Classify the effect of a flipped bit; fail if it went undetected and is not known to be harmless."""
     where = f"{path} at {position}"
     if damaged.refusal:
         return "bit flipped: start refused"
@@ -220,7 +216,7 @@ def kind_of(life: Life, path: str, position: int, damaged: Damaged) -> str:
 
 
 def means_nothing(life: Life, path: str, position: int) -> bool:
-    """Tell whether nothing is lost with this byte."""
+    """Tell whether damage to this byte is harmless."""
     if path.endswith(("/reserve", ".idx")):
         return True
     if path.endswith(".journal"):
@@ -237,7 +233,7 @@ def means_nothing(life: Life, path: str, position: int) -> bool:
     assert image is not None
     topic_id, base_offset = int(path.split("/")[-2]), int(path.split("/")[-1].partition(".")[0])
     topic = next((topic for topic in image.topics if topic.topic_id == topic_id), None)
-    # Of a topic that the checkpoint does not have, or a segment that it does not have yet.
+    # The byte belongs to a topic or a segment that is not in the checkpoint.
     if topic is None or base_offset > topic.mark.segment_base_offset:
         return True
     batches = [
@@ -255,7 +251,7 @@ def means_nothing(life: Life, path: str, position: int) -> bool:
 
 
 def kept_from(life: Life, topic_id: int) -> float:
-    """Return where a topic starts after all that is committed: nowhere, if it was deleted."""
+    """Return a topic's start offset after all committed entries; infinity if the topic was deleted."""
     state = life.states[len(life.committed)]
     return next((topic.start_offset for topic in state if topic.topic_id == topic_id), math.inf)
 

@@ -1,4 +1,4 @@
-"""A whole data directory, opened after a crash at every disk operation of its life, and of the start after the crash before."""
+"""Open a data directory after a crash at every disk operation of a workload, and of the recovery from an earlier crash."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def cut_node(life: Life, seed: int, *, full: bool) -> int:
     return cut_everywhere(life, seed, count=1, full=full, singles_every=4)
 
 
-def test_a_power_cut_at_any_operation_keeps_any_part_of_what_was_not_synced(
+def test_survives_power_cut_at_any_operation(
     tally: CrashTally,
 ) -> None:
     kind = "power cut at every operation, any part kept"
@@ -24,7 +24,7 @@ def test_a_power_cut_at_any_operation_keeps_any_part_of_what_was_not_synced(
     tally.require("data directory", kind, 800)
 
 
-def test_a_process_killed_at_any_operation_leaves_what_a_power_cut_may_still_take(
+def test_survives_kill_then_power_cut(
     tally: CrashTally,
 ) -> None:
     kind = "killed at every operation, power cut after the start"
@@ -33,7 +33,7 @@ def test_a_process_killed_at_any_operation_leaves_what_a_power_cut_may_still_tak
     tally.require("data directory", kind, 150)
 
 
-def test_a_second_crash_at_any_operation_of_the_start(tally: CrashTally) -> None:
+def test_survives_second_crash_during_recovery(tally: CrashTally) -> None:
     kind = "second crash at every operation of the start"
     for seed in range(3) if tally.full else range(1):
         step = 1 if tally.full else 41
@@ -45,7 +45,7 @@ def two_cuts(disk: SimulatedDisk, random: Random) -> tuple[SimulatedDisk, Simula
     return disk.crash_keeping([]), disk.crash(random)
 
 
-def test_after_a_failed_sync_nothing_is_believed_that_only_looks_written(
+def test_failed_sync_data_is_not_trusted(
     tally: CrashTally,
 ) -> None:
     kind = "every single sync fails, restart, power cut after it"

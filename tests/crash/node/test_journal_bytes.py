@@ -1,4 +1,4 @@
-"""Every byte and every bit of a small journal: damage before what is proven durable is refused, damage after it is the end."""
+"""Damage to every byte and bit of a small journal: in the provably durable part it is refused, and after that it ends the journal."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from tests.support.simulated_disk import SimulatedDisk
 
 @dataclass
 class Small:
-    """A small journal of several files, with what nobody reads in it."""
+    """A small journal of several files, including bytes that nothing reads."""
 
     disk: SimulatedDisk
     history: History
     operations: list[Operation]
-    # What something else knows to be durable: a checkpoint.
+    # The sequence that a checkpoint proves durable.
     known_durable_sequence: int
 
     def operation_at(self, path: str, position: int) -> Operation | None:
@@ -34,7 +34,7 @@ class Small:
         return None
 
     def proves_durable(self, operation: Operation) -> bool:
-        """Tell whether anything but the operation itself says that it was durable."""
+        """Tell whether anything other than the operation itself proves that it was durable."""
         last_file = self.operations[-1].file_sequence
         if operation.file_sequence < last_file:
             return True
@@ -45,7 +45,7 @@ class Small:
 
 
 def small_journal(known_durable_sequence: int) -> Small:
-    """Return a journal of a file with a torn tail, one with a truncation in it, and the last."""
+    """Return a journal of three files: one with a torn tail, one with a truncation, and the last."""
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY))
     history.set_term_vote(1, "n1")
@@ -73,7 +73,7 @@ def small_journal(known_durable_sequence: int) -> Small:
 
 
 def check(small: Small, disk: SimulatedDisk, path: str, position: int, *, is_cut: bool) -> str:
-    """Open a journal that is damaged from a byte on, or there only; return what that byte was."""
+    """Open a journal that is damaged at one byte or from it on; return the kind of that byte."""
     operation = small.operation_at(path, position)
     files = files_of(disk, DIRECTORY)
     lost = operation
@@ -115,7 +115,7 @@ def small_journals() -> list[Small]:
     return [small, small_journal(small.operations[-1].sequence)]
 
 
-def test_every_flipped_bit_is_found_out_unless_it_means_nothing(tally: CrashTally) -> None:
+def test_every_significant_bit_flip_is_detected(tally: CrashTally) -> None:
     kinds = {
         "refused": "bit flipped in what is proven durable",
         "end": "bit flipped in what nothing proves: the end, and said",
@@ -125,7 +125,7 @@ def test_every_flipped_bit_is_found_out_unless_it_means_nothing(tally: CrashTall
     for small in small_journals():
         for path, data in files_of(small.disk, DIRECTORY).items():
             for position in range(len(data)):
-                # With a checkpoint's proof, bit by bit along the bytes.
+                # With a checkpoint's proof, vary the flipped bit from byte to byte.
                 bits = (
                     range(8) if tally.full or not small.known_durable_sequence else (position % 8,)
                 )
@@ -145,7 +145,7 @@ def test_every_flipped_bit_is_found_out_unless_it_means_nothing(tally: CrashTall
     assert meaningless > 8 * padding > 0
 
 
-def test_a_file_that_ends_or_is_torn_at_any_byte_is_found_out(tally: CrashTally) -> None:
+def test_truncated_or_torn_file_is_detected(tally: CrashTally) -> None:
     kind = "every file cut, and torn, at every byte"
     for small in small_journals():
         for path, data in files_of(small.disk, DIRECTORY).items():
@@ -160,7 +160,7 @@ def test_a_file_that_ends_or_is_torn_at_any_byte_is_found_out(tally: CrashTally)
     tally.require("journal", kind, 2_000)
 
 
-def test_a_missing_file_is_found_out(tally: CrashTally) -> None:
+def test_missing_file_is_detected(tally: CrashTally) -> None:
     for small in small_journals():
         paths = list(files_of(small.disk, DIRECTORY))
         for path in paths:
@@ -179,7 +179,7 @@ def test_a_missing_file_is_found_out(tally: CrashTally) -> None:
             except CorruptJournal:
                 assert files_of(disk, DIRECTORY) == before
             else:
-                # The first files may have been compacted, the last may never have had a name.
+                # The first files may have been compacted, and the last file's name may never have been durable.
                 assert path == paths[0] or not small.proves_durable(lost)
                 assert set(state(journal).entries) <= set(small.history.now.entries)
             tally.count("journal", "each file missing")

@@ -1,4 +1,4 @@
-"""The journal on a disk that forgets: a power cut at any moment costs nothing that a finished sync covered."""
+"""A power cut at any moment loses nothing that a finished sync of the journal covered."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def open_journal(disk: SimulatedDisk, durability: Durability = Durability.FSYNC)
 
 
 def payload(random: Random) -> bytes:
-    """Return bytes that no other entry has: small ones, and some that span pages."""
+    """Return a unique payload.  Some are small, and some span pages."""
     return random.randbytes(random.choice((8, 100, 1000, 5000)))
 
 
@@ -77,11 +77,11 @@ def live(history: History, random: Random) -> None:
 
 
 @pytest.mark.seeds(30)
-def test_a_power_cut_before_any_disk_operation_costs_nothing_that_was_durable(seed: int) -> None:
+def test_power_cut_loses_nothing_durable(seed: int) -> None:
     whole = SimulatedDisk()
     live(History(open_journal(whole)), Random(seed))
     for number in range(whole.operation_count):
-        # The journal does the same each time, up to the cut.
+        # The journal performs the same operations in every run, up to the cut.
         disk = SimulatedDisk()
         disk.make_directory(DIRECTORY)
         history = History(open_journal(disk))
@@ -99,7 +99,7 @@ def test_a_power_cut_before_any_disk_operation_costs_nothing_that_was_durable(se
 
 
 def check_after_crash(history: History, crashed: SimulatedDisk, random: Random) -> None:
-    """Open what a crash left, also with another crash while it is opened, and go on."""
+    """Open the crashed disk, also with a second crash during recovery, and go on writing."""
     durable = history.journal.durable_sequence
     recovered = open_journal(crashed.kill())
     history.check_recovered(recovered, durable_sequence=durable)
@@ -110,7 +110,7 @@ def check_after_crash(history: History, crashed: SimulatedDisk, random: Random) 
         open_journal(again)
     except PowerCut:
         again = again.crash(random)
-        # What the first crash left is on the medium: a second one takes nothing more.
+        # The data that survived the first crash is durable, so a second crash loses nothing more.
         assert state(open_journal(again)) == state(recovered)
 
     again.hook = None
@@ -124,7 +124,7 @@ def check_after_crash(history: History, crashed: SimulatedDisk, random: Random) 
 
 
 @pytest.mark.seeds(40)
-def test_whatever_part_of_a_ticket_reaches_the_disk_the_rest_is_cut_and_the_journal_goes_on(
+def test_partly_written_ticket_is_recovered(
     seed: int,
 ) -> None:
     random = Random(seed)
@@ -160,7 +160,7 @@ def run_without_the_last_sync(ticket: SyncTicket, disk: SimulatedDisk) -> None:
 
 
 @pytest.mark.parametrize("removed_count", [1, 2, 3])
-def test_a_power_cut_while_files_are_removed_leaves_no_hole(removed_count: int) -> None:
+def test_power_cut_during_removal_leaves_no_gap(removed_count: int) -> None:
     for number in range(2 * removed_count + 1):
         for outcome in range(8):
             disk = SimulatedDisk()
@@ -181,7 +181,7 @@ def test_a_power_cut_while_files_are_removed_leaves_no_hole(removed_count: int) 
 
 
 @pytest.mark.seeds(16)
-def test_a_removal_that_a_killed_process_left_unfinished_leaves_no_hole_later(seed: int) -> None:
+def test_removal_interrupted_by_kill_leaves_no_gap(seed: int) -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY, file_size_max=1))
     for number in range(6):
@@ -198,13 +198,13 @@ def test_a_removal_that_a_killed_process_left_unfinished_leaves_no_hole_later(se
         history = History(recovered)
 
 
-# --- Any order of calls, against a list ---------------------------------------------------------
+# --- Random calls, against a list model -----------------------------------------------------------
 
 
 class JournalMachine(RuleBasedStateMachine):
-    """Calls in any order, syncs that overlap them, crashes in between; beside it, lists."""
+    """Random calls, overlapping syncs and crashes, checked against a list model."""
 
-    # Of all examples together, the opening that each begins with included.
+    # Counted over all examples, including the initial open of each.
     steps = 0
     durability = Durability.FSYNC
 
@@ -277,7 +277,7 @@ class JournalMachine(RuleBasedStateMachine):
 
     @rule(seed=st.integers(0, 1 << 16), operations_left=st.integers(0, 6))
     def crash(self, seed: int, operations_left: int) -> None:
-        """Cut the power, in the middle of a sync if one is under way, and open what is left."""
+        """Cut the power, during a sync if one is in progress, and recover."""
         if self.ticket is not None:
             self.disk.hook = cut_before(operations_left)
             with suppress(PowerCut):
@@ -341,7 +341,7 @@ class JournalMachine(RuleBasedStateMachine):
 
 
 class UnsyncedJournalMachine(JournalMachine):
-    """The same with durability OS, and syncs behind the promises."""
+    """The same with durability OS, where syncs follow the acknowledgements."""
 
     durability = Durability.OS
 
@@ -375,9 +375,7 @@ class UnsyncedJournalMachine(JournalMachine):
 
 
 @pytest.mark.parametrize("machine", [JournalMachine, UnsyncedJournalMachine])
-def test_a_journal_is_a_list_in_any_order_of_calls(
-    machine: type[JournalMachine], tally: CrashTally
-) -> None:
+def test_journal_matches_list_model(machine: type[JournalMachine], tally: CrashTally) -> None:
     """The same examples each time; `--full-matrix --hypothesis-seed N` tries others."""
     steps_before = JournalMachine.steps
     run_state_machine_as_test(

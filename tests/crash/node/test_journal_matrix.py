@@ -1,4 +1,4 @@
-"""The journal, opened after a crash at every disk operation of its life, and of the recovery from the crash before."""
+"""Open the journal after a crash at every disk operation of a workload, and of the recovery from an earlier crash."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def open_journal(
 
 
 class Life:
-    """A journal's disk, and beside the journal what a list makes of the same calls."""
+    """A journal on its disk, and a list that models the same calls."""
 
     def __init__(
         self,
@@ -78,16 +78,16 @@ class Life:
 
     @property
     def kept_sequence(self) -> int:
-        """Return up to where operations must be there after what may happen to the disk: a power cut."""
+        """Return the last sequence that must survive a power cut."""
         return self.history.journal.durable_sequence
 
     def check(self, disk: SimulatedDisk) -> None:
-        """Open what a crash left; then take away all that recovery did not sync, and open that; then go on."""
+        """Open the crashed disk.  Then drop all that recovery did not sync, open it again, and go on writing."""
         journal = self.history.journal
         recovered = open_journal(disk, self.through, journal.durable_sequence)
         self.history.check_recovered(recovered, durable_sequence=self.kept_sequence)
         if journal.vote_sequence <= journal.acknowledgeable_sequence:
-            # Whatever the entries, who was told of this term or got this vote relies on it.
+            # Peers rely on this term and vote, whichever entries survive.
             assert (recovered.term, recovered.vote) == (journal.term, journal.vote)
         bare = disk.crash_keeping([])
         again = open_journal(bare, self.through, recovered.durable_sequence)
@@ -105,7 +105,7 @@ class Life:
 
 
 class UnsyncedLife(Life):
-    """A journal that is synced behind its promises."""
+    """A journal that acknowledges before it syncs."""
 
     def __init__(self, kind: type[Journal] = Journal) -> None:
         super().__init__(kind=kind, durability=Durability.OS)
@@ -133,7 +133,7 @@ class UnsyncedLife(Life):
 
 
 class KilledLife(UnsyncedLife):
-    """The same, and the process is killed on a machine that goes on."""
+    """The same workload, but the process is killed and the machine keeps running."""
 
     @property
     def kept_sequence(self) -> int:
@@ -144,7 +144,7 @@ def cut_journal(life: Life, seed: int, *, full: bool) -> int:
     return cut_everywhere(life, seed, count=2, full=full)
 
 
-def test_a_power_cut_at_any_operation_keeps_any_part_of_what_was_not_synced(
+def test_survives_power_cut_at_any_operation(
     tally: CrashTally,
 ) -> None:
     kind = "power cut at every operation, any part kept"
@@ -153,7 +153,7 @@ def test_a_power_cut_at_any_operation_keeps_any_part_of_what_was_not_synced(
     tally.require("journal", kind, 800)
 
 
-def test_a_process_killed_at_any_operation_leaves_what_a_power_cut_may_still_take(
+def test_survives_kill_then_power_cut(
     tally: CrashTally,
 ) -> None:
     kind = "killed at every operation, power cut after the recovery"
@@ -162,17 +162,17 @@ def test_a_process_killed_at_any_operation_leaves_what_a_power_cut_may_still_tak
     tally.require("journal", kind, 200)
 
 
-def test_a_power_cut_of_a_journal_that_is_synced_behind_its_promises_keeps_what_is_durable_and_every_vote(
+def test_os_mode_power_cut_keeps_synced_and_votes(
     tally: CrashTally,
 ) -> None:
-    """And what is lost is a torn tail to the recovery, never corruption."""
+    """Recovery treats the lost part as a torn tail, never as corruption."""
     kind = "power cut at every operation, durability os"
     for seed in range(60) if tally.full else range(10):
         tally.count("journal", kind, cut_journal(UnsyncedLife(), seed, full=tally.full))
     tally.require("journal", kind, 800)
 
 
-def test_a_kill_of_a_journal_that_is_synced_behind_its_promises_keeps_all_of_them(
+def test_os_mode_kill_keeps_all_acknowledged(
     tally: CrashTally,
 ) -> None:
     kind = "killed at every operation, durability os"
@@ -181,7 +181,7 @@ def test_a_kill_of_a_journal_that_is_synced_behind_its_promises_keeps_all_of_the
     tally.require("journal", kind, 150)
 
 
-def test_a_second_crash_at_any_operation_of_the_recovery(tally: CrashTally) -> None:
+def test_survives_second_crash_during_recovery(tally: CrashTally) -> None:
     kind = "second crash at every operation of the recovery"
     survivors = partial(power_cuts, count=1, full=tally.full)
     for seed in range(20) if tally.full else range(3):
@@ -189,7 +189,7 @@ def test_a_second_crash_at_any_operation_of_the_recovery(tally: CrashTally) -> N
     tally.require("journal", kind, 800)
 
 
-def test_after_a_failed_sync_nothing_is_believed_that_only_looks_written(
+def test_failed_sync_data_is_not_trusted(
     tally: CrashTally,
 ) -> None:
     kind = "every single sync fails, restart, power cut after it"

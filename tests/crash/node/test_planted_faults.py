@@ -1,4 +1,4 @@
-"""The crash matrix of journal, checkpoint and data directory fails on a product that forgets a sync or changes the order."""
+"""The crash matrices of journal, checkpoint and data directory detect code that omits a sync or reorders steps."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.simulated_disk import SimulatedDisk
 
 
 class EagerWriter(JournalWriter):
-    """Begins a file before the one before is synced: one sync at the end seems to be enough."""
+    """Starts a file before the previous one is synced, as if one final sync were enough."""
 
     def write(self, writes: deque[Write], syncs: bool, is_unsynced: bool) -> None:
         touched: list[DiskFile] = []
@@ -45,7 +45,7 @@ class EagerJournal(Journal):
 
 
 class ForgetfulWriter(JournalWriter):
-    """Begins a file without a thought of what was only written to the one before."""
+    """Starts a file and ignores unsynced writes to the previous one."""
 
     def write(self, writes: deque[Write], syncs: bool, is_unsynced: bool) -> None:
         super().write(writes, syncs, False)
@@ -58,7 +58,7 @@ class ForgetfulJournal(Journal):
 
 
 class CarelessJournal(Journal):
-    """Counts a term and a vote as promised when they are written."""
+    """Treats a term and a vote as durable once they are written."""
 
     @property
     def must_sync(self) -> bool:
@@ -95,7 +95,7 @@ NODE_FAULTS = {
 
 
 @pytest.mark.parametrize("fault", JOURNAL_FAULTS)
-def test_a_planted_fault_of_the_journal_is_found(fault: str, tally: CrashTally) -> None:
+def test_planted_journal_fault_is_found(fault: str, tally: CrashTally) -> None:
     with pytest.raises(AssertionError):
         cut_journals(lambda: JournalLife(JOURNAL_FAULTS[fault]))
     tally.count("journal", "planted faults found")
@@ -107,7 +107,7 @@ def cut_journals(begin: Callable[[], JournalLife]) -> None:
 
 
 @pytest.mark.parametrize("fault", NODE_FAULTS)
-def test_a_planted_fault_of_a_node_is_found(fault: str, tally: CrashTally) -> None:
+def test_planted_node_fault_is_found(fault: str, tally: CrashTally) -> None:
     with pytest.raises(AssertionError):
         cut_node(NodeLife(NODE_FAULTS[fault]), 0, full=False)
     tally.count("data directory", "planted faults found")
@@ -131,7 +131,7 @@ ORDERS = {
 
 
 @pytest.mark.parametrize("order", ORDERS)
-def test_a_checkpoint_in_the_wrong_order_is_found(order: str, tally: CrashTally) -> None:
+def test_reordered_checkpoint_steps_are_found(order: str, tally: CrashTally) -> None:
     life = NodeLife()
     life.checkpoint_steps = ORDERS[order]
     with pytest.raises(AssertionError):
@@ -139,31 +139,29 @@ def test_a_checkpoint_in_the_wrong_order_is_found(order: str, tally: CrashTally)
     tally.count("data directory", "planted faults found")
 
 
-def test_a_journal_file_that_is_begun_too_early_is_found(tally: CrashTally) -> None:
+def test_early_journal_roll_is_found(tally: CrashTally) -> None:
     with pytest.raises(AssertionError):
         cut_journals(lambda: JournalLife(kind=EagerJournal))
     tally.count("journal", "planted faults found")
 
 
 @pytest.mark.parametrize("kind", [ForgetfulJournal, CarelessJournal])
-def test_a_journal_that_leaves_too_much_to_the_system_is_found(
-    kind: type[Journal], tally: CrashTally
-) -> None:
+def test_missing_syncs_in_os_mode_are_found(kind: type[Journal], tally: CrashTally) -> None:
     with pytest.raises(AssertionError):
         cut_journals(lambda: UnsyncedLife(kind))
     tally.count("journal", "planted faults found")
 
 
-def test_a_journal_that_trusts_the_page_cache_at_its_start_is_found(tally: CrashTally) -> None:
+def test_trusting_page_cache_at_start_is_found(tally: CrashTally) -> None:
     fail_every_sync(JournalLife, 1, (DiskFailed,))
     with pytest.raises(AssertionError):
         fail_every_sync(lambda: JournalLife(NoRewrite), 1, (DiskFailed,))
     tally.count("journal", "planted faults found")
 
 
-def test_a_start_that_does_not_sync_what_a_killed_process_left_is_found(tally: CrashTally) -> None:
+def test_missing_sync_after_kill_is_found(tally: CrashTally) -> None:
     life = NodeLife()
-    # The node itself is right, and the one that starts after it is not.
+    # The first run is correct; only the restart has the fault.
 
     def kill(operation: str, path: str) -> None:
         if operation not in READING:

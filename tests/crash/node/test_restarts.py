@@ -1,4 +1,4 @@
-"""What the crash matrix found once, each on its own: a restart must not believe what only looks durable."""
+"""Regressions from the crash matrix: a restart must not trust data that only looks durable."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.journal_history import DIRECTORY, History, state, sync
 from tests.support.simulated_disk import SimulatedDisk
 
 
-def test_an_operation_that_a_failed_sync_left_in_the_page_cache_is_written_again() -> None:
+def test_operation_of_failed_sync_is_rewritten() -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY))
     history.set_term_vote(1, "n1")
@@ -24,12 +24,12 @@ def test_an_operation_that_a_failed_sync_left_in_the_page_cache_is_written_again
     with pytest.raises(DiskFailed):
         sync(history.journal)
     restarted = disk.kill()
-    # The vote was not sent; the next process may answer by it.
+    # The vote was not sent, but the next process may act on it.
     assert state(Journal.open(restarted, DIRECTORY)).vote == "n2"
     assert state(Journal.open(restarted.crash_keeping([]), DIRECTORY)).vote == "n2"
 
 
-def test_only_what_nothing_proves_durable_is_written_again() -> None:
+def test_only_unproven_operations_are_rewritten() -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY))
     for number in range(50):
@@ -43,7 +43,7 @@ def test_only_what_nothing_proves_durable_is_written_again() -> None:
     assert len(restarted.unsynced()) == 0
 
 
-def test_a_checkpoint_that_a_killed_process_renamed_is_durable_before_files_go_by_it() -> None:
+def test_checkpoint_is_synced_before_deleting_files() -> None:
     life = Life()
     life.live(1)
     found = open_node(life.disk, lambda disk: disk)
@@ -72,7 +72,7 @@ def test_a_checkpoint_that_a_killed_process_renamed_is_durable_before_files_go_b
     again = open_node(restarted, lambda disk: disk)
     assert isinstance(again, Opened)
     assert again.machine.topic_by_name("orders") is None
-    # The topic's files are gone.  If the rename went too, the older checkpoint would miss them.
+    # The topic's files are gone.  If the rename were lost too, the older checkpoint would need them.
     for item in restarted.unsynced():
         assert isinstance(open_node(restarted.crash_keeping([item]), lambda disk: disk), Opened)
     assert isinstance(open_node(restarted.crash_keeping([]), lambda disk: disk), Opened)

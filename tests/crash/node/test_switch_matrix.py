@@ -1,4 +1,4 @@
-"""A node that goes over to a copied state, opened after a crash at every disk operation of the copy, the switch, and the start after it."""
+"""Open a node after a crash at every disk operation of a snapshot transfer, its install, and the next start."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def cut_switch(life: SwitchLife, seed: int, *, full: bool) -> int:
     return cut_everywhere(life, seed, count=1, full=full, singles_every=6)
 
 
-def test_a_power_cut_at_any_operation_leaves_the_state_before_or_the_state_after(
+def test_power_cut_leaves_old_or_new_state(
     tally: CrashTally,
 ) -> None:
     kind = "power cut at every operation of copy and switch"
@@ -33,14 +33,14 @@ def test_a_power_cut_at_any_operation_leaves_the_state_before_or_the_state_after
     tally.require("switch", kind, 600)
 
 
-def test_a_process_killed_at_any_operation_leaves_the_one_or_the_other(tally: CrashTally) -> None:
+def test_kill_leaves_old_or_new_state(tally: CrashTally) -> None:
     kind = "killed at every operation of copy and switch"
     for seed in range(8) if tally.full else range(1):
         tally.count("switch", kind, kill_everywhere(SwitchLife(), seed))
     tally.require("switch", kind, 200)
 
 
-def test_a_second_crash_at_any_operation_of_the_start_after_it(tally: CrashTally) -> None:
+def test_survives_second_crash_during_recovery(tally: CrashTally) -> None:
     kind = "second crash at every operation of the start after a switch"
     for seed in range(3) if tally.full else range(1):
         step = 1 if tally.full else 61
@@ -57,7 +57,7 @@ def cut_some(begin: Callable[[], SwitchLife]) -> None:
         cut_switch(begin(), seed, full=False)
 
 
-# --- What would be found --------------------------------------------------------------------------
+# --- Planted faults -------------------------------------------------------------------------------
 
 FAULTS = {
     "staged segments are not synced before the switch": planted(
@@ -77,12 +77,12 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_sync_that_is_left_out_is_found(fault: str) -> None:
+def test_omitted_sync_is_found(fault: str) -> None:
     with pytest.raises(AssertionError):
         cut_some(lambda: SwitchLife(FAULTS[fault]))
 
 
-def test_a_file_system_without_hard_links_is_found_before_the_moment(
+def test_missing_hard_links_fail_before_install(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def refuse(disk: SimulatedDisk, path: str, new: str) -> None:
@@ -95,14 +95,14 @@ def test_a_file_system_without_hard_links_is_found_before_the_moment(
     life.check(life.disk)
 
 
-def test_a_switch_without_its_note_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_install_without_marker_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(switch, "_write_install_marker", lambda *_: None)
     monkeypatch.setattr(switch, "_require_links", lambda *_: None)
     with pytest.raises(AssertionError):
         kill_everywhere(SwitchLife(), 0)
 
 
-def test_segments_that_take_their_places_before_the_checkpoint_counts_are_found() -> None:
+def test_segments_moved_too_early_are_found() -> None:
     def early(incoming: Incoming, checkpoint_path: str, *rest: Any, **options: Any) -> None:
         switch._link_staged(incoming, incoming.disk)
         switch.put_in_place(incoming, checkpoint_path, *rest, **options)
@@ -111,7 +111,7 @@ def test_segments_that_take_their_places_before_the_checkpoint_counts_are_found(
         cut_some(lambda: SwitchLife(put=early))
 
 
-def test_a_journal_that_loses_term_and_vote_in_the_switch_is_found(
+def test_term_and_vote_lost_in_install_are_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     begin_anew = recovery._begin_anew_unless_fit
@@ -125,7 +125,7 @@ def test_a_journal_that_loses_term_and_vote_in_the_switch_is_found(
         kill_everywhere(SwitchLife(), 0)
 
 
-def test_bytes_that_do_not_fit_the_batch_table_are_not_taken_over(
+def test_bytes_contradicting_table_are_not_reused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class Careless(SwitchLife):
@@ -143,7 +143,7 @@ def test_bytes_that_do_not_fit_the_batch_table_are_not_taken_over(
 
     with pytest.raises(CorruptBatch):
         Careless().live(0)
-    # And without that check it would be found by what reads it.
+    # Without that check, the reader would find the damage.
     monkeypatch.setattr("distlog.storage.incoming.first_fault", lambda *_: None)
     with pytest.raises((AssertionError, CorruptBatch, CorruptJournal)):
         kill_everywhere(Careless(), 0)

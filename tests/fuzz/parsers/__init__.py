@@ -1,1 +1,1 @@
-"""Everything in distlog that reads what others have written, with examples and what it may raise: see `table.py`."""
+"""Every distlog parser of external input, with examples and its allowed errors: see `table.py`."""

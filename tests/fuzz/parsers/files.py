@@ -1,4 +1,4 @@
-"""The parsers of what lies on a disk.  A damaged file is found, named and refused or repaired; it never ends in a traceback."""
+"""File parsers.  They detect and name a damaged file, and refuse or repair it.  They never end in a traceback."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ SEED = DATA / "seed"
 LIMITS = SegmentLimits(store_size_max=64 << 10, row_count_max=16)
 LOG_FILES = (*(f"{0:020d}{suffix}" for suffix in (".log", ".idx", ".batch")), "synced")
 JOURNAL_FILE = f"{1:020d}.journal"
-# Of the records in the golden logs.
+# The timestamp of the records in the golden logs.
 TIME_MS = 1_700_000_000_000
 U32 = struct.Struct("<I")
 
@@ -66,18 +66,18 @@ def disk_with(files: dict[str, bytes]) -> SimulatedDisk:
     return disk
 
 
-# --- Seals ---------------------------------------------------------------------------------------
+# --- Repairing checksums --------------------------------------------------------------------------
 
 
 def sealed_checkpoint(data: bytes) -> bytes:
-    """Put the sizes and checksums of a checkpoint right around its body."""
+    """Wrap a checkpoint's body with correct sizes and checksums."""
     head, body = data[:24], data[40:]
     head += struct.pack("<Q", len(body)) + crc(body)
     return head + crc(head) + body
 
 
 def sealed_rows(size: int) -> Callable[[bytes], bytes]:
-    """Return what puts the checksum right that each `size` bytes end with."""
+    """Return a function that repairs the trailing checksum of every row of `size` bytes."""
 
     def seal(data: bytes) -> bytes:
         rows = [data[start : start + size] for start in range(0, len(data), size)]
@@ -94,7 +94,7 @@ def sealed_operation(data: bytes) -> bytes:
 
 
 def journal_field(data: bytes, source: Random) -> bytes:
-    """Change one operation of a journal, and have every later one follow it with right checksums."""
+    """Change one operation of a journal, and repair the checksum chain after it."""
     operations, position = [], 0
     while position < len(data):
         found = decode_operation(data, position, 1, position)
@@ -120,11 +120,11 @@ def journal_field(data: bytes, source: Random) -> bytes:
     return b"".join(parts) + data[position:]
 
 
-# --- What reads them -----------------------------------------------------------------------------
+# --- Readers --------------------------------------------------------------------------------------
 
 
 def read_log(name: str, golden: dict[str, bytes]) -> Callable[[bytes], object]:
-    """Return what looks at a log of `golden` files, opens it, reads and searches all of it, with one of its files replaced."""
+    """Return a reader that replaces one file of a golden log, then inspects, opens, reads and searches the log."""
     files = {f"/log/{each}": data for each, data in golden.items()}
 
     def read(data: bytes) -> object:
@@ -231,11 +231,11 @@ def group_parsers() -> list[Parser[bytes]]:
 
 def log_parsers() -> list[Parser[bytes]]:
     golden = {each: (GOLDEN / each).read_bytes() for each in LOG_FILES}
-    # Without a mark: that is the other log's.
+    # Leave out the mark, which belongs to the other log.
     kafka = {each: (GOLDEN / f"kafka{each[20:]}").read_bytes() for each in LOG_FILES[:3]}
     rows = sealed_rows(ROW_SIZE)
     seals = dict.fromkeys((LOG_FILES[2], "synced"), rows)
-    # A mark with a right checksum is believed: a log that begins behind its end has nothing to read.
+    # A mark with a valid checksum is trusted.  A log that starts after its end has nothing to read.
     damage = (CorruptBatch, CorruptIndex, DataDirectoryUnusable, OffsetOutOfRange)
     return [
         Parser(
@@ -280,7 +280,7 @@ def directory_parsers() -> list[Parser[bytes]]:
 
 
 def node_field(data: bytes, source: Random) -> bytes:
-    """Change one key of node.json, which a file without a checksum may have been by hand."""
+    """Change one key of node.json, as a manual edit of a file without a checksum might."""
     lines = [line for line in data.splitlines() if b"crc32c" not in line]
     text = b"".join(lines)
     return json_field(text.replace(b",}", b"}"), source)

@@ -1,4 +1,4 @@
-"""What Kafka clients send: a request of each kind, in the oldest and the newest version that is answered."""
+"""Kafka requests of each kind, in the oldest and the newest supported version."""
 
 from __future__ import annotations
 
@@ -151,7 +151,7 @@ OTHERS |= {
     50: {"users": [{"name": "alice"}]},
     51: {"deletions": [{"name": "alice", "mechanism": 2}], "upsertions": [PASSWORD]},
 }
-# Of big-endian numbers.
+# Sizes of big-endian numbers.
 SIZES = (1, 2, 4, 8)
 
 
@@ -165,7 +165,7 @@ def examples() -> list[bytes]:
 
 
 class Service:
-    """As much of a ProduceService as reading takes."""
+    """The part of a ProduceService that parsing needs."""
 
     limits = KafkaLimits(element_count_max=100_000)
 

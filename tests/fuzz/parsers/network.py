@@ -1,4 +1,4 @@
-"""The parsers of what comes over a network: from peers, clients, servers, an agent, a name."""
+"""Parsers of network input from peers, clients, servers, the Serf agent and DNS."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def read_catch_up(data: bytes) -> object:
 
 
 def sealed_block(data: bytes) -> bytes:
-    """Have a block's header say what follows it, with the right checksum."""
+    """Repair a block's header and checksum to match its body."""
     if len(data) < 16:
         return data
     count = int.from_bytes(data[:4], "little")
@@ -189,7 +189,7 @@ def peer_parsers() -> list[Parser[bytes]]:
 
 
 def example(message_class: type[Message], depth: int = 3) -> Message:
-    """Return a message in which every field says something."""
+    """Return a message with every field set."""
     message = message_class()
     for field in message.DESCRIPTOR.fields:
         value: Any
@@ -213,7 +213,7 @@ def example(message_class: type[Message], depth: int = 3) -> Message:
 
 
 def protobuf_field(data: bytes, source: Random) -> bytes:
-    """Change what one field of a serialized message holds, its size with it."""
+    """Change the content and the size of one field of a serialized message."""
     fields, position = [], 0
     while position < len(data):
         start = position
@@ -244,7 +244,7 @@ def protobuf_field(data: bytes, source: Random) -> bytes:
 
 
 def requests() -> list[type[Message]]:
-    """Return the class of each request that there is."""
+    """Return all request classes."""
     services = log_pb2.DESCRIPTOR.services_by_name.values()
     return list(
         {
@@ -256,7 +256,7 @@ def requests() -> list[type[Message]]:
 
 
 def read_requests(data: bytes) -> object:
-    """Parse the bytes as the request that their first one chooses."""
+    """Parse the bytes as the request type that the first byte selects."""
     classes = requests()
     request = parse(classes[data[0] % len(classes)] if data else classes[0], data[1:])
     check_topic(getattr(request, "topic", ""))
@@ -264,7 +264,7 @@ def read_requests(data: bytes) -> object:
 
 
 def read_trace_context(data: bytes) -> object:
-    """Take what a call, a batch and a peer say that they are part of: nonsense is nothing, and raises nothing."""
+    """Parse the trace context of a call, a batch and a peer.  Invalid input gives no context and never raises."""
     header, _, state = data.decode("latin-1").partition("\n")
     TRACER.parent_in([("traceparent", header), ("tracestate", state)])
     TRACER.go_on(data, "fuzzed", SpanKind.SERVER, {})
@@ -321,11 +321,11 @@ def client_parsers() -> list[Parser[bytes]]:
     ]
 
 
-# --- What finds nodes ----------------------------------------------------------------------------
+# --- Discovery ------------------------------------------------------------------------------------
 
 
 def read_answers(data: bytes) -> object:
-    """Read what an agent sends, every body as everything that a body can be."""
+    """Parse an agent's responses, trying every body as every body type."""
     answers = list(ResponseDecoder(lambda seq, _error: seq != 0).receive(data))
     values = [value for answer in answers for read in READERS for value in taken(read, answer.body)]
     if answers and not values:
@@ -364,7 +364,7 @@ def tags_field(data: bytes, source: Random) -> bytes:
 
 
 def read_tags(data: bytes) -> object:
-    """Read tags as they come out of the decoder of answers: a map of texts."""
+    """Parse tags as the response decoder yields them: a map of strings."""
     try:
         tags = json.loads(data)
     except (ValueError, RecursionError):
@@ -375,7 +375,7 @@ def read_tags(data: bytes) -> object:
 
 
 def read_description(data: bytes) -> object:
-    """Take what a node at an address that a name stands for says of itself."""
+    """Parse the description of a node that was found by DNS."""
     try:
         said = log_pb2.MembersResponse.FromString(data).answering
     except DecodeError:

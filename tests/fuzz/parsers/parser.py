@@ -1,4 +1,4 @@
-"""What a fuzzed parser is, and the ways to change an example so that only one field of it is wrong."""
+"""The definition of a fuzzed parser, and mutations that make exactly one field of an example wrong."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import msgspec
 
 from tests.fuzz.mutations import mutated
 
-# What a parser takes: bytes or text.
+# A parser's input: bytes or text.
 Input = TypeVar("Input", bytes, str)
 Change = Callable[[Input, Random], Input]
 
@@ -103,22 +103,22 @@ DEPTH = 3000
 
 @dataclass(frozen=True)
 class Parser(Generic[Input]):
-    """One parser.  What it is given it takes, or refuses by one of `refusals`; nothing else may happen."""
+    """One parser.  It must accept its input or raise one of `refusals`."""
 
     name: str
-    # What it takes as it is.
+    # Valid inputs.
     examples: Sequence[Input]
     parse: Callable[[Input], object]
-    # What it may raise.
+    # The allowed errors.
     refusals: tuple[type[Exception], ...]
-    # Changes one field and puts right whatever guards the whole: sizes, checksums, the encoding around it.
+    # Changes one field and repairs the envelope: sizes, checksums and encoding.
     one_field: Change[Input]
-    # Its inputs cost this many times as much as those of a parser of bytes in memory: fewer in a short run.
+    # Cost per input, relative to a parser of bytes in memory.  Costlier parsers get fewer inputs in a short run.
     cost: int = 1
 
 
 def any_value(source: Random) -> Any:
-    """Return a value that is legal somewhere, and hardly where it is put."""
+    """Return a value that is legal somewhere, but probably not where it is used."""
     return source.choice(source.choice((NUMBERS, TEXTS, OTHERS)))
 
 
@@ -169,12 +169,12 @@ def msgpack_field(data: bytes, source: Random) -> bytes:
         try:
             return msgspec.msgpack.encode(changed_tree(tree, source))
         except (OverflowError, UnicodeEncodeError):
-            # A number, or a text, that msgpack has no room for.
+            # msgpack cannot encode this number or string.
             continue
 
 
 def nested(data: bytes, source: Random) -> bytes:
-    """Put something that nests deeper than anybody recurses into the message, or around it."""
+    """Put nesting beyond any recursion limit into the message, or around it."""
     opening = source.choice((b"\x91", b"\x81\xa1x"))
     deep = opening * source.choice((50, DEPTH, 40 * DEPTH)) + b"\xc0"
     head = data[0]
@@ -196,12 +196,12 @@ def json_field(data: bytes, source: Random) -> bytes:
         try:
             return json.dumps(changed_tree(tree, source)).encode()
         except TypeError:
-            # Bytes are nothing that JSON can say.
+            # JSON cannot encode bytes.
             continue
 
 
 def text_field(separators: str) -> Change[str]:
-    """Change what stands between two separators, or one of those."""
+    """Change the text between two separators, or a separator."""
 
     def change(text: str, source: Random) -> str:
         parts: list[str] = [""]
@@ -223,7 +223,7 @@ def text_field(separators: str) -> Change[str]:
 
 
 def mutated_text(text: str, source: Random) -> str:
-    """Return a text with a few characters changed, or whatever its bytes become."""
+    """Return a text with a few characters or encoded bytes changed."""
     if source.random() < 0.5:
         return mutated(text.encode(), source).decode("utf-8", "surrogateescape")
     characters = list(text)
@@ -237,7 +237,7 @@ def mutated_text(text: str, source: Random) -> str:
 
 
 def sealed(seal: Callable[[bytes], bytes], start: int = 0) -> Change[bytes]:
-    """Change bytes from `start` on, and have `seal` put sizes and checksums right."""
+    """Change bytes from `start` on, and repair sizes and checksums with `seal`."""
 
     def change(data: bytes, source: Random) -> bytes:
         return seal(data[:start] + changed_bytes(data[start:], source))
@@ -246,7 +246,7 @@ def sealed(seal: Callable[[bytes], bytes], start: int = 0) -> Change[bytes]:
 
 
 def changed_bytes(data: bytes, source: Random) -> bytes:
-    """Return `data` with one number of 1, 2, 4 or 8 bytes changed, or mutated anyhow."""
+    """Return `data` with one number of 1, 2, 4 or 8 bytes changed, or with a random mutation."""
     if source.random() < 0.3 or not data:
         return mutated(data, source)
     size = source.choice((1, 2, 4, 8))

@@ -1,4 +1,4 @@
-"""Record batches of Kafka clients.  What is taken must read the same with every client."""
+"""Kafka record batches.  Every client must read an accepted batch the same way."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FEW = [
     Given(2_000, b"", b"", [("\u00e9", b"x"), ("\u00e9", b"")]),
     Given(1_500, None, b"last"),
 ]
-# So many are read in columns.
+# Enough records for the columnar reader.
 MANY = [Given(1_000 + at, b"k%d" % at, b"v" * at, [("n", None)]) for at in range(50)]
 CODECS = range(5)
 ATTRIBUTES = 21
@@ -29,21 +29,21 @@ def record_batch_parsers() -> list[Parser[bytes]]:
 
 
 def read_batch(data: bytes) -> object:
-    """Check a batch as a node does; what is accepted must be what all readers make of it."""
+    """Check a batch as a node does.  All readers must agree on an accepted batch."""
     checked = check_batch(data, size_max=1 << 20)
     batch = stored(Block.from_kafka(checked.data))
     records = [tuple(record) for record in records_of(batch)]
     assert len(records) == checked.record_count
     fetched = struct.pack(">q", batch.base_offset) + bytes(checked.data[8:])
     for name, reader in READERS.items():
-        # Without a timestamp: aiokafka says None.
+        # aiokafka returns None for a missing timestamp.
         found = [(*rest, -1 if ms is None else ms) for *rest, ms in seen(reader, fetched)]
         assert found == records, name
     return records
 
 
 def batch_field(data: bytes, source: Random) -> bytes:
-    """Change up to three bytes behind the checksum, and put size and checksum right."""
+    """Change up to three bytes after the checksum, and repair size and checksum."""
     if source.random() < 0.3:
         return sealed(changed_bytes(data, source))
     octets = bytearray(data)

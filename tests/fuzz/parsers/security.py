@@ -1,4 +1,4 @@
-"""The parsers of who somebody is and what he may do, and of the port for monitoring: certificates, keys, policies, requests by HTTP."""
+"""Parsers for authentication, authorization and monitoring: certificates, keys, policies and HTTP requests."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ CONSTRUCTED = 0x20
 
 
 class MemoryFiles:
-    """Files that are not on a disk."""
+    """In-memory files."""
 
     def __init__(self, content: Mapping[str, bytes]) -> None:
         self._content = content
@@ -75,7 +75,7 @@ def element(tag: int, content: bytes) -> bytes:
 
 
 def der_field(data: bytes, source: Random) -> bytes:
-    """Change one element of DER, somewhere below, and have all sizes around it right."""
+    """Change one nested DER element, and repair the enclosing sizes."""
     parts = list(elements(data))
     if not parts:
         return changed_bytes(data, source)
@@ -98,7 +98,7 @@ def der_field(data: bytes, source: Random) -> bytes:
 
 
 def pem_field(data: bytes, source: Random) -> bytes:
-    """Change one element of one of the things that a PEM file holds."""
+    """Change one element of one object in a PEM file."""
     found = list(PEM.finditer(data))
     chosen = source.choice(found)
     changed = base64.encodebytes(der_field(base64.b64decode(chosen[2]), source))
@@ -137,7 +137,7 @@ def certificate_parsers() -> list[Parser[bytes]]:
 
 
 def checked_names(data: bytes) -> object:
-    """Read the names of a certificate, and what they make of who shows it."""
+    """Read a certificate's names, and the identity that they give its holder."""
     names = names_in(data)
     for template in ("URI:distlog://node/{node}", "DNS:{node}.example", "CN:{node}", "OU:nodes"):
         for node_id in (None, "n1"):
@@ -147,7 +147,7 @@ def checked_names(data: bytes) -> object:
 
 
 def read_subject(data: bytes) -> str:
-    """Take the names that gRPC has found in a certificate, one a line."""
+    """Parse the names that gRPC found in a certificate, one per line."""
     names = data.split(b"\n")
     context = {"x509_subject_alternative_name": names[:-1], "x509_common_name": names[-1:]}
     subject = subject_of(context)
@@ -167,7 +167,7 @@ POLICY = "p, alice, orders-*, produce\n# a role\ng, bob, writers\np, admin, *, *
 
 
 def take_change(data: bytes) -> object:
-    """Decode a change of the policy and do what a node does when it applies it: it must come to a result."""
+    """Decode a policy change and apply it as a node does.  Applying must give a result."""
     added, removed = decode_change(data, 0)
     refusal = check_change(Policy(RULES), ChangePolicy(added, removed))
     if refusal is None:
@@ -176,7 +176,7 @@ def take_change(data: bytes) -> object:
 
 
 def change_field(data: bytes, source: Random) -> bytes:
-    """Change one text of one rule, or move a rule, and have the sizes right."""
+    """Change one string of one rule, or move a rule, and repair the sizes."""
     rules = [list(rule.row) for rule in RULES]
     row = source.choice(rules)
     row[source.randrange(1, len(row))] = any_text(source)
@@ -268,7 +268,7 @@ HEADERS = (
 
 
 class FarEnd(asyncio.Transport):
-    """Whoever asks: keeps what was answered."""
+    """A fake client that keeps the response."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -283,7 +283,7 @@ class FarEnd(asyncio.Transport):
         return default
 
     def get_write_buffer_size(self) -> int:
-        # It has read what was answered.
+        # The client has read the whole response.
         return 0
 
     def close(self) -> None:
@@ -293,7 +293,7 @@ class FarEnd(asyncio.Transport):
 
 
 def request_reader() -> Callable[[bytes], object]:
-    """Return what gives a server a request, in two pieces, and looks at what it answers."""
+    """Return a reader that sends a request to a server in two pieces and checks the response."""
     loop = asyncio.new_event_loop()
     server = HttpServer({"/page": lambda: text_page("a page")}, SystemClock(), HttpLimits())
 
@@ -306,7 +306,7 @@ def request_reader() -> Callable[[bytes], object]:
                 connection.data_received(part)
         connection.connection_lost(None)
         if b"HEAD" in data:
-            # An answer without its body can only be read by who knows which request it is for.
+            # Parsing a response without a body requires knowing its request.
             assert not far_end.written or far_end.written.startswith(b"HTTP/1.1 ")
             return []
         return answers_in(far_end.written)
@@ -315,7 +315,7 @@ def request_reader() -> Callable[[bytes], object]:
 
 
 def answers_in(data: bytes) -> list[int]:
-    """Return the status of each answer.  Raises RemoteProtocolError if that is none."""
+    """Return the status of each response.  Raises RemoteProtocolError for an invalid one."""
     found = []
     while data:
         reader = h11.Connection(h11.CLIENT)
@@ -332,7 +332,7 @@ def answers_in(data: bytes) -> list[int]:
 
 
 def header_field(data: bytes, source: Random) -> bytes:
-    """Change a word of a request's head, or add one that matters."""
+    """Change a word in a request's head, or add a significant one."""
     if source.random() < 0.3:
         more = source.choice(HEADERS)
         return data[:-2] + more + b"\r\n\r\n"

@@ -1,7 +1,7 @@
-"""Every parser, with input that somebody means harm by: it is taken, or refused by the error that says so, and soon.
+"""Every parser quickly accepts hostile input or refuses it with an allowed error.
 
-Half of the inputs are right but for one field: sizes, checksums and the encoding around it are put right again.  `make fuzz` gives
-each parser 100,000 inputs; a parser of whole files gets fewer in a short run.
+Half of the inputs are valid except for one field: sizes, checksums and encoding are repaired.  `make fuzz` gives each parser 100,000
+inputs.  In a short run, file parsers get fewer inputs than the others.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.support.bounded_memory import bounded_memory
 
 # Inputs of a short run, for a parser of cost 1.
 SHORT_COUNT = 1500
-# Of one input, which is at most some hundred thousand bytes: a thousand times what a usual one takes.
+# The limit for one input of at most a few hundred kilobytes: a thousand times the usual time.
 PARSE_S_MAX = 2.0
 MEMORY_SIZE_MAX = 1 << 30
 
@@ -50,7 +50,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
 
 
 def made(parser: Parser[Any], source: Random) -> Any:
-    """Return an input: half of them are right up to one field."""
+    """Return an input.  Half of them are valid except for one field."""
     example = source.choice(parser.examples)
     if source.random() < 0.5:
         return parser.one_field(example, source)
@@ -70,10 +70,10 @@ def shown(data: Any) -> str:
     return text if len(text) < 2000 else f"{text[:1000]} ... {text[-200:]} ({len(data)})"
 
 
-# A certificate with a serial number below 1 is read, which its library does not like; a model is an expression of Python.
+# The library warns about certificates with a serial number below 1.  A model is a Python expression.
 @pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning")
 @pytest.mark.filterwarnings("ignore::SyntaxWarning")
-def test_every_parser_takes_or_refuses_whatever_it_is_given(
+def test_every_parser_accepts_or_refuses_any_input(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     inputs = int(request.config.getoption("--inputs"))
@@ -95,7 +95,7 @@ def test_every_parser_takes_or_refuses_whatever_it_is_given(
 
 
 def given(parser: Parser[Any], seeds: range) -> tuple[int, str]:
-    """Return how many inputs a parser refused, and the first that it neither took nor refused, or not soon."""
+    """Return how many inputs a parser refused, and the first on which it failed or was too slow."""
     refused = 0
     for seed in seeds:
         data = made(parser, Random(f"{parser.name} {seed}"))

@@ -1,4 +1,4 @@
-"""No parser unpickles: what it does with a pickle is what it does with any other noise."""
+"""No parser unpickles: a pickle is treated like any other garbage."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.fuzz.parsers.test_parsers import parsers
 from tests.support.pickles import pickles
 
 
-def test_the_pickles_do_harm_to_who_loads_them(tmp_path: Path) -> None:
+def test_pickles_have_effect_when_loaded(tmp_path: Path) -> None:
     for number, data in enumerate(pickles(tmp_path / "harm")[: pickle.HIGHEST_PROTOCOL + 1]):
         pickle.loads(data)
         assert (tmp_path / "harm").is_dir(), number
@@ -22,7 +22,7 @@ def test_no_parser_unpickles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     path = tmp_path / "harm"
     given = pickles(path)
     tables = parsers(tmp_path).values()
-    # Not through a name either that somebody else has taken of it: the path shows that.
+    # The path also reveals calls through an alias that was imported earlier.
     for name in ("loads", "load", "Unpickler", "_Unpickler", "_loads"):
         monkeypatch.setattr(pickle, name, None)
     for parser in tables:

@@ -1,4 +1,4 @@
-"""The parsers of what people write: settings, files with settings and keys, addresses, offsets, times, names."""
+"""Parsers of user input: settings, settings and key files, addresses, offsets, times and names."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from distlog.node.config.table import SETTINGS
 from distlog.security.key_files import read_gossip_key, read_secret
 from tests.fuzz.parsers.parser import Parser, any_value, changed_bytes, text_field
 
-# Of each kind of setting, something that it takes.
+# A valid value for each kind of setting.
 WRITTEN = {
     "ID": "n1",
     "DIR": "data/n1",
@@ -56,13 +56,13 @@ def read_setting(text: str) -> object:
 
 
 def value_field(text: str, source: Random) -> str:
-    """Change what follows the first space, or a part of it."""
+    """Change all or part of the text after the first space."""
     name, _, value = text.partition(" ")
     return f"{name} {text_field(',:=[]/.')(value, source)}"
 
 
 def read_typed(text: str) -> object:
-    """Read a value of any type, as a TOML file may have it; text names the setting, and the seed of the value."""
+    """Read a value of any type, as a TOML file may have it.  `text` names the setting and the value's seed."""
     name, _, seed = text.partition(" ")
     row = next((row for row in SETTINGS if row.flag == name), SETTINGS[0])
     return row.read(any_value(Random(seed)))
@@ -74,7 +74,7 @@ def read_environment(text: str) -> object:
 
 
 def read_argument(parse: Callable[[str], object]) -> Callable[[str], object]:
-    """Have argparse call `parse`, as the command line does: what it makes an error message of is no traceback."""
+    """Let argparse call `parse`, as the command line does.  Errors that argparse turns into a message count as refusals."""
     parser = argparse.ArgumentParser(exit_on_error=False)
     action = parser.add_argument("value", type=parse)
 
@@ -85,7 +85,7 @@ def read_argument(parse: Callable[[str], object]) -> Callable[[str], object]:
 
 
 def setting_parsers(directory: Path) -> list[Parser[Any]]:
-    """directory: where files are written to be read."""
+    """The parsers write their input files to `directory`."""
     file = directory / "file"
     file.touch(mode=0o600)
 

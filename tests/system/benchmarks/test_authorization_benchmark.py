@@ -1,4 +1,4 @@
-"""The program that measures what it costs to ask whether a call may go on runs, and reports its targets."""
+"""The authorization benchmark runs and reports its targets."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from benchmarks import authorization
 
 
-def test_the_program_runs_and_reports_its_targets(
+def test_benchmark_reports_its_targets(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     authorization.main(["--runs", "1", "--json"])

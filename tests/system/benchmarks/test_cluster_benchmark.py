@@ -1,4 +1,4 @@
-"""The benchmark of a cluster: its page says what was measured, and it runs, with tiny sizes and nothing said about time."""
+"""The cluster benchmark: its report, and a run with tiny sizes that asserts no timings."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def row(name: str, measured: dict[str, list[float]]) -> tuple[str, ...]:
     return target_cells(BY_NAME[name], measured)
 
 
-def test_there_is_a_row_for_each_target() -> None:
+def test_each_target_has_a_row() -> None:
     numbered = [f"T{number}" for number in range(1, 13)]
     assert [target.name for target in TARGETS] == [*numbered, "T13a", "T13b"]
     assert {name for names, _ in WHY for name in names} <= set(BY_NAME)
 
 
-def test_a_ratio_is_judged_by_the_limit_of_the_same_run() -> None:
+def test_ratio_uses_limit_of_same_run() -> None:
     empty = {"empty_p50_ms": [1.0, 1.2, 0.8]}
     met = {**empty, "call_p50_ms": [1.9, 1.0, 2.0], "call_p99_ms": [5.0]}
     assert verdict_of(BY_NAME["T1"], met) == "met"
@@ -51,38 +51,38 @@ def test_a_ratio_is_judged_by_the_limit_of_the_same_run() -> None:
         assert verdict_of(BY_NAME["T1"], {**met, **missed}) == "missed"
 
 
-def test_what_was_not_measured_is_neither_met_nor_missed() -> None:
+def test_unmeasured_target_has_no_verdict() -> None:
     assert row("T2", {"stream_p50_ms": [0.5]})[3:5] == ("p50 0.50 ms; p99 -", "not measured")
     assert row("T11", {})[3:] == ("-", "not measured")
 
 
-def test_a_figure_that_is_only_told_decides_nothing() -> None:
+def test_informational_figure_has_no_verdict() -> None:
     measured = {"produce_many_per_s": [600_000.0], "produce_per_s": [1.0]}
     assert verdict_of(BY_NAME["T4"], measured) == "met"
     assert verdict_of(BY_NAME["T4"], {**measured, "produce_many_per_s": [499_999.0]}) == "missed"
 
 
-def test_the_worst_of_the_trials_decides_where_p99_does() -> None:
+def test_worst_trial_decides_p99_targets() -> None:
     assert verdict_of(BY_NAME["T8"], {"failover_s": [0.1] * 9 + [1.4]}) == "met"
     assert verdict_of(BY_NAME["T8"], {"failover_s": [0.1] * 9 + [1.6]}) == "missed"
 
 
-def test_the_page_has_the_reasons_of_what_is_missed_only() -> None:
+def test_page_explains_only_missed_targets() -> None:
     assert "- T11: A node wakes" in page({"idle_percent": [2.0]}, "")
     assert "missed" not in page({"idle_percent": [0.5]}, "")
 
 
-def test_numbers_have_about_three_figures() -> None:
+def test_numbers_have_about_three_digits() -> None:
     assert [number(value) for value in (0.0123, 1.234, 12.34, 123.4, 1234567.8)] == [
         "0.01", "1.23", "12.3", "123", "1,234,568",
     ]  # fmt: skip
 
 
-# Of nodes that are looked at, and of the cluster beside them.
+# Figures of observed nodes, and of the cluster that they are compared with.
 FIGURES = ("many_per_s", "own_per_s", "calls_per_s", "call_p50_ms", "call_p99_ms")
 
 
-def test_every_figure_of_the_page_can_be_measured() -> None:
+def test_every_reported_figure_is_measurable() -> None:
     """A key that nothing measures would stay "not measured" for ever."""
     sources = [Path(cluster_bench.__file__).with_name(f"{name}.py").read_text("utf-8") for name in
                ("cluster_loads", "limits", "cluster_bench")]  # fmt: skip
@@ -102,7 +102,7 @@ def test_every_figure_of_the_page_can_be_measured() -> None:
     assert keys - named == set()
 
 
-def test_the_table_goes_between_the_marks_and_nothing_else_changes(tmp_path: Path) -> None:
+def test_only_text_between_markers_changes(tmp_path: Path) -> None:
     path = tmp_path / "page.md"
     path.write_text(f"before\n\n{MARKS[0]}\nold\n{MARKS[1]}\n\nbehind\n", "utf-8")
     for text in ("| new |", "| newer |"):
@@ -112,7 +112,7 @@ def test_the_table_goes_between_the_marks_and_nothing_else_changes(tmp_path: Pat
         )
 
 
-def test_a_page_without_marks_is_refused_in_words(tmp_path: Path) -> None:
+def test_page_without_markers_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "page.md"
     path.write_text("nothing", "utf-8")
     with pytest.raises(SystemExit, match="put them where its part shall be"):
@@ -120,12 +120,12 @@ def test_a_page_without_marks_is_refused_in_words(tmp_path: Path) -> None:
     assert path.read_text("utf-8") == "nothing"
 
 
-def test_the_page_of_the_project_has_the_marks_and_every_target() -> None:
+def test_docs_page_has_markers_and_all_targets() -> None:
     table = PAGE.read_text("utf-8").partition(MARKS[0])[2].partition(MARKS[1])[0]
     assert re.findall(r"^\| (T\d+[ab]?) \|", table, re.M) == [target.name for target in TARGETS]
 
 
-def test_what_was_kept_is_shown_again_without_measuring(
+def test_saved_results_print_without_measuring(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     result = {
@@ -154,7 +154,7 @@ def test_an_unknown_section_is_refused() -> None:
         cluster_bench.main(["--quick", "--only", "speed"])
 
 
-def test_the_limits_are_above_nothing(tmp_path: Path) -> None:
+def test_machine_limits_are_positive(tmp_path: Path) -> None:
     with bare_server() as ports:
         limits = measure_limits(ports, tmp_path, 0.02)
     assert set(limits) == {limit.key for limit in LIMITS}
@@ -175,10 +175,8 @@ def test_a_cluster_is_started_measured_and_removed(
 
 
 @pytest.mark.parametrize("way", [WAYS[0], WAYS[-1]], ids=lambda way: way.name)
-def test_nodes_that_are_looked_at_are_measured_and_really_are_looked_at(
-    way: Way, tmp_path: Path
-) -> None:
-    # Each ends with an error if nobody was shown anything.
+def test_observed_nodes_are_really_observed(way: Way, tmp_path: Path) -> None:
+    # Each mode raises an error if its observer received nothing.
     with observed_cluster(tmp_path, way) as cluster:
         loads = list(Loads(cluster, tmp_path, QUICK).observed("topic", way.name))
     measured = {key: value for load in loads for key, value in load.items()}

@@ -1,4 +1,4 @@
-"""The program that measures how members come and go runs, and names every figure."""
+"""The membership benchmark runs and reports every figure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from benchmarks import members
 
 
 @pytest.mark.timeout(180)
-def test_the_program_runs_and_names_every_figure(capsys: pytest.CaptureFixture[str]) -> None:
+def test_benchmark_reports_every_figure(capsys: pytest.CaptureFixture[str]) -> None:
     members.main(["--quick", "--json"])
     found = json.loads(capsys.readouterr().out)
     medians = {figure["name"]: figure["median"] for figure in found["figures"]}

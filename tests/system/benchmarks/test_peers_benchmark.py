@@ -1,4 +1,4 @@
-"""distlog beside its peers: the table, its targets, and what the program says without them."""
+"""The comparison with other systems: its table, its targets, and its output when a system is missing."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def figures(one_ms: float, small_per_s: float) -> dict[str, float]:
     return {row.name: 1.0 for row in ROWS} | {ONE.name: one_ms, SMALL_IN.name: small_per_s}
 
 
-def test_the_table_has_medians_with_their_spread_and_judges_the_targets() -> None:
+def test_table_has_medians_spread_and_verdicts() -> None:
     found = {
         GRPC: [figures(1.5, 900_000), figures(1.6, 800_000), figures(1.0, 850_000)],
         KAFKA_PROTOCOL: [figures(1.3, 500_000)],
@@ -32,7 +32,7 @@ def test_the_table_has_medians_with_their_spread_and_judges_the_targets() -> Non
 
 
 @pytest.mark.timeout(180)
-def test_a_peer_that_is_missing_is_named_and_left_out(
+def test_missing_peer_is_named_and_skipped(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     missing = {"etcd": "install etcd-server", "Kafka": "run `make kafka-broker`"}

@@ -1,4 +1,4 @@
-"""The path of a record: which calls count, and both protocols."""
+"""The record path benchmark: which calls it counts, for both protocols."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def record(began_at_ms: int) -> list[tuple[int, int, int, int]]:
     ]
 
 
-def test_only_functions_that_every_record_calls_count() -> None:
+def test_only_per_record_functions_count() -> None:
     events = [*record(0), *record(20), *record(40), *record(60)]
     heartbeat = [(CALL, HEARTBEAT, 0, 25_000), (RETURN, HEARTBEAT, 4, 26_000)]
     between = [(CALL, APPEND, 0, 15_000), (RETURN, APPEND, 4, 16_000)]
@@ -77,9 +77,7 @@ def test_only_functions_that_every_record_calls_count() -> None:
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("protocol", ["grpc", "kafka"])
-def test_the_program_finds_the_path_through_leader_and_follower(
-    protocol: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_path_covers_leader_and_follower(protocol: str, capsys: pytest.CaptureFixture[str]) -> None:
     record_path.main(["--protocol", protocol, "--records", "8", "--json"])
     paths = {
         (each["operation"], each["role"]): each

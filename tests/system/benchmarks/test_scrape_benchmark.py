@@ -1,4 +1,4 @@
-"""The program that measures what a look at a node costs runs: with few topics, and nothing said about time."""
+"""The scrape benchmark runs with few topics.  No timings are asserted."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from benchmarks import scrape
 
 
-def test_the_program_measures_each_page_with_each_number_of_topics(
+def test_each_page_and_topic_count_is_measured(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scrape, "TOPIC_COUNTS", (1, 2))

@@ -1,4 +1,4 @@
-"""The storage benchmark runs: with tiny sizes, and nothing said about time."""
+"""The storage benchmark runs with tiny sizes.  No timings are asserted."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SECTIONS = ("speed", "history", "topics", "stalls")
 
 
 @pytest.mark.parametrize("section", SECTIONS)
-def test_each_section_measures_something_and_leaves_nothing(
+def test_each_section_measures_and_cleans_up(
     section: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     storage.main(["--quick", "--json", "--only", section, "--directory", str(tmp_path)])
@@ -25,7 +25,7 @@ def test_each_section_measures_something_and_leaves_nothing(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_history_that_does_not_fit_is_refused_in_words_and_nothing_is_written(
+def test_oversized_history_is_refused_up_front(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(SystemExit, match=r"free, and a history of 1048576.0 GiB needs .* GiB"):
@@ -36,16 +36,16 @@ def test_a_history_that_does_not_fit_is_refused_in_words_and_nothing_is_written(
 @pytest.mark.parametrize(
     ("text", "size"), [("10GiB", 10 << 30), ("512 MiB", 512 << 20), ("4KiB", 4 << 10), ("77", 77)]
 )
-def test_a_size_is_read_as_it_is_written(text: str, size: int) -> None:
+def test_sizes_are_parsed(text: str, size: int) -> None:
     assert storage.size_of(text) == size
 
 
-def test_what_is_no_size_is_refused() -> None:
+def test_invalid_size_is_refused() -> None:
     with pytest.raises(argparse.ArgumentTypeError, match="10 apples"):
         storage.size_of("10 apples")
 
 
-def test_a_figure_is_judged_by_its_ratio_to_the_limit_where_there_is_one() -> None:
+def test_figure_is_judged_by_ratio_to_limit() -> None:
     assert Figure("a", "us", [4.0, 6.0, 5.0], at_most=5.0).is_met
     assert not Figure("a", "us", [5.1], at_most=5.0).is_met
     assert Figure("a", "MB/s", [50.0], [100.0], "copy", at_least=0.5).is_met

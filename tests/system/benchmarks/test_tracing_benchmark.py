@@ -1,4 +1,4 @@
-"""The program that measures what a traced produce costs a node runs, and names every figure."""
+"""The tracing benchmark runs and reports every figure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from benchmarks import tracing
 
 
-def test_the_program_runs_and_names_every_figure(
+def test_benchmark_reports_every_figure(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     tracing.main(["--runs", "1", "--json"])

@@ -1,4 +1,4 @@
-"""Where the time goes: frames are put down to the part that is at work, and the program runs."""
+"""The profiling benchmark runs, and attributes stack frames to components."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from benchmarks.instrumented import REST, part_of
 
 
 def frame_of(*calls: tuple[str, str]) -> FrameType:
-    """Return the innermost of frames that call each other, each of a file and a function, the outermost first."""
+    """Build a call stack of (file, function) pairs, outermost first; return its innermost frame."""
     innermost: list[FrameType] = []
     chain: Any = lambda: innermost.append(sys._getframe(1))  # noqa: E731
     for file, function in reversed(calls):
@@ -37,14 +37,14 @@ def frame_of(*calls: tuple[str, str]) -> FrameType:
         ([("<frozen importlib._bootstrap>", "load"), ("/x/distlog/block.py", "module")], None),
     ],
 )  # fmt: skip
-def test_the_innermost_part_that_is_known_is_at_work(
+def test_innermost_known_component_is_charged(
     calls: list[tuple[str, str]], part: str | None
 ) -> None:
     assert part_of(frame_of(*calls)) == part
 
 
 @pytest.mark.timeout(180)
-def test_the_program_runs_and_names_every_role(capsys: pytest.CaptureFixture[str]) -> None:
+def test_benchmark_reports_every_role(capsys: pytest.CaptureFixture[str]) -> None:
     where_time_goes.main(["--quick", "--json"])
     found = json.loads(capsys.readouterr().out)
     assert set(found["blocks"]["produce"]) == {"leader", "follower", "client"}
@@ -55,5 +55,5 @@ def test_the_program_runs_and_names_every_role(capsys: pytest.CaptureFixture[str
         assert what in whats
     moments = [moment for moment, _, _ in found["way"]]
     assert moments == sorted(moments)
-    # What the second follower says arrives when it arrives.
+    # The second follower's reply can arrive at any point.
     assert [what for _, who, what in found["way"] if who == "client"][-1] == "answered"

@@ -22,7 +22,7 @@ from tests.system.deploy.schemas import read_documents
 
 CHART = ROOT / "deploy" / "helm" / "distlog"
 RENDERED = Path(__file__).with_name("rendered")
-# Helm alone renders; it asks no cluster, so it must be told what one that it renders for would have.
+# Helm renders without a cluster, so it must be told the Kubernetes version.
 KUBERNETES_VERSION = "1.34.0"
 # The document that holds the notes.
 NOTES = "notes"
@@ -96,7 +96,7 @@ def chart_files() -> list[Path]:
 
 
 def stamp() -> str:
-    """Return the line that says of what a rendered file is made."""
+    """Return the line that identifies the inputs of a rendered file."""
     digest = hashlib.sha256()
     for path in chart_files():
         for part in (path.relative_to(CHART).as_posix().encode(), path.read_bytes()):
@@ -109,17 +109,17 @@ def rendered_path(case: Case) -> Path:
 
 
 def read_rendered(case: Case) -> str:
-    """Return what Helm made of a case; of one that is refused, what it said."""
+    """Return Helm's output for a case, or its error if the case is refused."""
     return rendered_path(case).read_text("utf-8").partition("\n")[2]
 
 
 def objects_of(case: Case) -> list[Any]:
-    """Return what Kubernetes is given."""
+    """Return the Kubernetes objects."""
     return [each for each in _documents(case) if NOTES not in each]
 
 
 def notes_of(case: Case) -> str:
-    """Return what Helm says to who has installed it."""
+    """Return the notes that Helm prints after installing."""
     (notes,) = [str(each[NOTES]) for each in _documents(case) if NOTES in each]
     return notes
 
@@ -130,11 +130,11 @@ def _documents(case: Case) -> list[Any]:
 
 
 def render(helm: str, case: Case) -> str:
-    """Have Helm render a case, its notes too.  Fails if it refuses what it must not, or the other way round."""
+    """Render a case with Helm, including its notes.  Fails if Helm accepts or refuses it unexpectedly."""
     with tempfile.TemporaryDirectory() as directory:
         chart = Path(directory, "distlog")
         shutil.copytree(CHART, chart)
-        # `helm template` leaves the notes out, and only a cluster would be told them.
+        # `helm template` omits the notes, and only an install into a cluster prints them.
         shutil.copy(chart / "templates" / "NOTES.txt", chart)
         text = f'{NOTES}: |\n  {{{{- tpl (.Files.Get "NOTES.txt") . | nindent 2 }}}}\n'
         (chart / "templates" / "notes.yaml").write_text(text, "utf-8")
@@ -144,7 +144,7 @@ def render(helm: str, case: Case) -> str:
     assert (done.returncode != 0) == case.is_refused, done.stderr
     if not case.is_refused:
         return done.stdout
-    # Where it is said depends on Helm's version.
+    # The location in the message depends on Helm's version.
     return "".join(f"# {line}\n" for line in done.stderr.splitlines() if line.strip())
 
 

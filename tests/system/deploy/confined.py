@@ -1,10 +1,10 @@
-"""Commands run as a container's runtime would run them, as far as that goes without one: names, mounts and rights.
+"""Run commands as a container runtime would, as far as possible without one.
 
-    its own mounts: /etc/hosts with the names of the others, the data where the image has it, everything else read-only
-    no capability, no way to a new one; the variables of the image and of the service
+A command gets its own mounts: an /etc/hosts with the other containers' names, the data at the image's path, and everything else
+read-only.  It has no capabilities and cannot gain any.  It gets the variables of the image and of the service.
 
-Only root may do that.  What is not there: an address of one's own, so 0.0.0.0 becomes one of 127.0.0.0/8; the image's user and its
-files; a limit on memory.
+This needs root.  It does not imitate the image's user and files, a memory limit, or a network namespace: 0.0.0.0 becomes an address in
+127.0.0.0/8.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pathlib import Path
 from tests.support.process_cluster import DISTLOG, TIMEOUT_S, environment, random_host
 from tests.system.deploy.containers import Run
 
-# What is mounted on /var/lib is gone with the command.  A start that could write to the machine's directories is none.
+# The mount on /var/lib ends with the command, so a node cannot write to the machine's own directories.
 CONFINE = """
 set -e
 mount --bind "$1" /etc/hosts
@@ -40,7 +40,7 @@ EVERYWHERE = "0.0.0.0"
 
 @dataclass(slots=True)
 class Network:
-    """Addresses of this machine for names, which only the commands that are run here know."""
+    """Maps names to loopback addresses.  Only the commands run here see the names."""
 
     directory: Path
     addresses: dict[str, list[str]] = field(default_factory=dict)
@@ -48,7 +48,7 @@ class Network:
     count: int = 0
 
     def add(self, *names: str) -> str:
-        """Return a new address for one more holder of these names."""
+        """Allocate a new address for these names."""
         self.count += 1
         address = f"{self.prefix}.{self.count}"
         for name in names:
@@ -56,14 +56,14 @@ class Network:
         return address
 
     def remove(self, address: str) -> None:
-        """Have no name lead to an address any more."""
+        """Remove an address from all names."""
         for found in self.addresses.values():
             if address in found:
                 found.remove(address)
         self.hosts_file()
 
     def hosts_file(self) -> Path:
-        """Write what is known now; whoever runs sees it at once."""
+        """Write the hosts file.  Running commands see it at once."""
         path = self.directory / "hosts"
         lines = [f"{each} {name}" for name, found in self.addresses.items() for each in found]
         path.write_text("\n".join(["127.0.0.1 localhost", *lines, ""]), "utf-8")
@@ -71,10 +71,10 @@ class Network:
 
 
 def confined(network: Network, data: Path, variables: Mapping[str, str]) -> tuple[str, ...]:
-    """Return what stands before a command to have it run so.  Call it when all names are known."""
+    """Return the prefix that confines a command.  Call it once all names are known."""
     data.mkdir(exist_ok=True)
     given = [f"{name}={value}" for name, value in variables.items() if name != "PATH"]
-    # The other resolver of gRPC takes all names of a hosts file that share an address for one.
+    # gRPC's other resolver confuses the names in a hosts file that share an address.
     given.append("GRPC_DNS_RESOLVER=native")
     return (
         *("unshare", "--mount", "sh", "-c", CONFINE, "confine"),
@@ -84,7 +84,7 @@ def confined(network: Network, data: Path, variables: Mapping[str, str]) -> tupl
 
 
 def at(run: Run, address: str) -> Run:
-    """Return the command with the one address that it has here in the place of all that a container has."""
+    """Return the command with the container's wildcard address replaced by its loopback address."""
     return Run(
         run.name,
         tuple(each.replace(EVERYWHERE, address) for each in run.command),
@@ -100,7 +100,7 @@ async def command(
     given: bytes = b"",
     program: Sequence[str] = DISTLOG,
 ) -> tuple[int, bytes, str]:
-    """Run `distlog ARGUMENTS` to its end, or another program; return its exit status, its output and what it complained of."""
+    """Run `distlog ARGUMENTS`, or another program; return its exit status, stdout and stderr."""
     process = await asyncio.create_subprocess_exec(
         *confined(network, data, variables),
         *program,

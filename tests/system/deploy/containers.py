@@ -1,8 +1,7 @@
-"""What the files in deploy/ would have run, read out of them: the image, the nodes of the compose file, the pods of the chart.
+"""Extracts the commands that the files in deploy/ would run: the image's, the compose services', and the chart's pods'.
 
-    Dockerfile -> Image        compose.yaml + Image -> [Run]        rendered chart + Image -> [Run]
-
-A `Run` is one command of distlog with the variables that it is given; the tests hold it against the installed program and start it.
+A Dockerfile gives an `Image`.  With compose.yaml or a rendered chart, the image gives a list of `Run`s.  A `Run` is one distlog command
+with its variables; the tests check it against the installed program and start it.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ DOCKERFILE = DEPLOY / "docker" / "Dockerfile"
 HEALTH = DEPLOY / "docker" / "health.py"
 COMPOSE = DEPLOY / "docker" / "compose.yaml"
 VARIABLE = re.compile(r"\$(\w+)|\$\{(\w+)\}")
-# As Kubernetes puts variables into arguments.
+# Kubernetes' syntax for variables in arguments.
 POD_VARIABLE = re.compile(r"\$\((\w+)\)")
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One command line: the program's name first, then what it is given."""
+    """One command line: the program's name, then its arguments."""
 
     name: str
     command: tuple[str, ...]
@@ -38,14 +37,14 @@ class Run:
 
     @property
     def arguments(self) -> tuple[str, ...]:
-        """What stands behind `distlog`.  Fails if it is another program."""
+        """The arguments after `distlog`.  Fails for another program."""
         assert self.command[0] == "distlog", self.command
         return self.command[1:]
 
 
 @dataclass(slots=True)
 class Image:
-    """What the last stage of a Dockerfile says."""
+    """The last stage of a Dockerfile."""
 
     instructions: list[tuple[str, str]]
     variables: dict[str, str] = field(default_factory=dict)
@@ -56,14 +55,14 @@ class Image:
     ports: list[str] = field(default_factory=list)
 
     def health(self) -> tuple[str, ...]:
-        """Return the command of the health check as it runs here: the script that the image has, by this Python."""
+        """Return the health check's command for this machine: the image's script, run by this Python."""
         copied = f"{HEALTH.relative_to(DEPLOY.parent)} /opt/distlog/"
         assert ("COPY", copied) in self.instructions
         assert self.health_command == ["python", f"/opt/distlog/{HEALTH.name}"]
         return sys.executable, str(HEALTH)
 
     def run(self, name: str, arguments: Sequence[str], variables: Mapping[str, str]) -> Run:
-        """Return what a container with these arguments and variables runs."""
+        """Return the command of a container with these arguments and variables."""
         return Run(name, (*self.entrypoint, *arguments), {**self.variables, **variables})
 
 
@@ -76,7 +75,7 @@ def instructions_of(text: str) -> list[tuple[str, str]]:
 
 
 def read_image(path: Path = DOCKERFILE) -> Image:
-    """Read the last stage.  Fails for an instruction that is not known here."""
+    """Read the last stage.  Fails on an unknown instruction."""
     instructions = instructions_of(path.read_text("utf-8"))
     last = max(number for number, (name, _) in enumerate(instructions) if name == "FROM")
     image = Image(instructions)
@@ -104,7 +103,7 @@ def read_image(path: Path = DOCKERFILE) -> Image:
 
 
 def _kept_path(match: re.Match[str]) -> str:
-    """Leave the base's own PATH where it stands; nothing else is taken from there."""
+    """Keep references to the base image's PATH unexpanded.  No other variable comes from the base."""
     assert match[1] == "PATH", match[0]
     return match[0]
 
@@ -114,7 +113,7 @@ def read_compose() -> Any:
 
 
 def compose_services(image: Image) -> dict[str, Run]:
-    """Return what each service of the compose file runs."""
+    """Return the command of each service of the compose file."""
     return {
         name: image.run(name, service["command"], service.get("environment", {}))
         for name, service in read_compose()["services"].items()
@@ -122,14 +121,14 @@ def compose_services(image: Image) -> dict[str, Run]:
 
 
 def compose_commands() -> list[list[str]]:
-    """Return the commands for `docker compose` in the comments at the top of the file, as what follows its name."""
+    """Return the arguments of the `docker compose` commands in the file's header comment."""
     found = re.findall(r"docker compose --file (\S+) (.*)$", COMPOSE.read_text("utf-8"), re.M)
     assert {path for path, _ in found} == {"deploy/docker/compose.yaml"}
     return [shlex.split(rest) for _, rest in found]
 
 
 def _value(variable: Mapping[str, Any], pod: Mapping[str, str]) -> str:
-    """Return the value of a variable of a pod; one that is in a secret is called by its key."""
+    """Return the value of a pod's variable.  For a secret, return its key."""
     match variable:
         case {"value": str(value)}:
             return value
@@ -141,7 +140,7 @@ def _value(variable: Mapping[str, Any], pod: Mapping[str, str]) -> str:
 
 
 def pod_runs(stateful_set: Mapping[str, Any], image: Image) -> list[Run]:
-    """Return what each pod of a StatefulSet runs."""
+    """Return the command of each pod of a StatefulSet."""
     (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
     runs = []
     for ordinal in range(stateful_set["spec"]["replicas"]):

@@ -1,4 +1,4 @@
-"""The schemas of those who run what is in deploy/: what they would refuse is said here."""
+"""Validates the files in deploy/ against the schemas of Compose, Kubernetes and Helm."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SECRET = {
     "required": ["secret"],
     "properties": {"secret": KEY_OF_SECRET},
 }
-# The kind is that of the Prometheus operator, and its schema is not here: these are the fields of it that we know.
+# This kind belongs to the Prometheus operator, whose schema is not checked in.  These are the fields that we know.
 SERVICE_MONITOR = {
     "type": "object",
     "additionalProperties": False,
@@ -97,14 +97,14 @@ def _read(name: str) -> Any:
 
 
 def _validator(schema: Any) -> Any:
-    """Return what holds values against a schema.  Raises SchemaError if it is none."""
+    """Return a validator for a schema.  Raises SchemaError if the schema is invalid."""
     made = jsonschema.validators.validator_for(schema)
     made.check_schema(schema)
     return made(schema)
 
 
 def _problems(validator: Any, value: Any) -> list[str]:
-    """Return what is wrong, each with where it is."""
+    """Return the violations, each with its location."""
     return sorted(f"{each.json_path}: {each.message}" for each in validator.iter_errors(value))
 
 
@@ -115,17 +115,17 @@ def _compose() -> Any:
 
 @cache
 def _kubernetes() -> Any:
-    """Return what knows all definitions, and holds a value against none of them yet."""
+    """Return a validator that knows all Kubernetes definitions but selects none."""
     return _validator({**_read("kubernetes.json")})
 
 
 def compose_problems(value: Any) -> list[str]:
-    """Return what Compose would say against a file."""
+    """Return Compose's objections to a file."""
     return _problems(_compose(), value)
 
 
 def kubernetes_problems(value: Mapping[str, Any]) -> list[str]:
-    """Return what Kubernetes, or the Prometheus operator, would say against an object."""
+    """Return the objections of Kubernetes, or of the Prometheus operator, to an object."""
     kind = f"{value.get('apiVersion')} {value.get('kind')}"
     if kind == "monitoring.coreos.com/v1 ServiceMonitor":
         schema: Any = SERVICE_MONITOR
@@ -138,12 +138,12 @@ def kubernetes_problems(value: Mapping[str, Any]) -> list[str]:
 
 
 def values_problems(schema: Any, values: Any) -> list[str]:
-    """Return what Helm would say against the values of a chart with this schema."""
+    """Return Helm's objections to the values of a chart with this schema."""
     return _problems(_validator(schema), values)
 
 
 class _UniqueLoader(yaml.SafeLoader):
-    """YAML, in which a key that stands twice is a mistake and not the last one."""
+    """A YAML loader that refuses duplicate keys."""
 
     def construct_mapping(self, node: Any, deep: bool = False) -> Any:
         keys = [key.value for key, _ in node.value if key.tag != "tag:yaml.org,2002:merge"]
@@ -156,14 +156,14 @@ class _UniqueLoader(yaml.SafeLoader):
 
 
 def read_yaml(text: str) -> Any:
-    """Return the one document of a text.  Raises yaml.YAMLError, also for a key that stands twice."""
+    """Parse a single document.  Raises yaml.YAMLError, also for duplicate keys."""
     (document,) = read_documents(text)
     return document
 
 
 def read_documents(text: str) -> Iterator[Any]:
-    """Yield every document of a text that is not empty."""
-    # Of a loader that makes texts, numbers, lists and mappings only.
+    """Yield the non-empty documents of a text."""
+    # This loader builds only strings, numbers, lists and mappings.
     for document in yaml.load_all(text, Loader=_UniqueLoader):
         if document is not None:
             yield document

@@ -1,4 +1,4 @@
-"""The chart, as Helm rendered it: what Kubernetes takes, objects that fit together, and commands that the installed program takes."""
+"""The rendered chart: its objects are valid and consistent, and the installed program accepts its commands."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def stateful_set(case: Case) -> Any:
 
 
 def settings_of(case: Case) -> dict[str, ServeConfig]:
-    """Return what each pod runs with, by its name."""
+    """Return each pod's settings, by pod name."""
     runs = pod_runs(stateful_set(case), IMAGE)
     return {run.name: read_settings(run) for run in runs}
 
@@ -59,17 +59,17 @@ def schema() -> Any:
     return json.loads((CHART / "values.schema.json").read_text("utf-8"))
 
 
-# --- What was rendered is the chart ---------------------------------------------------------------
+# --- The rendered files are current ---------------------------------------------------------------
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_what_is_kept_was_rendered_from_the_chart_as_it_is_now(case: Case) -> None:
+def test_rendered_files_match_current_chart(case: Case) -> None:
     first, *_ = rendered_path(case).read_text("utf-8").splitlines()
     assert first == stamp(), "the chart has changed: make chart renders it again, and needs Helm"
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_helm_renders_what_is_kept(case: Case) -> None:
+def test_helm_reproduces_rendered_files(case: Case) -> None:
     helm = shutil.which("helm")
     if helm is None:
         pytest.skip("there is no helm here: what it rendered before is tested")
@@ -79,7 +79,7 @@ def test_helm_renders_what_is_kept(case: Case) -> None:
 # --- Values ---------------------------------------------------------------------------------------
 
 
-def test_the_values_of_the_chart_are_values_that_it_takes() -> None:
+def test_default_values_match_schema() -> None:
     assert values_problems(schema(), values()) == []
 
 
@@ -98,16 +98,16 @@ def test_the_values_of_the_chart_are_values_that_it_takes() -> None:
         ("disruptionBudget", {"maxUnavailable": "50%"}),
     ],
 )
-def test_a_value_that_is_none_is_refused(name: str, value: Any) -> None:
+def test_invalid_value_is_refused(name: str, value: Any) -> None:
     assert values_problems(schema(), {**values(), name: value}) != []
 
 
-def test_there_are_no_more_nodes_than_a_cluster_takes() -> None:
+def test_replica_limit_matches_member_limit() -> None:
     limits = {name: schema()["properties"][name]["maximum"] for name in ("replicas", "expect")}
     assert limits == {"replicas": MEMBER_COUNT_MAX, "expect": VOTER_COUNT_MAX}
 
 
-def test_every_value_is_used_and_said_to_be_one() -> None:
+def test_every_value_is_used_and_in_schema() -> None:
     templates = "".join(path.read_text("utf-8") for path in (CHART / "templates").iterdir())
     used = set(re.findall(r"\.Values((?:\.\w+)+)", templates))
     for name, value in values().items():
@@ -119,7 +119,7 @@ def test_every_value_is_used_and_said_to_be_one() -> None:
             }
 
 
-def test_helm_refuses_what_is_undecided_contradictory_unknown_or_too_few() -> None:
+def test_helm_refuses_invalid_values() -> None:
     said = {case.name: read_rendered(case) for case in REFUSED}
     assert "give tls.secretName" in said["refused-undecided"]
     assert "two ways to listen" in said["refused-both"]
@@ -132,13 +132,13 @@ def test_helm_refuses_what_is_undecided_contradictory_unknown_or_too_few() -> No
 
 
 @each_case
-def test_every_object_is_one_that_kubernetes_takes(case: Case) -> None:
+def test_every_object_is_valid_for_kubernetes(case: Case) -> None:
     assert {each["metadata"]["name"]: kubernetes_problems(each) for each in objects_of(case)} == {
         each["metadata"]["name"]: [] for each in objects_of(case)
     }
 
 
-def test_what_kubernetes_does_not_take_is_found() -> None:
+def test_invalid_object_is_detected() -> None:
     changed = copy.deepcopy(stateful_set(TAKEN[0]))
     (container,) = changed["spec"]["template"]["spec"]["containers"]
     container["livenessProbe"]["httpGet"]["paht"] = "/livez"
@@ -149,7 +149,7 @@ def test_what_kubernetes_does_not_take_is_found() -> None:
 
 
 @each_case
-def test_services_and_the_budget_find_the_pods(case: Case) -> None:
+def test_services_and_budget_select_pods(case: Case) -> None:
     labels = stateful_set(case)["spec"]["template"]["metadata"]["labels"].items()
     selectors = [each["spec"]["selector"] for each in of_kind(case, "Service")]
     selectors += [
@@ -162,7 +162,7 @@ def test_services_and_the_budget_find_the_pods(case: Case) -> None:
 
 
 @each_case
-def test_what_a_port_is_called_is_a_port_of_the_container(case: Case) -> None:
+def test_named_ports_exist_in_container(case: Case) -> None:
     (container,) = stateful_set(case)["spec"]["template"]["spec"]["containers"]
     ports = {each["name"]: each["containerPort"] for each in container["ports"]}
     for service in of_kind(case, "Service"):
@@ -182,7 +182,7 @@ def test_what_a_port_is_called_is_a_port_of_the_container(case: Case) -> None:
 
 
 @each_case
-def test_the_name_of_all_nodes_lists_those_that_are_not_ready(case: Case) -> None:
+def test_headless_service_lists_unready_pods(case: Case) -> None:
     name = stateful_set(case)["spec"]["serviceName"]
     (service,) = [each for each in of_kind(case, "Service") if each["metadata"]["name"] == name]
     assert service["spec"]["clusterIP"] == "None"
@@ -190,14 +190,14 @@ def test_the_name_of_all_nodes_lists_those_that_are_not_ready(case: Case) -> Non
 
 
 @each_case
-def test_all_pods_start_at_once_and_no_eviction_takes_a_majority(case: Case) -> None:
+def test_pods_start_together_and_keep_majority(case: Case) -> None:
     assert stateful_set(case)["spec"]["podManagementPolicy"] == "Parallel"
     (budget,) = of_kind(case, "PodDisruptionBudget")
     assert budget["spec"]["maxUnavailable"] == 1
 
 
 @each_case
-def test_a_monitor_finds_the_service_and_shows_a_certificate_where_nodes_want_one(
+def test_monitor_selects_service_and_uses_tls(
     case: Case,
 ) -> None:
     (monitor,) = of_kind(case, "ServiceMonitor")
@@ -207,7 +207,7 @@ def test_a_monitor_finds_the_service_and_shows_a_certificate_where_nodes_want_on
     ]
     (endpoint,) = monitor["spec"]["endpoints"]
     assert endpoint["port"] in [each["name"] for each in service["spec"]["ports"]]
-    # By which alerts tell this cluster from another one in the same namespace.
+    # Alerts use this label to tell clusters in one namespace apart.
     instance = service["metadata"]["labels"]["app.kubernetes.io/instance"]
     assert endpoint["relabelings"] == [{"targetLabel": "release", "replacement": instance}]
     if case.name == "everything":
@@ -231,7 +231,7 @@ def test_a_monitor_finds_the_service_and_shows_a_certificate_where_nodes_want_on
 
 
 @each_case
-def test_a_pod_is_not_root_writes_its_volume_alone_and_is_given_time_to_stop(case: Case) -> None:
+def test_pod_is_confined_and_has_time_to_stop(case: Case) -> None:
     pod = stateful_set(case)["spec"]["template"]["spec"]
     (container,) = pod["containers"]
     user, _, group = IMAGE.user.partition(":")
@@ -251,7 +251,7 @@ def test_a_pod_is_not_root_writes_its_volume_alone_and_is_given_time_to_stop(cas
 
 
 @each_case
-def test_pods_differ_by_their_names_alone(case: Case) -> None:
+def test_pods_differ_only_by_name(case: Case) -> None:
     runs = pod_runs(stateful_set(case), IMAGE)
     assert len(runs) >= 3
     assert len({part for run in runs for part in run.arguments if "--join=" in part}) == 1
@@ -265,7 +265,7 @@ def test_pods_differ_by_their_names_alone(case: Case) -> None:
         assert config.advertise.host == config.peer_advertise.host
         domain = f"{stateful_set(case)['spec']['serviceName']}.default.svc"
         assert config.advertise.host == f"{name}.{domain}"
-        # Those that form the cluster are told to everybody by the names that they advertise.
+        # Every pod is given the advertised names of the pods that form the cluster.
         first = [f"{each.name}.{domain}:8400" for each in runs[:3]]
         assert [str(each) for each in config.join or ()] == first
         assert config.expect == len(first)
@@ -274,7 +274,7 @@ def test_pods_differ_by_their_names_alone(case: Case) -> None:
 
 
 @each_case
-def test_certificates_are_files_of_the_secret(case: Case) -> None:
+def test_certificates_come_from_secret(case: Case) -> None:
     pod = stateful_set(case)["spec"]["template"]["spec"]
     mounts = {each["name"]: each["mountPath"] for each in pod["containers"][0]["volumeMounts"]}
     if case.name == "insecure":
@@ -295,13 +295,13 @@ def test_certificates_are_files_of_the_secret(case: Case) -> None:
 
 
 @each_case
-def test_a_further_flag_is_given_to_every_node(case: Case) -> None:
+def test_extra_flag_reaches_every_node(case: Case) -> None:
     wanted = "os" if case.name == "everything" else "fsync"
     assert {config.durability for config in settings_of(case).values()} == {wanted}
 
 
 @each_case
-def test_a_further_variable_is_given_to_every_node(case: Case) -> None:
+def test_extra_variable_reaches_every_node(case: Case) -> None:
     found = {
         (wanted.exporter, run.variables.get("OTEL_EXPORTER_OTLP_HEADERS"))
         for run in pod_runs(stateful_set(case), IMAGE)
@@ -310,14 +310,14 @@ def test_a_further_variable_is_given_to_every_node(case: Case) -> None:
     assert found == {("otlp", "headers=secret") if case.name == "everything" else ("none", None)}
 
 
-def test_the_chart_is_for_this_version() -> None:
+def test_chart_version_matches_package() -> None:
     assert read_yaml((CHART / "Chart.yaml").read_text("utf-8"))["appVersion"] == __version__
 
 
 @each_case
-def test_the_notes_have_a_command_that_works_where_it_is_run(case: Case) -> None:
+def test_command_in_notes_is_valid(case: Case) -> None:
     ((pod, command),) = re.findall(r"exec (\S+) -- distlog (.*)$", notes_of(case), re.M)
-    # As everywhere else in the cluster, the host is one that certificates name.
+    # As everywhere in the cluster, the certificates name this host.
     host = "distlog.default.svc:8400"
     files = {}
     if not (config := settings_of(case)[pod]).insecure:

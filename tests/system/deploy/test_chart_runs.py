@@ -1,4 +1,4 @@
-"""The pods of the chart, run: three that find each other by their names, answer their probes, and are restarted one by one."""
+"""Run the chart's pods: three find each other by name, answer their probes, and restart one by one."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from tests.system.file_systems import require_root
 
 IMAGE = read_image()
 NODES = "distlog-nodes.default.svc"
-# As many as form the cluster.
+# The number of pods that form the cluster.
 POD_COUNT = 3
 
 
 class Pods:
-    """The first pods of the chart with some values, and where they run."""
+    """The chart's first pods for some values, and their environment."""
 
     def __init__(self, case_name: str, network: Network, directory: Path) -> None:
         (case,) = [case for case in CASES if case.name == case_name]
@@ -34,13 +34,13 @@ class Pods:
         self.runs = {run.name: run for run in pod_runs(stateful_set, IMAGE)[:POD_COUNT]}
         self.network = network
         self.directory = directory
-        # What a client in the same cluster is given.
+        # The variables of a client in the same Kubernetes cluster.
         self.client_variables = {**IMAGE.variables, "DISTLOG_SERVER": f"{NODES}:8400"}
         mounts = {each["name"]: each["mountPath"] for each in self.container["volumeMounts"]}
         self._certificates = mounts.get("tls")
 
     async def make_certificates(self) -> None:
-        """Have what the secret holds, if there is one."""
+        """Create the secret's files, if there is a secret."""
         if self._certificates is None:
             return
         made = self.directory / "certificates"
@@ -55,7 +55,7 @@ class Pods:
             self.client_variables[f"DISTLOG_TLS_{variable}"] = str(made / file)
 
     def start(self, cluster: ProcessCluster, name: str) -> None:
-        """Start a pod at a new address, which its names lead to from now on.  Others have the old one in mind."""
+        """Start a pod at a new address and point its names there.  Other pods still remember the old address."""
         node = cluster[name]
         node.host = self.network.add(f"{name}.{NODES}", NODES)
         node.client_port, node.peer_port = 8400, 8401
@@ -70,7 +70,7 @@ class Pods:
         self.network.remove(cluster[name].host)
 
     async def probe(self, cluster: ProcessCluster, name: str, which: str) -> tuple[int, str]:
-        """Do what the kubelet does; 0: nothing listens yet."""
+        """Probe as the kubelet does.  Returns 0 if nothing listens yet."""
         http_get = self.container[which]["httpGet"]
         ports = {each["name"]: each["containerPort"] for each in self.container["ports"]}
         return await asyncio.to_thread(
@@ -89,7 +89,7 @@ class Pods:
         await until(answered, f"{names} are ready", timeout_s=120, describe=cluster.describe)
 
     async def client(self, *arguments: str, given: bytes = b"") -> bytes:
-        """Run a command in a pod of its own; return what it printed.  Fails if it fails."""
+        """Run a command in its own pod and return its output.  The command must succeed."""
         data = self.directory / "client"
         status, output, errors = await command(
             self.network, data, self.client_variables, arguments, given
@@ -101,7 +101,7 @@ class Pods:
 def get(scheme: str, host: str, port: int, path: str) -> tuple[int, str]:
     connection = http.client.HTTPConnection(host, port, timeout=CALL_TIMEOUT_S)
     if scheme == "HTTPS":
-        # The kubelet trusts whoever answers, and shows no certificate.
+        # The kubelet verifies no certificate and presents none.
         trusting = ssl.create_default_context()
         trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
         connection = http.client.HTTPSConnection(
@@ -118,7 +118,7 @@ def get(scheme: str, host: str, port: int, path: str) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("case_name", ["insecure", "everything"])
-def test_pods_find_each_other_by_their_names_and_answer_their_probes(
+def test_pods_find_each_other_and_answer_probes(
     case_name: str, make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     require_root()
@@ -148,14 +148,14 @@ def test_pods_find_each_other_by_their_names_and_answer_their_probes(
         listed = await pods.client("cluster", "status")
         assert all(f"{name}.{NODES}:8400".encode() in listed for name in pods.runs)
 
-        # The second case looks them up by their service.
+        # In the second case, the pods discover each other through their service.
         async def seen() -> bool:
             found = json.loads(await pods.client("cluster", "members", "--json"))["nodes"]
             return [each["seen"] and each["seen"]["status"] for each in found] == ["alive"] * 3
 
         await until(seen, "all are seen", describe=cluster.describe)
 
-        # As a rolling update does it: from the last to the first, each when the one before is ready.  Every pod has another address then.
+        # Restart as a rolling update does: last pod first, each once the previous one is ready.  Every pod gets a new address.
         for name in reversed(list(pods.runs)):
             await pods.stop(cluster, name)
             pods.start(cluster, name)

@@ -1,4 +1,4 @@
-"""The compose file: what Compose takes, with commands that the installed program takes."""
+"""The compose file is valid, and the installed program accepts its commands."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ IMAGE = read_image()
 NODES = {name: run for name, run in compose_services(IMAGE).items() if run.command[1] == "serve"}
 
 
-def test_the_file_is_one_that_compose_takes() -> None:
+def test_file_matches_compose_schema() -> None:
     assert compose_problems(read_compose()) == []
 
 
-def test_what_compose_does_not_take_is_found() -> None:
+def test_invalid_compose_file_is_detected() -> None:
     for path, value in ((("services", "n1", "volume"), []), (("services", "n1", "restart"), 1)):
         changed = copy.deepcopy(read_compose())
         changed[path[0]][path[1]][path[2]] = value
@@ -34,7 +34,7 @@ def test_what_compose_does_not_take_is_found() -> None:
         read_yaml("name: a\nname: b\n")
 
 
-def test_three_nodes_are_started_alike_but_for_their_own_names() -> None:
+def test_three_nodes_differ_only_by_name() -> None:
     assert sorted(NODES) == ["n1", "n2", "n3"]
     for name, run in NODES.items():
         config = read_settings(run)
@@ -47,14 +47,14 @@ def test_three_nodes_are_started_alike_but_for_their_own_names() -> None:
     assert len({"".join(run.arguments).replace(name, "?") for name, run in NODES.items()}) == 1
 
 
-def test_every_node_has_a_volume_of_its_own_where_the_image_has_its_data() -> None:
+def test_each_node_has_own_data_volume() -> None:
     compose = read_compose()
     mounted = {name: compose["services"][name]["volumes"] for name in NODES}
     assert mounted == {name: [f"{name}:{IMAGE.volumes[0]}"] for name in NODES}
     assert sorted(compose["volumes"]) == sorted(NODES)
 
 
-def test_nobody_is_root_or_writes_elsewhere_and_no_port_is_published() -> None:
+def test_services_are_confined_and_publish_no_port() -> None:
     for service in read_compose()["services"].values():
         assert "user" not in service
         assert "ports" not in service
@@ -62,7 +62,7 @@ def test_nobody_is_root_or_writes_elsewhere_and_no_port_is_published() -> None:
         assert "no-new-privileges:true" in service["security_opt"]
 
 
-def test_nodes_have_the_health_check_of_the_image_and_a_client_has_none() -> None:
+def test_only_nodes_have_health_check() -> None:
     services = read_compose()["services"]
     assert services["client"]["healthcheck"] == {"disable": True}
     assert IMAGE.health_command
@@ -70,14 +70,14 @@ def test_nodes_have_the_health_check_of_the_image_and_a_client_has_none() -> Non
         assert not {"test", "disable"} & services[name]["healthcheck"].keys()
 
 
-def test_the_image_is_built_from_the_files_of_this_repository() -> None:
+def test_image_is_built_from_this_repository() -> None:
     build = read_compose()["services"]["n1"]["build"]
     context = (COMPOSE.parent / build["context"]).resolve()
     assert context == DEPLOY.parent
     assert (context / build["dockerfile"]).is_file()
 
 
-def test_the_commands_of_its_comments_are_commands() -> None:
+def test_commands_in_comments_are_valid() -> None:
     commands = compose_commands()
     assert commands[0][0] == "up"
     client = read_compose()["services"]["client"]

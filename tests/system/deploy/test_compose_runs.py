@@ -1,4 +1,4 @@
-"""The commands of the compose file, run: three nodes form a cluster, are healthy, take records, and keep them over a restart."""
+"""Run the compose file's commands: three nodes form a healthy cluster, take records, and keep them across a restart."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def network(tmp_path: Path) -> Network:
 
 
 def place(cluster: ProcessCluster, network: Network) -> None:
-    """Have each node of the cluster be that service of the file."""
+    """Configure each node of the cluster as its service in the file."""
     runs = compose_services(IMAGE)
     hosts = {node.node_id: network.add(node.node_id) for node in cluster}
     for node in cluster:
@@ -40,7 +40,7 @@ def place(cluster: ProcessCluster, network: Network) -> None:
         node.arguments = list(run.arguments[1:])
 
 
-def test_three_nodes_form_a_cluster_that_is_healthy_and_survives_a_restart(
+def test_cluster_is_healthy_and_survives_restart(
     make_cluster: MakeCluster, network: Network, tmp_path: Path
 ) -> None:
     async def scenario() -> None:
@@ -87,7 +87,7 @@ def test_three_nodes_form_a_cluster_that_is_healthy_and_survives_a_restart(
         await cluster.reach(1000)
         assert await cluster_ids(cluster) == formed
         assert len(formed) == 1
-        # It wrote where its volume is, and nowhere else: everything else was read-only.
+        # The node wrote only to its volume: everything else was read-only.
         for node in cluster:
             assert (node.data_dir / "node.json").is_file()
 
@@ -95,9 +95,9 @@ def test_three_nodes_form_a_cluster_that_is_healthy_and_survives_a_restart(
 
 
 async def health(cluster: ProcessCluster, network: Network, name: str) -> tuple[int, str]:
-    """Run the health check of the image beside a node; return its exit status and what it says."""
+    """Run the image's health check for a node; return its exit status and output."""
     node = cluster[name]
-    # The node's container has an address of its own, on which it listens everywhere.
+    # The node's container has its own address, and listens on all interfaces.
     variables = at(compose_services(IMAGE)[name], node.host).variables
     status, said, errors = await command(
         network, node.data_dir, variables, (), program=IMAGE.health()

@@ -1,4 +1,4 @@
-"""The health check of the image, run against nodes, and against what is none."""
+"""The image's health check, run against nodes and against other listeners."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IMAGE = read_image()
 
 
 async def check(address: str) -> tuple[int, str]:
-    """Return the exit status of the health check of what listens at an address, and what it says."""
+    """Run the health check against an address; return its exit status and output."""
     process = await asyncio.create_subprocess_exec(
         *IMAGE.health(),
         env={**environment(), "DISTLOG_HTTP_LISTEN": address},
@@ -31,13 +31,11 @@ async def check(address: str) -> tuple[int, str]:
     return process.returncode, said.decode()
 
 
-def test_a_node_whose_certificate_does_not_name_the_loopback_and_that_knows_nobody_is_healthy(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
+def test_passes_without_loopback_name_or_rights(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(["n1"])
     node = cluster["n1"]
     node.arguments += ["--http-listen", node.http_address]
-    # Nobody may do anything: whoever asks for the status is refused.
+    # The policy allows nothing, so status requests are refused.
     policy = tmp_path / "policy.csv"
     policy.write_text("p, somebody-else, *, *\n", "utf-8")
     node.arguments += ["--acl-policy", str(policy)]
@@ -64,7 +62,7 @@ def test_a_node_whose_certificate_does_not_name_the_loopback_and_that_knows_nobo
 @pytest.mark.parametrize(
     ("listen", "asked"), [("0.0.0.0", "127.0.0.1"), ("[::]", "::1"), ("127.0.0.1", "127.0.0.1")]
 )
-def test_what_is_listened_on_is_asked_where_it_is_reached(listen: str, asked: str) -> None:
+def test_listen_address_maps_to_reachable_one(listen: str, asked: str) -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(4096)
         writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nready\n")
@@ -83,7 +81,7 @@ def test_what_is_listened_on_is_asked_where_it_is_reached(listen: str, asked: st
     asyncio.run(scenario())
 
 
-def test_who_accepts_and_says_nothing_is_given_up_before_the_image_gives_the_check_up() -> None:
+def test_silent_listener_fails_before_image_timeout() -> None:
     ((_, rest),) = [each for each in IMAGE.instructions if each[0] == "HEALTHCHECK"]
     (timeout_s,) = map(float, re.findall(r"--timeout=(\d+)s", rest))
     with socket.create_server(("127.0.0.1", 0)) as silent:

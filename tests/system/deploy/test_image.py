@@ -1,4 +1,4 @@
-"""The image: small, not root, made of wheels, and what it starts is a command line of the installed program."""
+"""The image is small, runs without root, is built from wheels, and starts a valid command."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ def runs() -> list[str]:
     return [rest for name, rest in IMAGE.instructions if name == "RUN"]
 
 
-def test_nothing_that_only_the_build_needs_is_in_the_image() -> None:
-    # Both of one base: the environment is copied, and links to the interpreter that it was made with.
+def test_image_has_no_build_tools() -> None:
+    # Both stages need the same base: the copied environment links to the interpreter that created it.
     assert STAGES == ["${BASE} AS build", "${BASE}"]
     last = IMAGE.instructions[IMAGE.instructions.index(("FROM", "${BASE}")) :]
     assert [rest for name, rest in last if name == "COPY"] == [
@@ -32,20 +32,20 @@ def test_nothing_that_only_the_build_needs_is_in_the_image() -> None:
     assert not any("pip" in rest or "apt-get" in rest for name, rest in last if name == "RUN")
 
 
-def test_the_base_is_a_release_of_python_that_the_project_takes() -> None:
+def test_base_is_supported_python_release() -> None:
     ((_, base),) = [each for each in IMAGE.instructions if each[0] == "ARG"]
     (version,) = re.findall(r"^BASE=docker\.io/library/python:(3\.\d+)-slim-bookworm$", base)
     assert f'requires-python = ">={version}"' in (ROOT / "pyproject.toml").read_text("utf-8")
 
 
-def test_only_wheels_are_installed_as_the_makefile_does_it() -> None:
+def test_only_wheels_are_installed() -> None:
     (install,) = [each for each in runs() if "pip" in each and "install" in each]
     wheels_only = "--only-binary :all: --no-binary pysyncobj"
     assert wheels_only in install
     assert wheels_only in (ROOT / "Makefile").read_text("utf-8")
 
 
-def test_whatever_is_copied_is_there_and_given_to_the_build() -> None:
+def test_copied_files_exist_in_build_context() -> None:
     patterns = [line for line in IGNORED.read_text("utf-8").splitlines() if line and line[0] != "#"]
     assert patterns[0] == "*"
     copied = [
@@ -60,7 +60,7 @@ def test_whatever_is_copied_is_there_and_given_to_the_build() -> None:
         assert any(fnmatch.fnmatch(source.removeprefix("./"), each[1:]) for each in patterns[1:])
 
 
-def test_the_user_is_a_number_that_owns_the_data_directory_and_nothing_else() -> None:
+def test_numeric_user_owns_only_data_directory() -> None:
     user, _, group = IMAGE.user.partition(":")
     assert user.isdecimal()
     assert int(user) > 0
@@ -71,7 +71,7 @@ def test_the_user_is_a_number_that_owns_the_data_directory_and_nothing_else() ->
     assert not any("--chown" in rest for name, rest in IMAGE.instructions if name == "COPY")
 
 
-def test_the_variables_of_the_image_are_settings_and_the_ports_are_those_of_the_settings() -> None:
+def test_variables_and_ports_match_settings() -> None:
     config = read_settings(
         IMAGE.run("n1", ["serve", "--advertise", "n1:8400", "--insecure"], IMAGE.variables)
     )
@@ -81,19 +81,19 @@ def test_the_variables_of_the_image_are_settings_and_the_ports_are_those_of_the_
     assert all(each is not None and each.is_wildcard for each in addresses)
 
 
-def test_an_image_that_is_told_nothing_says_how_it_is_used() -> None:
+def test_default_command_prints_usage() -> None:
     ((_, command),) = [each for each in IMAGE.instructions if each[0] == "CMD"]
     assert command == '["--help"]'
     check_command(["--help"], IMAGE.variables)
 
 
-def test_instructions_are_read_over_several_lines_and_between_comments() -> None:
+def test_parser_handles_continuations_and_comments() -> None:
     text = '# one\nFROM a AS b\nRUN x \\\n    # two\n    && y\n\nCMD ["z"]\n'
     assert instructions_of(text) == [("FROM", "a AS b"), ("RUN", "x && y"), ("CMD", '["z"]')]
 
 
 @pytest.mark.parametrize("wrong", ["--listn=0.0.0.0:1", "--expect=1", "--join=nowhere"])
-def test_a_flag_that_is_not_right_does_not_pass(wrong: str) -> None:
+def test_invalid_flag_is_detected(wrong: str) -> None:
     given = ["serve", "--node-id=n1", "--insecure", "--advertise=n1:8400", wrong]
     with pytest.raises(Exception, match=wrong.partition("=")[0]):
         read_settings(IMAGE.run("n1", given, {}))

@@ -1,4 +1,4 @@
-"""The page about deploying: its commands are commands, its values are values, and its links lead somewhere."""
+"""The deployment page has valid commands, values and links."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from tests.system.deploy.containers import DEPLOY
 PAGE = DEPLOY.parent / "docs" / "operate" / "deploy.md"
 TEXT = PAGE.read_text("utf-8")
 BLOCKS = "\n".join(re.findall(r"^```\n(.*?)^```$", TEXT, re.M | re.S))
-# In a block by themselves, or in the text with all that they take.
+# Commands in code blocks, and complete commands in the text.
 COMMANDS = [
     *re.findall(r"^distlog (.+)$", BLOCKS, re.M),
     *re.findall(r"`distlog (cluster [^`]+)`", TEXT),
 ]
 
 
-def test_there_are_commands() -> None:
+def test_page_has_commands() -> None:
     assert len(COMMANDS) >= 6
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_a_command_is_one_that_the_program_takes(command: str) -> None:
+def test_commands_are_valid(command: str) -> None:
     filled = command.replace("NODE_ID", "n1").replace("COPY_DIR", "copy").removesuffix(" ...")
     assert not re.search(r"[A-Z_]{3,}", filled)
     check_command(shlex.split(filled), {})
 
 
-def test_a_value_that_is_set_is_one_of_the_chart() -> None:
+def test_values_exist_in_chart() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text("utf-8"))
     names = re.findall(r"--set '?([\w.]+)=", TEXT)
     assert {"image.repository", "tls.certKey", "replicas"} <= set(names)
@@ -43,7 +43,7 @@ def test_a_value_that_is_set_is_one_of_the_chart() -> None:
             found = found["properties"][part]
 
 
-def test_files_and_links_are_there() -> None:
+def test_files_and_links_exist() -> None:
     links = re.findall(r"\]\((?!https?:)([^)#]+)", TEXT)
     assert links
     assert [link for link in links if not (PAGE.parent / link).exists()] == []
@@ -52,6 +52,6 @@ def test_files_and_links_are_there() -> None:
     assert [each for each in named if not (DEPLOY.parent / each).exists()] == []
 
 
-def test_whatever_is_in_the_directories_of_a_deployment_is_on_the_page() -> None:
+def test_page_mentions_every_deploy_file() -> None:
     for name in ("docker", "helm", "systemd"):
         assert f"deploy/{name}/" in TEXT

@@ -1,4 +1,4 @@
-"""The systemd unit: what systemd takes, with the command and the settings that the installed program takes."""
+"""The systemd unit is valid, and the installed program accepts its command and settings."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def value(key: str, section: str = "Service") -> str:
 
 
 def start_of(node_id: str, config: Path) -> Run:
-    """Return what the unit starts for an instance, with its settings in another place."""
+    """Return the unit's command for an instance, with the settings file in another place."""
     program, *arguments = shlex.split(value("ExecStart").replace("%i", node_id))
     assert program == PROGRAM
     assert f"/etc/distlog/{node_id}.toml" in arguments
@@ -67,7 +67,7 @@ def systemd_analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture
 def installed(tmp_path: Path) -> Path:
-    """The unit, with the installed program where it has /opt/distlog."""
+    """The unit, with /opt/distlog replaced by the installed program."""
     text = UNIT.read_text("utf-8")
     assert PROGRAM in text
     path = tmp_path / UNIT.name
@@ -76,13 +76,13 @@ def installed(tmp_path: Path) -> Path:
 
 
 @needs_systemd
-def test_systemd_has_nothing_to_say_against_the_unit(installed: Path) -> None:
+def test_systemd_accepts_unit(installed: Path) -> None:
     done = systemd_analyze("verify", "--man=no", "--recursive-errors=no", str(installed))
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
 @needs_systemd
-def test_systemd_finds_a_key_that_is_none(installed: Path) -> None:
+def test_systemd_detects_unknown_key(installed: Path) -> None:
     text = installed.read_text("utf-8")
     installed.write_text(text.replace("RestartSec=", "RestartSecs="), "utf-8")
     done = systemd_analyze("verify", "--man=no", "--recursive-errors=no", str(installed))
@@ -90,13 +90,13 @@ def test_systemd_finds_a_key_that_is_none(installed: Path) -> None:
 
 
 @needs_systemd
-def test_the_unit_is_exposed_to_little(installed: Path) -> None:
+def test_unit_has_low_security_exposure(installed: Path) -> None:
     done = systemd_analyze("security", "--offline=true", str(installed))
     (exposure,) = re.findall(r"Overall exposure level for \S+: ([\d.]+)", done.stdout)
     assert float(exposure) <= 2.0
 
 
-def test_the_command_and_the_example_of_settings_are_what_a_node_takes() -> None:
+def test_command_and_example_settings_are_valid() -> None:
     config = read_settings(start_of("n1", SETTINGS))
     assert config.node_id == "n1"
     assert config.data_dir == "/var/lib/distlog/n1"
@@ -105,12 +105,10 @@ def test_the_command_and_the_example_of_settings_are_what_a_node_takes() -> None
     assert config.advertise in (config.join or ())
 
 
-def test_a_node_starts_with_them_waits_for_the_others_and_stops_as_the_unit_has_it(
-    make_cluster: MakeCluster, tmp_path: Path
-) -> None:
+def test_node_starts_waits_and_stops_like_unit(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(["n1"])
     node = cluster["n1"]
-    # The machine's own name and all of its addresses are one address here; nobody is at those of the others.
+    # The machine's name and its wildcard address map to one loopback address.  Nothing listens at the other nodes' addresses.
     hosts = {"0.0.0.0": node.host, "node1.example.com": node.host}
     hosts |= {f"node{number}.example.com": random_host() for number in (2, 3)}
     settings = SETTINGS.read_text("utf-8")
@@ -139,13 +137,13 @@ def test_a_node_starts_with_them_waits_for_the_others_and_stops_as_the_unit_has_
     asyncio.run(scenario())
 
 
-def test_nothing_that_the_unit_says_stands_in_the_settings_again() -> None:
+def test_settings_do_not_repeat_unit() -> None:
     given = tomllib.loads(SETTINGS.read_text("utf-8"))
     assert not {"node_id", "data_dir"} & given.keys()
     assert load({"config": str(SETTINGS), "node_id": "n2"}, {}).node_id == "n2"
 
 
-def test_the_data_is_in_the_directory_that_the_unit_makes_and_waits_for() -> None:
+def test_unit_creates_and_awaits_data_directory() -> None:
     directory = "/var/lib/distlog/%i"
     assert f"--data-dir {directory}" in value("ExecStart")
     assert f"/var/lib/{value('StateDirectory')}" == directory
@@ -153,7 +151,7 @@ def test_the_data_is_in_the_directory_that_the_unit_makes_and_waits_for() -> Non
     assert value("ProtectSystem") == "strict"
 
 
-def test_a_stop_is_the_one_that_a_node_knows_and_has_time() -> None:
+def test_stop_signal_and_timeout_suit_node() -> None:
     needed = (
         serve.HAND_OVER_TIMEOUT_S
         + serve.CALLS_STOP_TIMEOUT_S
@@ -164,15 +162,15 @@ def test_a_stop_is_the_one_that_a_node_knows_and_has_time() -> None:
     assert float(value("TimeoutStopSec")) >= needed
 
 
-def test_a_node_that_failed_is_started_again_and_one_with_wrong_settings_is_not() -> None:
+def test_restarts_on_failure_but_not_bad_settings() -> None:
     assert value("Restart") == "on-failure"
     assert value("RestartPreventExitStatus") == "2"
-    # As often as it may, at this pace, well within the time that is looked at: otherwise it would be started for ever.
+    # All allowed restarts must fit well within the start limit's interval.  Otherwise systemd would restart the node forever.
     attempts, pause_s = int(value("StartLimitBurst", "Unit")), float(value("RestartSec"))
     assert attempts * (pause_s + 10) < float(value("StartLimitIntervalSec", "Unit"))
 
 
-def test_the_service_is_not_root_and_has_descriptors_for_its_files() -> None:
+def test_service_is_not_root_and_has_descriptors() -> None:
     assert value("User") == value("Group") == "distlog"
     assert int(value("LimitNOFILE")) >= 64 * serve.DESCRIPTORS_MIN
     assert value("NoNewPrivileges") == "yes"

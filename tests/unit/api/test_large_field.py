@@ -19,7 +19,7 @@ FRAMES = log_pb2.ConsumeBatchResponse.FRAMES_FIELD_NUMBER
     block=st.binary(max_size=300),
     numbers=st.tuples(*[st.integers(0, 2**32 - 1)] * 3),
 )
-def test_a_message_is_its_large_field_and_the_rest(
+def test_message_splits_into_large_field_and_rest(
     topic: str, block: bytes, numbers: tuple[int, int, int]
 ) -> None:
     producer_id, epoch, sequence = numbers
@@ -37,11 +37,11 @@ def test_a_message_is_its_large_field_and_the_rest(
         assert log_pb2.ProduceBatchRequest.FromString(found_rest) == rest
 
 
-def test_every_kind_of_field_may_stand_beside_it() -> None:
+def test_other_fields_of_any_type_are_kept() -> None:
     response = log_pb2.ConsumeBatchResponse(
         base_offset=1, record_count=2, timestamp_ms=-1, data_crc32c=7, frames=b"frames"
     )
-    # And an unknown one of 8 bytes, of a newer version.
+    # Add an unknown 8-byte field, as a newer version might.
     data = response.SerializeToString() + b"\x79" + bytes(8)
     rest, frames = large_field.split(data, FRAMES)
     assert frames == b"frames"
@@ -54,7 +54,7 @@ def test_the_field_is_not_copied() -> None:
     assert large_field.split(data, BLOCK)[1].obj is data
 
 
-def test_of_several_the_last_one_counts() -> None:
+def test_last_occurrence_wins() -> None:
     data = large_field.join(large_field.join(b"", BLOCK, b"first"), BLOCK, b"last")
     assert large_field.split(data, BLOCK) == (b"", b"last")
     assert log_pb2.ProduceBatchRequest.FromString(data).block == b"last"
@@ -72,6 +72,6 @@ WHOLE = log_pb2.ProduceBatchRequest(topic="t", block=b"block", sequence=300).Ser
         b"\x12" + b"\xff" * 9 + b"\x01",
     ],
 )
-def test_bytes_that_are_no_message_are_refused(data: bytes) -> None:
+def test_malformed_message_is_refused(data: bytes) -> None:
     with pytest.raises(DecodeError):
         large_field.split(data, BLOCK)

@@ -1,4 +1,4 @@
-"""The proto file: its generated code is up to date, and what is on the wire never changes its meaning."""
+"""The proto file: its generated code is up to date, and the wire format never changes meaning."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_the_generated_code_is_up_to_date(generate: ModuleType) -> None:
     assert generate.main(["--check"]) == 0
 
 
-def test_generated_code_that_was_edited_is_found_and_repaired(
+def test_edited_generated_code_is_found_and_fixed(
     generate: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert generate.main([], tmp_path) == 0
@@ -44,7 +44,7 @@ def test_generated_code_that_was_edited_is_found_and_repaired(
     assert generate.main(["--check"], tmp_path) == 0
 
 
-def test_generated_code_does_not_bind_its_users_to_the_generators_version(
+def test_generated_code_pins_no_generator_version(
     generate: ModuleType,
 ) -> None:
     with pytest.raises(SystemExit, match="adapt REPLACEMENTS"):
@@ -59,7 +59,7 @@ def described_fields() -> str:
     for message in sorted(file.message_type, key=lambda message: message.name):
         for field in sorted(message.field, key=lambda field: field.number):
             label = FieldDescriptorProto.Label.Name(field.label).removeprefix("LABEL_").lower()
-            # Presence is the meaning of "not given", so it may not change either.
+            # Presence encodes "not given", so it must not change either.
             words = [label] if label == "repeated" else ["optional"] * field.proto3_optional
             type_name = FieldDescriptorProto.Type.Name(field.type).removeprefix("TYPE_").lower()
             words.append(field.type_name.removeprefix(".") or type_name)
@@ -69,6 +69,6 @@ def described_fields() -> str:
     return "\n".join(lines) + "\n"
 
 
-def test_field_numbers_and_types_are_what_they_were() -> None:
-    """A field may be added to fields.txt; a line of it never changes, since old clients and stored records rely on it."""
+def test_field_numbers_and_types_are_stable() -> None:
+    """Fields may be added to fields.txt.  Existing lines never change, because old clients and stored records rely on them."""
     assert described_fields() == FIELDS.read_text()

@@ -1,4 +1,4 @@
-"""The error table: what a caller is told, and that the client can raise the same error again."""
+"""The error table: the status that a caller gets, from which the client raises the same error."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from distlog.api.status import (
 )
 from distlog.errors import DistlogError, all_errors
 
-# STYLE of errors: the code says what the caller can do.
+# The code tells the caller what to do.
 EXPECTED = {
     "INVALID_REQUEST": "INVALID_ARGUMENT",
     "RECORD_TOO_LARGE": "INVALID_ARGUMENT",
@@ -67,7 +67,7 @@ EXPECTED = {
 
 
 def example(error_class: type[DistlogError]) -> DistlogError:
-    """Return an error with a telling value in every field."""
+    """Return an error with a distinctive value in every field."""
     types = typing.get_type_hints(error_class)
     samples: dict[Any, Any] = {int: 2**63 + 1, float: 0.25, str: "a 'word' & ünicode\n"}
     return error_class(
@@ -80,12 +80,12 @@ def test_every_reason_is_unique() -> None:
     assert len(set(reasons)) == len(reasons)
 
 
-def test_the_code_of_every_error_that_a_caller_can_get() -> None:
+def test_every_error_has_expected_code() -> None:
     assert {error_class.reason: code.name for error_class, code in CODES.items()} == EXPECTED
 
 
 @pytest.mark.parametrize("error_class", CODES, ids=lambda error_class: error_class.reason)
-def test_every_error_makes_the_round_trip(error_class: type[DistlogError]) -> None:
+def test_every_error_round_trips(error_class: type[DistlogError]) -> None:
     error = example(error_class)
     status = status_of(error)
     again = error_from_status(status.details)
@@ -99,7 +99,7 @@ def test_every_error_is_a_sentence_with_its_numbers(error_class: type[DistlogErr
     assert "{" not in str(example(error_class))
 
 
-def test_the_details_are_standard_so_that_any_client_can_read_them() -> None:
+def test_details_use_standard_types() -> None:
     status = Status.FromString(status_of(errors.NoLeader("an election", 1.5)).details)
     assert status.code == grpc.StatusCode.UNAVAILABLE.value[0]
     info, retry = ErrorInfo(), RetryInfo()
@@ -110,7 +110,7 @@ def test_the_details_are_standard_so_that_any_client_can_read_them() -> None:
     assert retry.retry_delay.ToMilliseconds() == 1500
 
 
-def test_a_reason_of_a_newer_node_is_told_apart_from_the_transport() -> None:
+def test_unknown_reason_is_not_a_transport_error() -> None:
     error = error_from_status(details_with(ErrorInfo(reason="LATER", domain=DOMAIN)))
     assert isinstance(error, errors.UnrecognizedError)
     assert str(error) == (
@@ -118,7 +118,7 @@ def test_a_reason_of_a_newer_node_is_told_apart_from_the_transport() -> None:
     )
 
 
-def test_a_number_that_is_none_is_not_taken_for_the_error() -> None:
+def test_invalid_number_gives_unrecognized_error() -> None:
     info = ErrorInfo(reason="RECORD_TOO_LARGE", domain=DOMAIN, metadata={"size": "many"})
     assert isinstance(error_from_status(details_with(info)), errors.UnrecognizedError)
 
@@ -135,7 +135,7 @@ def test_a_number_that_is_none_is_not_taken_for_the_error() -> None:
     ],
     ids=["none", "empty", "garbage", "no details", "garbage details", "another domain"],
 )
-def test_a_status_without_our_error_info_comes_from_the_transport(details: Any) -> None:
+def test_status_without_error_info_is_transport(details: Any) -> None:
     if isinstance(details, ErrorInfo):
         details = details_with(details)
     elif isinstance(details, Status):
@@ -143,7 +143,7 @@ def test_a_status_without_our_error_info_comes_from_the_transport(details: Any) 
     assert error_from_status(details) is None
 
 
-def test_a_refusal_fits_into_trailers_whatever_the_caller_sent() -> None:
+def test_error_always_fits_into_trailers() -> None:
     error = errors.InvalidRequest(field="\N{GRINNING FACE}" * 10_000, problem="x" * 10_000)
     status = status_of(error)
     # As gRPC sends them: the text percent-encoded, the details in base64.
@@ -153,7 +153,7 @@ def test_a_refusal_fits_into_trailers_whatever_the_caller_sent() -> None:
 
 
 @pytest.mark.parametrize("error_class", list(CODES), ids=lambda error_class: error_class.reason)
-def test_an_error_that_ends_no_call_says_the_same(error_class: type[DistlogError]) -> None:
+def test_in_band_error_matches_status(error_class: type[DistlogError]) -> None:
     error = example(error_class)
     message = message_of(error)
     status = status_of(error)
@@ -162,7 +162,7 @@ def test_an_error_that_ends_no_call_says_the_same(error_class: type[DistlogError
     assert (type(found), found.fields()) == (error_class, error.fields())
 
 
-def test_a_message_with_a_reason_of_a_newer_node_is_told() -> None:
+def test_in_band_unknown_reason_is_unrecognized() -> None:
     found = error_from_message(log_pb2.Error(code=9, reason="LATER", text="it said this"))
     assert isinstance(found, errors.UnrecognizedError)
     assert (found.unknown_reason, found.message) == ("LATER", "it said this")

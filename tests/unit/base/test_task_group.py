@@ -1,4 +1,4 @@
-"""A copy, like the Serf backend, tries again after a task of its group has failed."""
+"""Snapshot transfers and the Serf backend retry after a task in their task group fails."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from distlog.base.task_group import RecoverableTaskGroup
 
 
 @pytest.mark.parametrize("body_waits", [False, True])
-def test_timeouts_still_work_after_a_child_has_failed(body_waits: bool) -> None:
+def test_timeouts_work_after_child_fails(body_waits: bool) -> None:
     async def fail() -> None:
         raise ConnectionError
 
@@ -31,7 +31,7 @@ def test_timeouts_still_work_after_a_child_has_failed(body_waits: bool) -> None:
     asyncio.run(main())
 
 
-def test_a_cancellation_from_outside_still_ends_the_task() -> None:
+def test_outside_cancellation_ends_task() -> None:
     async def main() -> None:
         async with asyncio.timeout(0), RecoverableTaskGroup() as tasks:
             tasks.create_task(asyncio.Event().wait())

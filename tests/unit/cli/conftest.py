@@ -1,4 +1,4 @@
-"""What the tests of commands share: directories to look at, and no configuration from the shell that runs the tests."""
+"""Fixtures for CLI tests: sample directories, and an environment without distlog's variables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`distlog acl`: which rules it sends, what it prints, and what it refuses before anybody is called."""
+"""`distlog acl`: the rules it sends, its output, and the arguments it refuses before connecting."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def rules(tmp_path: Path, *arguments: str) -> list[Rule]:
     return acl.rules_of(parsed(acl, None, *arguments))
 
 
-def test_rules_are_named_by_words(tmp_path: Path) -> None:
+def test_rules_come_from_arguments(tmp_path: Path) -> None:
     assert rules(tmp_path, "add", "alice", "produce,consume", "orders-*") == [
         Rule("alice", "orders-*", "produce"),
         Rule("alice", "orders-*", "consume"),
@@ -27,7 +27,7 @@ def test_rules_are_named_by_words(tmp_path: Path) -> None:
     assert rules(tmp_path, "remove", "bob", "--role", "writers") == [Rule("bob", role="writers")]
 
 
-def test_rules_are_read_from_a_file_and_the_list_is_such_a_file(tmp_path: Path) -> None:
+def test_rules_come_from_file_in_list_format(tmp_path: Path) -> None:
     path = tmp_path / "policy.csv"
     path.write_text('# all of them\np, "a,b", *, *\n\ng, bob, writers\n')
     found = rules(tmp_path, "add", "--file", str(path))
@@ -47,7 +47,7 @@ def test_rules_are_read_from_a_file_and_the_list_is_such_a_file(tmp_path: Path) 
         (("add", "alice", "produce", "x", "--file", "y"), "a --file with rules"),
     ],
 )
-def test_rules_that_are_said_in_no_way_or_two_are_refused(
+def test_exactly_one_rule_source_is_required(
     tmp_path: Path, arguments: tuple[str, ...], problem: str
 ) -> None:
     with pytest.raises(ConfigurationInvalid, match=problem):
@@ -57,16 +57,14 @@ def test_rules_that_are_said_in_no_way_or_two_are_refused(
 @pytest.mark.parametrize(
     ("text", "problem"), [("p, a, b", "line 1"), ("# none", "no rules"), ("p,a,b,c\nx", "line 2")]
 )
-def test_a_file_without_rules_or_with_others_is_refused(
-    tmp_path: Path, text: str, problem: str
-) -> None:
+def test_empty_or_invalid_rule_file_is_refused(tmp_path: Path, text: str, problem: str) -> None:
     path = tmp_path / "policy.csv"
     path.write_text(text)
     with pytest.raises(ConfigurationInvalid, match=problem):
         rules(tmp_path, "add", "--file", str(path))
 
 
-def test_what_is_changed_and_what_there_is_is_said(capsys: pytest.CaptureFixture[str]) -> None:
+def test_changes_and_current_rules_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
     async def body(server: Serving) -> None:
         address = f"127.0.0.1:{server.port}"
         server.fake.members = (

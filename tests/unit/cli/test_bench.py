@@ -1,4 +1,4 @@
-"""`distlog bench` on a cluster that is a fake: what it sends and reads, what it prints, and where it stops."""
+"""`distlog bench` on a fake cluster: its load, its output, and when it stops."""
 
 from __future__ import annotations
 
@@ -71,21 +71,21 @@ def test_produce_writes_exactly_what_it_reports(
     run(scenario())
 
 
-def test_produce_ends_with_the_time() -> None:
+def test_produce_stops_after_duration() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             _, report = await measured(
                 cluster, "produce", "--batch", "1", "--duration", "0.5", "--in-flight", "2"
             )
             assert report["duration_s"] == pytest.approx(0.5, abs=0.01)
-            # Those that were acknowledged a little later were written too.
+            # The log also has records that were acknowledged just after the deadline.
             assert 1 <= report["records"] <= len(cluster.log)
 
     run(scenario())
 
 
 @pytest.mark.parametrize("by", ["records", "lists", "batches"])
-def test_consume_reads_again_from_the_start_until_it_has_as_many_as_were_asked_for(by: str) -> None:
+def test_consume_wraps_around_to_reach_count(by: str) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"x" * 10] * 40)
@@ -99,7 +99,7 @@ def test_consume_reads_again_from_the_start_until_it_has_as_many_as_were_asked_f
     run(scenario())
 
 
-def test_consume_begins_where_it_is_told_and_writes_nothing() -> None:
+def test_consume_obeys_start_and_writes_nothing() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"long value", b"x", b"y"])
@@ -125,7 +125,7 @@ def test_all_partitions_are_measured(action: str) -> None:
     run(scenario())
 
 
-def test_a_topic_without_records_cannot_be_read_and_it_says_what_writes_some() -> None:
+def test_consume_of_empty_topic_fails_with_hint() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             with pytest.raises(InvalidRequest, match="Write some with distlog bench produce"):
@@ -144,7 +144,7 @@ def test_a_topic_without_records_cannot_be_read_and_it_says_what_writes_some() -
     ],
     ids=" ".join,
 )
-def test_latency_is_that_of_one_record_at_a_time(arguments: tuple[str, ...], method: str) -> None:
+def test_latency_sends_one_record_at_a_time(arguments: tuple[str, ...], method: str) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             _, report = await measured(cluster, "latency", "--count", "30", *arguments)
@@ -154,10 +154,10 @@ def test_latency_is_that_of_one_record_at_a_time(arguments: tuple[str, ...], met
     run(scenario())
 
 
-def test_latency_of_a_tail_sees_each_of_its_own_records_arrive() -> None:
+def test_tail_latency_sees_each_own_record() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
-            # What others wrote, before and meanwhile, is none of it.
+            # The benchmark ignores records that others write before or during the run.
             cluster.fill([b"old", STAMP.pack(1, 0)])
 
             async def others() -> None:
@@ -170,7 +170,7 @@ def test_latency_of_a_tail_sees_each_of_its_own_records_arrive() -> None:
             _, report = await measured(cluster, "latency", *arguments)
             await writing
             assert (report["records"], report["bytes"]) == (20, 20 * 50)
-            # One behind the last one ends the tail.
+            # One extra record ends the tail.
             assert len(cluster.log) == 2 + 2 + 20 + 1
             assert report["latency"]["p50_ms"] > 0
 
@@ -180,7 +180,7 @@ def test_latency_of_a_tail_sees_each_of_its_own_records_arrive() -> None:
 # --- The topic ---
 
 
-def test_nothing_is_created_that_was_not_asked_for() -> None:
+def test_topic_is_not_created_by_default() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             for action in ("produce", "consume", "latency"):
@@ -191,7 +191,7 @@ def test_nothing_is_created_that_was_not_asked_for() -> None:
     run(scenario())
 
 
-def test_the_topic_is_created_where_it_is_asked_for_and_used_where_it_is_there() -> None:
+def test_topic_is_created_on_request_or_reused() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             arguments = ("--topic", "load", "--create-topic", "--count", "5")
@@ -204,7 +204,7 @@ def test_the_topic_is_created_where_it_is_asked_for_and_used_where_it_is_there()
     run(scenario())
 
 
-# --- What is refused ---
+# --- Invalid arguments ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ def test_the_topic_is_created_where_it_is_asked_for_and_used_where_it_is_there()
         ("latency --of tail --record-size 15", "--record-size", "must be at least 16"),
     ],
 )
-def test_what_is_above_a_limit_or_of_no_use_is_refused_before_anybody_is_called(
+def test_bad_arguments_fail_before_connecting(
     arguments: str, key: str, problem: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["bench", *arguments.split()]) == 2
@@ -253,7 +253,7 @@ def test_one_record_may_be_larger_than_a_batch() -> None:
     assert (load.batch, load.record_size) == (1, 8 << 20)
 
 
-# --- What is said, and when it ends early ---
+# --- Reports and early exits ----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -262,14 +262,12 @@ def test_one_record_may_be_larger_than_a_batch() -> None:
         (("fsync", "fsync", "fsync"), "fsync"),
         (("os", "os", "os"), "os"),
         (("os", "fsync", "os"), "mixed"),
-        # A node of an older version says nothing, and syncs.
+        # An older node reports no durability, and always syncs.
         (("", "", ""), "fsync"),
         (("os", "", "os"), "mixed"),
     ],
 )
-def test_the_durability_that_was_measured_is_that_of_the_nodes(
-    of_nodes: tuple[str, ...], reported: str
-) -> None:
+def test_report_shows_durability_of_nodes(of_nodes: tuple[str, ...], reported: str) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"a record"])
@@ -283,7 +281,7 @@ def test_the_durability_that_was_measured_is_that_of_the_nodes(
     run(scenario())
 
 
-def test_a_node_that_is_away_says_nothing_of_the_durability() -> None:
+def test_durability_ignores_unreachable_node() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.nodes[0].durability = cluster.nodes[1].durability = "os"
@@ -295,7 +293,7 @@ def test_a_node_that_is_away_says_nothing_of_the_durability() -> None:
     run(scenario())
 
 
-def test_a_failure_on_the_way_is_reported_with_what_was_measured(
+def test_failure_reports_partial_results(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def fail(_client: Any, _load: Any, samples: LoadSamples) -> None:
@@ -311,7 +309,7 @@ def test_a_failure_on_the_way_is_reported_with_what_was_measured(
     assert captured.err == f"distlog: error: {TopicNotFound('load')}\n"
 
 
-def test_where_nothing_was_measured_it_is_an_error(
+def test_run_without_samples_is_an_error(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def finish_at_once(_client: Any, _load: Any, _samples: LoadSamples) -> None:
@@ -323,7 +321,7 @@ def test_where_nothing_was_measured_it_is_an_error(
     assert "nothing was measured: use a longer --duration" in captured.err
 
 
-def test_an_interrupt_before_anything_was_measured_says_so(
+def test_interrupt_before_first_sample_is_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def interrupt(_client: Any, _load: Any, _samples: LoadSamples) -> None:
@@ -338,7 +336,7 @@ def test_an_interrupt_before_anything_was_measured_says_so(
 
 
 def outcome_of(load: Any, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
-    """Return the exit code of a run whose load is `load`, on a cluster that is not needed."""
+    """Run `load` without a cluster; return the exit code."""
 
     async def measure(namespace: argparse.Namespace, asked: Any, samples: LoadSamples) -> None:
         await load(None, asked, samples)
@@ -347,7 +345,7 @@ def outcome_of(load: Any, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> i
     return bench.run(parsed(bench, None, "produce", "--json", "--warm-up", "0", *arguments))
 
 
-def test_a_refused_record_is_the_error_of_the_cluster() -> None:
+def test_refused_record_reports_cluster_error() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             for batch in ("1", "auto"):
@@ -371,7 +369,7 @@ def test_a_refused_record_is_the_error_of_the_cluster() -> None:
     run(scenario())
 
 
-def test_a_person_reads_a_table() -> None:
+def test_default_output_is_a_table() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             _, report = await measured(cluster, "latency", "--count", "3", "--of", "call")
@@ -387,10 +385,10 @@ def test_a_person_reads_a_table() -> None:
     run(scenario())
 
 
-# --- The picture ---
+# --- Plots ----------------------------------------------------------------------------------------
 
 
-def test_a_picture_is_drawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plot_is_drawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def measure(_client: Any, _load: Any, samples: LoadSamples) -> None:
         samples.take(5)
         for _ in range(5):
@@ -401,10 +399,10 @@ def test_a_picture_is_drawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     assert path.read_bytes().startswith(b"\x89PNG\r\n\x1a\n")
 
 
-def test_without_matplotlib_it_says_what_to_install_before_anything_runs(
+def test_missing_matplotlib_fails_early_with_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # What an import of it then meets is what it meets where it is missing.
+    # This makes the import fail as if the package were missing.
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     ran: list[int] = []
 
@@ -422,7 +420,7 @@ def test_without_matplotlib_it_says_what_to_install_before_anything_runs(
 # --- As a process ---
 
 
-def test_as_a_process_it_prints_json_and_nothing_else() -> None:
+def test_process_prints_only_json() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             server = ",".join(cluster.addresses)
@@ -437,7 +435,7 @@ def test_as_a_process_it_prints_json_and_nothing_else() -> None:
     run(scenario())
 
 
-def test_an_interrupt_prints_what_was_measured_so_far() -> None:
+def test_interrupt_prints_partial_results() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             arguments = ("--warm-up", "0", "--batch", "1", "--in-flight", "1", "--json")

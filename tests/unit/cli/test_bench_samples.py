@@ -1,4 +1,4 @@
-"""What a run measures: what counts, when it is over, and the figures of it."""
+"""Benchmark samples: which ones count, when a run ends, and the resulting figures."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from distlog.cli.bench.samples import LoadSamples, percentiles
 
 
 class Time:
-    """A clock that a test sets; the processor's time is a tenth of it."""
+    """A clock that the test sets.  CPU time is a tenth of its time."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -32,7 +32,7 @@ def samples_of(
     )
 
 
-def test_what_ends_in_the_warm_up_counts_for_nothing() -> None:
+def test_warm_up_samples_are_ignored() -> None:
     time = Time()
     samples = samples_of(time, warm_up_s=1.0)
     assert samples.take(5) == 5
@@ -48,7 +48,7 @@ def test_what_ends_in_the_warm_up_counts_for_nothing() -> None:
     assert figures["latency"]["max_ms"] == 750.0
 
 
-def test_the_figures_are_of_the_measured_time() -> None:
+def test_figures_cover_only_measured_time() -> None:
     time = Time()
     samples = samples_of(time)
     samples.take(10)
@@ -69,7 +69,7 @@ def test_the_figures_are_of_the_measured_time() -> None:
     assert samples.so_far() == "4,000 records in 2.0 s, 2,000/s"
 
 
-def test_the_time_is_over_when_it_is_and_what_comes_later_is_left_out() -> None:
+def test_samples_after_deadline_are_ignored() -> None:
     time = Time()
     samples = samples_of(time, duration_s=2.0)
     samples.take(1)
@@ -78,12 +78,12 @@ def test_the_time_is_over_when_it_is_and_what_comes_later_is_left_out() -> None:
     time.now += 1.75
     assert samples.take(1) == 0
     samples.add(100.0, 10, 10)
-    # A cluster that stood still for the rest of the time was not faster for it.
+    # A stall at the end must not raise the measured rate.
     figures = samples.figures()
     assert (figures["records"], figures["duration_s"], figures["records_per_s"]) == (10, 2.0, 5.0)
 
 
-def test_what_is_acknowledged_too_late_ends_the_time_too() -> None:
+def test_late_acknowledgement_ends_run() -> None:
     time = Time()
     samples = samples_of(time, duration_s=2.0)
     samples.take(1)
@@ -95,7 +95,7 @@ def test_what_is_acknowledged_too_late_ends_the_time_too() -> None:
 
 
 @pytest.mark.parametrize("batch", [1, 3, 10])
-def test_so_many_records_are_measured_as_were_asked_for(batch: int) -> None:
+def test_requested_record_count_is_measured(batch: int) -> None:
     time = Time()
     samples = samples_of(time, count=10)
     given = 0
@@ -107,7 +107,7 @@ def test_so_many_records_are_measured_as_were_asked_for(batch: int) -> None:
     assert (given, samples.record_count, samples.size) == (10, 10, 70)
 
 
-def test_records_of_the_warm_up_that_are_acknowledged_later_do_not_make_more() -> None:
+def test_late_warm_up_records_add_nothing() -> None:
     time = Time()
     samples = samples_of(time, warm_up_s=1.0, count=10)
     assert samples.take(8) == 8
@@ -120,7 +120,7 @@ def test_records_of_the_warm_up_that_are_acknowledged_later_do_not_make_more() -
     assert (samples.record_count, samples.size) == (10, 100)
 
 
-def test_a_run_ends_when_it_has_as_many_samples_as_are_kept(
+def test_run_ends_at_sample_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bench_samples, "SAMPLE_COUNT_MAX", 2)
@@ -133,7 +133,7 @@ def test_a_run_ends_when_it_has_as_many_samples_as_are_kept(
 
 
 @pytest.mark.parametrize("lasted_s", [0.04, 0.1, 0.16, 1.0, 9.99, 25.0, 700.0])
-def test_the_intervals_are_few_and_hold_everything(lasted_s: float) -> None:
+def test_few_intervals_cover_all_samples(lasted_s: float) -> None:
     time = Time()
     samples = samples_of(time, duration_s=math.inf)
     samples.take(1)
@@ -153,11 +153,11 @@ def test_the_intervals_are_few_and_hold_everything(lasted_s: float) -> None:
         interval.megabytes_per_s * each for interval, each in zip(intervals, lasted, strict=True)
     )
     assert (records, megabytes) == (pytest.approx(2 * count), pytest.approx(50 * count / 1e6))
-    # The last one is no sliver.
+    # The last interval is not much shorter than the others.
     assert lasted[-1] >= lasted[0] / 2
 
 
-def test_an_interval_in_which_nothing_ended_has_no_latency() -> None:
+def test_empty_interval_has_no_latency() -> None:
     time = Time()
     samples = samples_of(time)
     samples.take(1)
@@ -181,8 +181,6 @@ def test_an_interval_in_which_nothing_ended_has_no_latency() -> None:
         (1000, (500, 900, 990, 999, 1000)),
     ],
 )
-def test_a_percentile_is_the_least_latency_that_so_many_are_not_above(
-    count: int, expected: tuple[int, ...]
-) -> None:
+def test_percentile_uses_nearest_rank(count: int, expected: tuple[int, ...]) -> None:
     latencies_s = [number / 1000 for number in range(count, 0, -1)]
     assert tuple(percentiles(latencies_s).values()) == expected

@@ -1,4 +1,4 @@
-"""`distlog certs`: one command for everything that a cluster needs to try out TLS, and nothing that it overwrites by mistake."""
+"""`distlog certs` creates all files needed to try TLS, and overwrites nothing by accident."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def certificate(directory: Path, name: str) -> x509.Certificate:
     return x509.load_pem_x509_certificate((directory / f"{name}.pem").read_bytes())
 
 
-def test_one_command_makes_an_authority_and_certificates_of_nodes_a_client_and_a_probe(
+def test_creates_ca_node_client_and_probe_certs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     directory = tmp_path / "new" / "pki"
@@ -56,7 +56,7 @@ def test_one_command_makes_an_authority_and_certificates_of_nodes_a_client_and_a
     )
 
 
-def test_keys_are_for_their_owner_alone(tmp_path: Path) -> None:
+def test_only_owner_can_read_keys(tmp_path: Path) -> None:
     assert main(["certs", str(tmp_path)]) == 0
     for path in tmp_path.glob("*.key"):
         assert path.stat().st_mode & 0o777 == 0o600, path.name
@@ -65,7 +65,7 @@ def test_keys_are_for_their_owner_alone(tmp_path: Path) -> None:
         assert path.stat().st_mode & 0o777 == 0o600, path.name
 
 
-def test_others_may_write_no_file_of_theirs_beside_them_whatever_the_umask(tmp_path: Path) -> None:
+def test_directory_is_protected_under_any_umask(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
         assert main(["certs", str(tmp_path / "pki")]) == 0
@@ -75,7 +75,7 @@ def test_others_may_write_no_file_of_theirs_beside_them_whatever_the_umask(tmp_p
         assert path.stat().st_mode & 0o022 == 0, path.name
 
 
-def test_nothing_that_is_there_is_overwritten_without_being_told_to(
+def test_existing_files_are_not_overwritten(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["certs", str(tmp_path)]) == 0
@@ -85,7 +85,7 @@ def test_nothing_that_is_there_is_overwritten_without_being_told_to(
     assert files(tmp_path) == before
 
 
-def test_others_are_added_by_the_same_authority(tmp_path: Path) -> None:
+def test_added_certificates_use_same_ca(tmp_path: Path) -> None:
     assert main(["certs", str(tmp_path)]) == 0
     before = files(tmp_path)
     assert main(["certs", str(tmp_path), "--nodes", "", "--clients", "bob,eve@example.org"]) == 0
@@ -96,7 +96,7 @@ def test_others_are_added_by_the_same_authority(tmp_path: Path) -> None:
     assert names_of(certificate(tmp_path, "eve@example.org"))[0] == "EMAIL:eve@example.org"
 
 
-def test_force_renews_certificates_and_keeps_the_authority(tmp_path: Path) -> None:
+def test_force_renews_certificates_and_keeps_ca(tmp_path: Path) -> None:
     assert main(["certs", str(tmp_path)]) == 0
     before = files(tmp_path)
     assert main(["certs", str(tmp_path), "--force", "--nodes", "n1", "--clients", ""]) == 0
@@ -124,7 +124,7 @@ def test_force_renews_certificates_and_keeps_the_authority(tmp_path: Path) -> No
         (["--days", "never"], "--days: must be a number from 1 to"),
     ],
 )
-def test_a_mistake_is_said_before_anything_is_made(
+def test_bad_arguments_create_nothing(
     arguments: list[str], problem: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["certs", str(tmp_path / "pki"), *arguments]) == 2
@@ -133,7 +133,7 @@ def test_a_mistake_is_said_before_anything_is_made(
 
 
 @pytest.mark.parametrize("half", ["ca.pem", "ca.key"])
-def test_half_an_authority_is_no_reason_to_make_another(
+def test_incomplete_ca_is_not_replaced(
     half: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["certs", str(tmp_path)]) == 0
@@ -144,9 +144,7 @@ def test_half_an_authority_is_no_reason_to_make_another(
     )
 
 
-def test_an_authority_of_another_kind_is_not_touched(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_foreign_ca_is_not_touched(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["certs", str(tmp_path)]) == 0
     (tmp_path / "ca.key").write_bytes(b"something else")
     assert main(["certs", str(tmp_path), "--force"]) == 2

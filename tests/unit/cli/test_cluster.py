@@ -1,4 +1,4 @@
-"""`distlog cluster status`: what every node says of itself, and which ones say nothing."""
+"""`distlog cluster`: each node's own status, unreachable nodes, and membership changes."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def looked(cluster: FakeCluster) -> list[dict[str, Any]]:
     )
 
 
-def test_every_node_is_shown_as_it_sees_itself_and_its_lag_as_the_leader_sees_it() -> None:
+def test_status_shows_own_view_and_leaders_lag() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.leader = 1
@@ -61,7 +61,7 @@ def test_every_node_is_shown_as_it_sees_itself_and_its_lag_as_the_leader_sees_it
     run(scenario())
 
 
-def test_a_node_that_does_not_answer_is_shown_as_unreachable() -> None:
+def test_silent_node_is_shown_as_unreachable() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             await cluster.nodes[2].stop()
@@ -101,7 +101,7 @@ def test_node_that_refuses_its_status_is_not_unreachable(error: DistlogError) ->
     run(scenario())
 
 
-def test_a_node_that_began_a_cluster_of_its_own_is_shown_as_that() -> None:
+def test_node_of_another_cluster_is_flagged() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.leader = 1
@@ -122,7 +122,7 @@ def transferred(cluster: FakeCluster, *arguments: str) -> Any:
     return transfer_leadership(parsed(cluster_module, None, *command))
 
 
-def test_leadership_is_handed_to_the_node_that_is_named_by_way_of_the_leader() -> None:
+def test_transfer_request_goes_to_leader() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.leader = 1
@@ -133,7 +133,7 @@ def test_leadership_is_handed_to_the_node_that_is_named_by_way_of_the_leader() -
     run(scenario())
 
 
-def test_why_leadership_was_not_handed_over_is_said() -> None:
+def test_failed_transfer_prints_reason() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             with pytest.raises(LeadershipNotTransferred, match="n9 is not another voter"):
@@ -148,7 +148,7 @@ def changed(cluster: FakeCluster, action: str, *arguments: str) -> Any:
     return change(parsed(cluster_module, None, *command))
 
 
-def test_a_node_that_waits_is_added_and_the_command_returns_when_it_votes() -> None:
+def test_add_returns_once_node_is_a_voter() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.leader = 1
@@ -160,7 +160,7 @@ def test_a_node_that_waits_is_added_and_the_command_returns_when_it_votes() -> N
     run(scenario())
 
 
-def test_a_node_that_is_not_there_is_waited_for_and_then_it_is_said_what_to_look_at() -> None:
+def test_add_of_absent_node_times_out_with_hint() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             with pytest.raises(
@@ -171,7 +171,7 @@ def test_a_node_that_is_not_there_is_waited_for_and_then_it_is_said_what_to_look
     run(scenario())
 
 
-def test_a_member_is_removed_when_the_change_before_is_done() -> None:
+def test_remove_waits_for_previous_change() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.leader, cluster.changes_under_way = 2, 2
@@ -183,7 +183,7 @@ def test_a_member_is_removed_when_the_change_before_is_done() -> None:
     run(scenario())
 
 
-def test_a_removal_whose_answer_is_lost_has_happened() -> None:
+def test_remove_survives_lost_response() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.loses_answers = 1
@@ -193,7 +193,7 @@ def test_a_removal_whose_answer_is_lost_has_happened() -> None:
     run(scenario())
 
 
-def test_a_removal_that_would_do_harm_is_refused_unless_forced() -> None:
+def test_unsafe_removal_needs_force() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             with pytest.raises(MembershipChangeRefused, match="too few are up"):
@@ -204,7 +204,7 @@ def test_a_removal_that_would_do_harm_is_refused_unless_forced() -> None:
     run(scenario())
 
 
-def test_members_and_what_discovery_sees_stand_side_by_side() -> None:
+def test_members_are_shown_beside_discovery() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             server = cluster.addresses[1]
@@ -227,7 +227,7 @@ def test_members_and_what_discovery_sees_stand_side_by_side() -> None:
     run(scenario())
 
 
-def test_a_node_is_told_to_leave_at_its_own_address() -> None:
+def test_leave_goes_to_address_of_node() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             finished = await distlog("leave", "--server", cluster.addresses[1])
@@ -241,7 +241,7 @@ def test_a_node_is_told_to_leave_at_its_own_address() -> None:
     run(scenario())
 
 
-def test_the_target_is_set_and_what_is_planned_is_shown_with_what_it_waits_for() -> None:
+def test_target_is_set_and_plan_is_shown() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.leader = 1
@@ -291,7 +291,7 @@ def test_the_tables_have_a_column_for_each_node() -> None:
     assert topic_rows(nodes) == [["default", "3", "12", "-"]]
 
 
-def test_the_durability_of_each_node_is_shown_where_one_does_not_sync_before_it_promises() -> None:
+def test_durability_is_shown_if_a_node_skips_fsync() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.nodes[1].durability = "os"
@@ -305,7 +305,7 @@ def test_the_durability_of_each_node_is_shown_where_one_does_not_sync_before_it_
     run(scenario())
 
 
-def test_a_copy_is_shown_with_how_far_it_is_and_damage_instead_of_the_state_of_the_disk() -> None:
+def test_status_shows_transfer_progress_and_damage() -> None:
     node = node_of("n1", "follower", 7, {})
 
     def cells(**changed: Any) -> list[str]:
@@ -323,12 +323,12 @@ def test_a_copy_is_shown_with_how_far_it_is_and_damage_instead_of_the_state_of_t
     ("uptime_s", "text"),
     [(0.4, "0s"), (59.9, "59s"), (61, "1m 1s"), (3725, "1h 2m"), (90000, "1d 1h")],
 )
-def test_how_long_a_node_has_run_is_shown_in_two_units(uptime_s: float, text: str) -> None:
+def test_uptime_is_shown_in_two_units(uptime_s: float, text: str) -> None:
     node = node_of("n1", "leader", 0, {}) | {"uptime_s": uptime_s, "ready": True}
     assert cluster_module.health_cells(node)[1:4] == ["yes", "-", text]
 
 
-def test_the_last_problems_of_all_nodes_are_shown_in_order_and_do_nothing_to_a_terminal() -> None:
+def test_recent_problems_are_sorted_and_escaped() -> None:
     def line(number: int, text: str) -> dict[str, Any]:
         return {"time_ms": 1000 * number, "level": "warning", "logger": "distlog.x", "text": text}
 
@@ -341,7 +341,7 @@ def test_the_last_problems_of_all_nodes_are_shown_in_order_and_do_nothing_to_a_t
 
 
 @pytest.mark.parametrize("value", ["0.1", "4000", "x", "nan"])
-def test_a_view_is_refreshed_neither_too_often_nor_too_seldom(value: str) -> None:
+def test_watch_interval_is_bounded(value: str) -> None:
     async def scenario() -> None:
         finished = await distlog("cluster", "status", "--watch", value, "--server", "h:1")
         assert finished.code == 2
@@ -350,7 +350,7 @@ def test_a_view_is_refreshed_neither_too_often_nor_too_seldom(value: str) -> Non
     run(scenario())
 
 
-def test_a_view_that_is_refreshed_needs_a_terminal() -> None:
+def test_watch_needs_a_terminal() -> None:
     async def scenario() -> None:
         for flags in ((), ("--json",)):
             finished = await distlog("cluster", "status", "--watch", *flags, "--server", "h:1")
@@ -388,7 +388,7 @@ def node_of(node_id: str, role: str, number: int | None, topics: dict[str, Any])
     }
 
 
-def test_the_exit_code_says_whether_there_is_a_leader() -> None:
+def test_exit_code_tells_if_leader_exists() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             server = cluster.addresses[0]
@@ -412,7 +412,7 @@ def test_the_exit_code_says_whether_there_is_a_leader() -> None:
             assert lines[0] == f"  {addresses[0]} n1: {cluster.problem}"
             assert lines[1].startswith(f"  {addresses[1]}: no answer from {addresses[1]}")
             assert len(lines) == 3
-            # Who watches is told the same.
+            # Watching gives the same result.
             servers = ",".join(cluster.addresses)
             watched = await view(parsed(cluster_module, None, "status", "--server", servers))
             assert watched == finished.output.decode().rstrip("\n")

@@ -1,4 +1,4 @@
-"""verify --compare: what is equal, what differs, and what could not be compared."""
+"""`distlog verify --compare`: equal, different and incomparable directories."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from distlog.storage.log import Log
 from tests.support.directories import LIMITS, Capture, json_of, topic_path
 
 
-def test_compare_says_that_copies_are_equal(node: Path, tmp_path: Path, capsys: Capture) -> None:
+def test_copies_are_equal(node: Path, tmp_path: Path, capsys: Capture) -> None:
     twin = tmp_path / "twin"
     shutil.copytree(node, twin)
     assert main(["verify", "--compare", str(node), str(twin)]) == 0
@@ -23,9 +23,7 @@ def test_compare_says_that_copies_are_equal(node: Path, tmp_path: Path, capsys: 
     )
 
 
-def test_compare_finds_a_record_that_differs_though_both_copies_are_whole(
-    tmp_path: Path, capsys: Capture
-) -> None:
+def test_intact_copies_with_other_record_differ(tmp_path: Path, capsys: Capture) -> None:
     for name, record in (("a", b"this"), ("b", b"that")):
         log = Log.create(RealDisk(), f"{tmp_path}/{name}", LIMITS)
         for value in (b"same", record):
@@ -56,7 +54,7 @@ def log_from(path: Path, first: int, count: int) -> str:
     return str(path)
 
 
-def test_logs_without_a_common_offset_are_not_equal(tmp_path: Path, capsys: Capture) -> None:
+def test_logs_without_common_offset_are_not_equal(tmp_path: Path, capsys: Capture) -> None:
     early, late = log_from(tmp_path / "a", 0, 10), log_from(tmp_path / "b", 20, 40)
     for one, other in ((early, late), (late, early)):
         assert main(["verify", "--compare", one, other]) == 1
@@ -70,7 +68,7 @@ def test_logs_without_a_common_offset_are_not_equal(tmp_path: Path, capsys: Capt
         assert shown["differences"] == []
 
 
-def test_empty_logs_are_equal_if_they_go_on_alike(tmp_path: Path, capsys: Capture) -> None:
+def test_empty_logs_with_same_next_offset_are_equal(tmp_path: Path, capsys: Capture) -> None:
     empty, twin, filled = (
         log_from(tmp_path / "a", 0, 0),
         log_from(tmp_path / "b", 0, 0),
@@ -87,12 +85,10 @@ def test_empty_logs_are_equal_if_they_go_on_alike(tmp_path: Path, capsys: Captur
         assert "nothing was compared" in capsys.readouterr().out
 
 
-def test_directories_without_a_common_topic_are_not_equal(
-    node: Path, tmp_path: Path, capsys: Capture
-) -> None:
+def test_no_common_topic_means_not_equal(node: Path, tmp_path: Path, capsys: Capture) -> None:
     twin = tmp_path / "twin"
     shutil.copytree(node, twin)
-    # Neither checkpoint nor journal: every log is as its own mark says, and has its own id.
+    # Without checkpoint and journal, each log is read up to its own mark and has its own id.
     for path in (node, twin):
         (path / "groups" / "0" / "checkpoint").unlink()
         shutil.rmtree(path / "groups" / "0" / "journal")
@@ -102,7 +98,7 @@ def test_directories_without_a_common_topic_are_not_equal(
     assert [note.split(" has ")[0] for note in shown["notes"]] == [f"only {node}", f"only {twin}"]
 
 
-def test_nothing_is_said_of_equality_where_nothing_is_compared(node: Path, capsys: Capture) -> None:
+def test_empty_comparison_claims_no_equality(node: Path, capsys: Capture) -> None:
     code, shown = json_of(capsys, "verify", str(node))
     assert (code, shown["is_equal"], shown["compared_record_count"]) == (0, None, None)
 
@@ -112,7 +108,7 @@ def test_compare_does_not_mix_kinds(node: Path, log_path: Path, capsys: Capture)
     assert "are directories of different kinds" in capsys.readouterr().err
 
 
-def test_compare_says_what_only_one_of_them_keeps(tmp_path: Path, capsys: Capture) -> None:
+def test_one_sided_data_is_reported(tmp_path: Path, capsys: Capture) -> None:
     for name, count in (("a", 40), ("b", 30)):
         log = Log.create(RealDisk(), f"{tmp_path}/{name}", LIMITS)
         for number in range(count):

@@ -1,4 +1,4 @@
-"""Commands that cannot be taken back ask a person, who types the node's id, and want --yes of anybody else."""
+"""Irreversible commands ask the user to type the node's id.  Without a terminal they require --yes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def typed(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
 
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
 @pytest.mark.parametrize("answer", ["", "y\n", "n2\n"])
-def test_anything_but_the_id_changes_nothing(
+def test_wrong_id_changes_nothing(
     command: list[str],
     answer: str,
     directory: Path,
@@ -64,7 +64,7 @@ def test_without_a_terminal_yes_is_required(
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
-def test_the_id_or_yes_lets_it_go_on(
+def test_id_or_yes_confirms(
     command: list[str], directory: Path, typed: Callable[[str], None], capsys: Capture
 ) -> None:
     typed("n1\n")

@@ -1,4 +1,4 @@
-"""What a command says while it waits for the cluster."""
+"""The messages that a command prints while it waits for the cluster."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class SetClock:
         return self.now
 
 
-def test_what_is_waited_for_is_said_once_and_only_when_it_takes_long(
+def test_long_wait_is_reported_once(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     clock = SetClock()
@@ -37,13 +37,13 @@ def test_what_is_waited_for_is_said_once_and_only_when_it_takes_long(
         return capsys.readouterr().err
 
     assert said(0.0) == said(SILENCE_MAX_S - 0.1) == ""
-    # It went well in between.
+    # The gap means that a call succeeded in between.
     assert said(SERIES_GAP_S + 0.1) == said(1.0) == ""
     assert said(SILENCE_MAX_S) == "distlog: waiting for a leader: an election is under way\n"
     assert said(1.0) == said(SERIES_GAP_S + 1) == said(SILENCE_MAX_S) == ""
 
 
-def test_any_other_reason_is_said_as_it_is(
+def test_other_reasons_are_printed_verbatim(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connecting, "SILENCE_MAX_S", 0.0)
@@ -51,7 +51,7 @@ def test_any_other_reason_is_said_as_it_is(
     assert capsys.readouterr().err.startswith("distlog: waiting since no answer from h:1 (refused)")
 
 
-def test_a_command_says_why_it_waits_for_a_cluster_that_has_not_formed(
+def test_wait_for_unformed_cluster_is_explained(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connecting, "SILENCE_MAX_S", 0.1)

@@ -1,4 +1,4 @@
-"""`distlog consume`: the log comes back byte for byte, and ends where it ended."""
+"""`distlog consume` prints the log byte for byte and stops at its end."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_an_empty_log_prints_nothing() -> None:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
 )
-def test_it_begins_and_ends_where_it_is_told(arguments: tuple[str, ...], output: bytes) -> None:
+def test_start_and_end_flags_are_obeyed(arguments: tuple[str, ...], output: bytes) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"0", b"1", b"2", b"3", b"4"])
@@ -93,7 +93,7 @@ def test_it_begins_and_ends_where_it_is_told(arguments: tuple[str, ...], output:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
 )
-def test_a_time_is_the_first_record_of_that_time_or_later(
+def test_time_starts_at_first_record_not_before_it(
     arguments: tuple[str, ...], output: bytes
 ) -> None:
     async def scenario() -> None:
@@ -109,7 +109,7 @@ def test_a_time_is_the_first_record_of_that_time_or_later(
 @pytest.mark.parametrize(
     "start", ["yesterday", "-1", "2023-11-14", "2023-11-14T22:13:50", "9" * 30, "2023-13-14T00:00Z"]
 )
-def test_a_start_that_is_none_is_refused_before_anybody_is_called(start: str) -> None:
+def test_invalid_start_fails_before_connecting(start: str) -> None:
     with pytest.raises(ConfigurationInvalid, match="must be an offset, start, end or a time"):
         consume.run(parsed(consume, None, f"--from={start}"))
 
@@ -117,7 +117,7 @@ def test_a_start_that_is_none_is_refused_before_anybody_is_called(start: str) ->
 @pytest.mark.parametrize(
     "arguments", [("--from", "6"), ("--from", "1"), ("--follow", "--from", "1")]
 )
-def test_an_offset_outside_the_log_is_an_error_with_the_range(arguments: tuple[str, ...]) -> None:
+def test_out_of_range_error_shows_range(arguments: tuple[str, ...]) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"0", b"1", b"2", b"3", b"4"])
@@ -138,7 +138,7 @@ def test_an_unknown_topic_is_an_error() -> None:
     run(scenario())
 
 
-def test_json_has_one_object_a_line_and_loses_no_byte() -> None:
+def test_json_lines_lose_no_bytes() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill(["ä\n".encode(), b"\xff"])
@@ -162,7 +162,7 @@ def test_json_has_one_object_a_line_and_loses_no_byte() -> None:
     run(scenario())
 
 
-def test_it_reads_from_the_first_server_that_is_named() -> None:
+def test_reads_from_first_listed_server() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"a"])
@@ -213,7 +213,7 @@ def test_raw_format_says_once_that_it_hides_tombstones(capsys: pytest.CaptureFix
     assert capsys.readouterr().err.count("tombstones as empty lines") == 1
 
 
-def test_what_a_kafka_client_wrote_as_null_is_null_in_json() -> None:
+def test_kafka_null_is_json_null() -> None:
     record = Record(0, NULL, b"k", (("h", NULL), ("i", b"")), 5)
     assert json.loads(json_line("orders", record)) == {
         "topic": "orders",
@@ -229,7 +229,7 @@ def test_what_a_kafka_client_wrote_as_null_is_null_in_json() -> None:
 # --- As a process ---
 
 
-def test_what_comes_later_is_printed_at_once_and_an_interrupt_ends_it_quietly() -> None:
+def test_follow_prints_at_once_until_interrupted() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"one"])
@@ -245,7 +245,7 @@ def test_what_comes_later_is_printed_at_once_and_an_interrupt_ends_it_quietly() 
     run(scenario())
 
 
-def test_a_reader_that_has_had_enough_is_no_error() -> None:
+def test_closed_pipe_is_not_an_error() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             # More than a pipe holds.
@@ -261,7 +261,7 @@ def test_a_reader_that_has_had_enough_is_no_error() -> None:
     run(scenario())
 
 
-def test_an_error_leaves_nothing_on_the_output() -> None:
+def test_error_leaves_stdout_empty() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             finished = await distlog("consume", "--server", cluster.addresses[0], "--from", "7")

@@ -1,4 +1,4 @@
-"""What Windows makes of a text file is taken back, however its bytes arrive; everything else stays as it is."""
+"""Windows text files are converted, however their bytes are chunked.  Other input is unchanged."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LINES = ["eins", "zwei: ä€𝄞", "", "drei\r"]
 
 
 def converted(chunks: list[bytes]) -> tuple[list[bytes], list[str]]:
-    """Return the records of a file that arrives in these pieces, and what was said."""
+    """Return the records and the messages for a file that arrives in these chunks."""
     told: list[str] = []
     conversion = TextConversion(told.append)
     text = b"".join([*map(conversion.text, chunks), conversion.text(b"", is_last=True)])
@@ -37,17 +37,17 @@ def converted(chunks: list[bytes]) -> tuple[list[bytes], list[str]]:
     ],
     ids=["utf-16", "utf-16-be", "mark", "line ends"],
 )
-def test_a_file_of_windows_gives_the_records_that_were_meant(data: bytes, said: str) -> None:
+def test_windows_file_is_converted(data: bytes, said: str) -> None:
     records, told = converted([data])
     assert records == [line.encode() for line in LINES]
     assert len(told) == 1
     assert told[0].startswith(said)
-    # However it is cut, also in the middle of the mark and of characters.
+    # Chunks may split the byte order mark and characters.
     assert converted([bytes([byte]) for byte in data]) == (records, told)
 
 
 @given(st.lists(st.binary(max_size=4), max_size=6))
-def test_what_does_not_mark_itself_is_not_touched(chunks: list[bytes]) -> None:
+def test_input_without_bom_is_unchanged(chunks: list[bytes]) -> None:
     data = b"plain\n" + b"".join(chunks)
     expected = data.split(b"\n")
     records, told = converted([b"plain\n", *chunks])
@@ -55,7 +55,7 @@ def test_what_does_not_mark_itself_is_not_touched(chunks: list[bytes]) -> None:
     assert told == []
 
 
-def test_a_mark_that_lies_is_refused() -> None:
+def test_wrong_bom_is_refused() -> None:
     with pytest.raises(
         InvalidRequest, match="its byte-order mark says UTF-16, but the text is not"
     ):

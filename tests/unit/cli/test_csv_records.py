@@ -34,13 +34,13 @@ def cells(text: str, **flags: Any) -> list[list[str]]:
 
 
 @pytest.mark.parametrize("separator", ",;\t|")
-def test_a_table_is_read_whatever_separates_its_values(separator: str) -> None:
+def test_csv_delimiter_is_detected(separator: str) -> None:
     lines = ["name,note", '"Ann","one', '""two"""', "", "Bob,"]
     found = table(*(line.replace(",", separator) for line in lines))
     assert found == [{"name": "Ann", "note": 'one\n"two"'}, {"name": "Bob", "note": ""}]
 
 
-def test_what_spreadsheets_put_around_a_table_is_left_out() -> None:
+def test_spreadsheet_extras_are_ignored() -> None:
     told.clear()
     found = table("Customers of May", "", " name ; town;;", "Ann;Ulm;;", "Bob")
     assert found == [{"name": "Ann", "town": "Ulm"}, {"name": "Bob", "town": ""}]
@@ -51,7 +51,7 @@ def test_what_spreadsheets_put_around_a_table_is_left_out() -> None:
     assert table() == table("a,b") == []
 
 
-def test_quotes_within_a_value_and_spaces_behind_separators_are_understood() -> None:
+def test_csv_allows_inner_quotes_and_spaces() -> None:
     pipes = table("size,note", '5" pipe,"a ""b""', '3"",c"', '6",')
     assert pipes == [{"size": '5" pipe', "note": 'a "b"\n3",c'}, {"size": '6"', "note": ""}]
     assert table("a, b", '1, "2,', '3"', " 4,5") == [{"a": "1", "b": "2,\n3"}, {"a": "4", "b": "5"}]
@@ -71,12 +71,12 @@ def test_quotes_within_a_value_and_spaces_behind_separators_are_understood() -> 
         (("a,b\r1,2\r",), r"line 1: has a \\r without \\n, the line end of old Macs"),
     ],
 )
-def test_what_is_wrong_with_a_table_is_named(lines: tuple[str, ...], problem: str) -> None:
+def test_malformed_csv_is_reported(lines: tuple[str, ...], problem: str) -> None:
     with pytest.raises(InvalidRequest, match=problem):
         table(*lines)
 
 
-def test_a_spreadsheet_that_was_not_saved_as_csv_is_named(tmp_path: Path) -> None:
+def test_binary_spreadsheet_is_reported(tmp_path: Path) -> None:
     workbook = tmp_path / "people.xlsx"
     with zipfile.ZipFile(workbook, "w") as archive:
         archive.writestr("xl/workbook.xml", "<workbook/>")
@@ -84,7 +84,7 @@ def test_a_spreadsheet_that_was_not_saved_as_csv_is_named(tmp_path: Path) -> Non
         CsvReader(None, (), told.append).records(workbook.read_bytes().split(b"\n"))
 
 
-def test_a_table_in_another_encoding_is_named() -> None:
+def test_csv_in_other_encoding_is_reported() -> None:
     with pytest.raises(InvalidRequest, match="line 2: is not UTF-8: save it as UTF-8"):
         CsvReader(None, (), told.append).records([b"a,b", b"\xfc,1"])
 

@@ -193,7 +193,7 @@ def test_a_group_is_shown_reset_and_deleted(
         ("consume jobs --topic jobs", "--topic: the topic was already named"),
     ],
 )
-def test_a_wrong_command_is_refused_before_anybody_is_called(
+def test_bad_arguments_fail_before_connecting(
     arguments: str, problem: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(arguments.split()) == 2

@@ -1,4 +1,4 @@
-"""import: a directory of the seed system becomes a node's."""
+"""`distlog import` turns a directory of the seed system into a node's data directory."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.directories import RECORDS, SEED, Capture, tree
 from tests.support.simulated_disk import SimulatedDisk
 
 
-def test_import_makes_a_directory_that_a_node_starts_from(tmp_path: Path, capsys: Capture) -> None:
+def test_node_starts_from_imported_directory(tmp_path: Path, capsys: Capture) -> None:
     before = tree(SEED)
     path = tmp_path / "new" / "n7"
     arguments = ["import", str(SEED), "--data-dir", str(path), "--node-id", "n7"]
@@ -46,14 +46,14 @@ def test_import_makes_a_directory_that_a_node_starts_from(tmp_path: Path, capsys
     directory.close()
 
 
-def test_import_refuses_a_directory_that_is_not_empty(node: Path, capsys: Capture) -> None:
+def test_non_empty_target_is_refused(node: Path, capsys: Capture) -> None:
     before = tree(node)
     assert main(["import", str(SEED), "--data-dir", str(node)]) == 1
     assert "not empty" in capsys.readouterr().err
     assert tree(node) == before
 
 
-def test_import_refuses_what_is_no_seed_and_makes_nothing(
+def test_invalid_source_creates_nothing(
     node: Path, log_path: Path, tmp_path: Path, capsys: Capture
 ) -> None:
     target = tmp_path / "target"
@@ -63,9 +63,7 @@ def test_import_refuses_what_is_no_seed_and_makes_nothing(
     assert "No such file" in capsys.readouterr().err
 
 
-def test_import_does_not_write_into_the_directory_that_it_adopts(
-    tmp_path: Path, capsys: Capture
-) -> None:
+def test_source_is_not_modified(tmp_path: Path, capsys: Capture) -> None:
     seed = tmp_path / "seed"
     shutil.copytree(SEED, seed)
     before = tree(seed)
@@ -75,16 +73,14 @@ def test_import_does_not_write_into_the_directory_that_it_adopts(
     assert tree(seed) == before
 
 
-def test_import_takes_the_node_id_that_serve_would_take(tmp_path: Path, capsys: Capture) -> None:
+def test_default_node_id_matches_serve(tmp_path: Path, capsys: Capture) -> None:
     target = str(tmp_path / "target")
     assert main(["import", str(SEED), "--data-dir", target, "--node-id", "no good"]) == 2
     assert "node-id" in capsys.readouterr().err
     assert not Path(target).exists()
 
 
-def test_a_power_cut_at_any_operation_of_an_import_leaves_all_of_it_or_nothing_that_starts() -> (
-    None
-):
+def test_import_is_atomic_under_power_cuts() -> None:
     disk = SimulatedDisk()
     disk.make_directory("/seed")
     for suffix, name in ((".log", "log"), (".idx", "idx")):

@@ -12,7 +12,7 @@ from distlog.errors import ConfigurationInvalid, InvalidRequest
 from tests.support.commands import parsed
 
 
-def test_a_line_has_a_key_in_front_or_one_key_is_for_all() -> None:
+def test_key_is_per_line_or_fixed() -> None:
     reader = LineReader(None, b":", [("h", b"1")])
     assert reader.records([b"a:b:c", b":"]) == [
         InputRecord(b"b:c", b"a", [("h", b"1")]),
@@ -23,7 +23,7 @@ def test_a_line_has_a_key_in_front_or_one_key_is_for_all() -> None:
     assert LineReader(b"k", b"", ()).records([b"a:b"]) == [InputRecord(b"a:b", b"k", ())]
 
 
-def test_what_consume_prints_becomes_the_same_records() -> None:
+def test_consume_output_round_trips() -> None:
     records = [
         Record(7, b"value", b"key", (("name", b"\xff"), ("other", b"")), 5),
         Record(8, b"\0\xfe", None, (), 5),
@@ -64,7 +64,7 @@ def test_null_marker_makes_tombstones() -> None:
     assert [each.value for each in reader.records([b"a:-", b"a:", b"a:--"])] == [None, b"", b"--"]
 
 
-def test_arguments_are_the_bytes_that_were_typed() -> None:
+def test_arguments_keep_their_bytes() -> None:
     reader = produce.reader_of(parsed(produce, None, "--key", "\udce9", "--header", "h=\udce9"))
     assert reader is not None
     assert reader.records([b"v"]) == [InputRecord(b"v", b"\xe9", [("h", b"\xe9")])]
@@ -85,7 +85,7 @@ def test_arguments_are_the_bytes_that_were_typed() -> None:
         (b'{"value": "", "headers": "x"}', "line 1: has headers that are not a list"),
     ],
 )
-def test_what_is_no_record_in_json_is_named(line: bytes, problem: str) -> None:
+def test_invalid_json_record_is_reported(line: bytes, problem: str) -> None:
     with pytest.raises(InvalidRequest, match=problem):
         JsonReader((), (), print).records([line])
 
@@ -107,6 +107,6 @@ def test_what_is_no_record_in_json_is_named(line: bytes, problem: str) -> None:
     ],
     ids=" ".join,
 )
-def test_flags_that_do_not_go_together_are_refused(arguments: tuple[str, ...]) -> None:
+def test_conflicting_flags_are_refused(arguments: tuple[str, ...]) -> None:
     with pytest.raises(ConfigurationInvalid, match=arguments[0]):
         produce.reader_of(parsed(produce, None, *arguments))

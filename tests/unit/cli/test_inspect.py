@@ -1,4 +1,4 @@
-"""inspect: what it shows, and that it leaves everything as it is."""
+"""`distlog inspect` shows a directory and changes nothing."""
 
 from __future__ import annotations
 
@@ -75,10 +75,8 @@ def test_inspect_shows_one_log_and_a_seed(log_path: Path, capsys: Capture) -> No
     assert shown["topics"][0]["next_offset"] == 8
 
 
-def test_inspect_shows_what_a_killed_node_wrote_after_its_checkpoint(
-    node: Path, capsys: Capture
-) -> None:
-    # Applied and never checkpointed: the file is reserved space beyond.
+def test_inspect_shows_writes_after_checkpoint(node: Path, capsys: Capture) -> None:
+    # Applied but never checkpointed: the rest of the file is preallocated space.
     log = Log.open(RealDisk(), str(topic_path(node)), LIMITS)
     log.append(Block.from_records([b"later"]), timestamp_ms=1 << 50, raft_index=3, term=1)
     code, shown = json_of(capsys, "inspect", str(node))
@@ -87,7 +85,7 @@ def test_inspect_shows_what_a_killed_node_wrote_after_its_checkpoint(
     assert (shown["faults"], shown["notes"]) == ([], [])
 
 
-# --- What a flag asks for -------------------------------------------------------------------------
+# --- Flags ----------------------------------------------------------------------------------------
 
 
 def structured(value: bytes) -> bytes:
@@ -118,7 +116,7 @@ def test_inspect_shows_batches(structured_log: Path, capsys: Capture) -> None:
 @pytest.mark.parametrize(
     ("text", "found"), [("0-1", [0]), ("1-2", [0, 2]), ("3", [2]), ("4-9", []), ("0-99", [0, 2])]
 )
-def test_inspect_shows_the_batches_of_some_offsets(
+def test_inspect_shows_batches_in_range(
     structured_log: Path, capsys: Capture, text: str, found: list[int]
 ) -> None:
     _, shown = json_of(capsys, "inspect", str(structured_log), "--batches", "--offsets", text)
@@ -135,7 +133,7 @@ def test_inspect_shows_the_batches_of_some_offsets(
         ["--raw"],
     ],
 )
-def test_a_mistake_in_the_flags_is_said(
+def test_invalid_flags_are_reported(
     structured_log: Path, capsys: Capture, arguments: list[str]
 ) -> None:
     assert main(["inspect", str(structured_log), *arguments]) == 2
@@ -162,14 +160,14 @@ def test_inspect_shows_a_record_with_key_and_headers(structured_log: Path, capsy
     assert (record["byte"], record["batch"]["term"]) == (19, 3)
 
 
-def test_a_record_can_be_had_as_it_is(
+def test_record_can_be_printed_raw(
     structured_log: Path, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     assert main(["inspect", str(structured_log), "--record", "1", "--raw"]) == 0
     assert capfdbinary.readouterr().out == b"\x00b"
 
 
-def test_a_damaged_record_is_shown_and_called_so(structured_log: Path, capsys: Capture) -> None:
+def test_damaged_record_is_shown_and_flagged(structured_log: Path, capsys: Capture) -> None:
     flip(structured_log / f"{0:020d}.log", 8)
     assert main(["inspect", str(structured_log), "--record", "0"]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -177,9 +175,7 @@ def test_a_damaged_record_is_shown_and_called_so(structured_log: Path, capsys: C
     assert lines[-1] == "  value, 1 byte: '!'"
 
 
-def test_a_record_that_nothing_leads_to_is_an_error_in_words(
-    structured_log: Path, capsys: Capture
-) -> None:
+def test_unreachable_record_is_a_clear_error(structured_log: Path, capsys: Capture) -> None:
     assert main(["inspect", str(structured_log), "--record", "4"]) == 1
     assert "offset 4 is not in [0, 4)" in capsys.readouterr().err
     flip(structured_log / f"{0:020d}.batch", 64)
@@ -243,9 +239,7 @@ def test_inspect_shows_a_record_of_a_kafka_batch(kafka_log: Path, capsys: Captur
     assert values == ["three", "/w==", None]
 
 
-def test_a_record_of_a_damaged_kafka_batch_is_shown_or_an_error_in_words(
-    kafka_log: Path, capsys: Capture
-) -> None:
+def test_damaged_kafka_record_is_shown_or_reported(kafka_log: Path, capsys: Capture) -> None:
     path = kafka_log / f"{0:020d}.log"
     data = path.read_bytes()
     said = set()
@@ -271,10 +265,8 @@ def test_verify_finds_a_damaged_kafka_batch(kafka_log: Path, capsys: Capture) ->
 
 
 @pytest.mark.parametrize("suffix", [".idx", ".log", ".batch"])
-def test_what_a_segment_without_one_of_its_files_still_has_is_shown(
-    node: Path, capsys: Capture, suffix: str
-) -> None:
-    """The only segment of its topic: the survey has none then."""
+def test_segment_with_missing_file_is_shown(node: Path, capsys: Capture, suffix: str) -> None:
+    """It is the topic's only segment, so the survey finds no segments."""
     (topic_path(node) / f"{0:020d}{suffix}").unlink()
     assert main(["inspect", str(node), "--batches"]) == 0
     assert len(capsys.readouterr().out.splitlines()) == (0 if suffix == ".batch" else 1)
@@ -295,7 +287,7 @@ def test_inspect_shows_a_record_of_a_seed(capsys: Capture) -> None:
 
 
 def a_node_with_everything(tmp_path: Path) -> Path:
-    """A node's directory with a second topic, a producer, a checkpoint, and an entry that was taken back."""
+    """A node's directory with a second topic, a producer, a checkpoint, and a truncated entry."""
     path, now_ms = tmp_path / "everything", 1_700_000_000_000
     node = NodeFiles(RealDisk(), str(path), random=Random(1))
     limits = SegmentLimits(store_size_max=4096, row_count_max=16)
@@ -310,7 +302,7 @@ def a_node_with_everything(tmp_path: Path) -> Path:
     return path
 
 
-def test_inspect_shows_the_journal_operation_by_operation(tmp_path: Path, capsys: Capture) -> None:
+def test_inspect_shows_journal_operations(tmp_path: Path, capsys: Capture) -> None:
     node = a_node_with_everything(tmp_path)
     assert main(["inspect", str(node), "--journal"]) == 0
     lines = [line.split(": ", 1)[1] for line in capsys.readouterr().out.splitlines()]
@@ -354,7 +346,7 @@ def test_inspect_shows_all_of_the_checkpoint(tmp_path: Path, capsys: Capture) ->
     assert shown["checkpoint"]["topics"][1]["mark"]["next_offset"] == 2
 
 
-def test_inspect_shows_the_policy_of_the_checkpoint(tmp_path: Path, capsys: Capture) -> None:
+def test_inspect_shows_checkpoint_policy(tmp_path: Path, capsys: Capture) -> None:
     path, rules = (
         str(tmp_path / "node"),
         (Permission("root", "*", "*"), RoleMembership("eve", "ops")),
@@ -372,7 +364,7 @@ def test_inspect_shows_the_policy_of_the_checkpoint(tmp_path: Path, capsys: Capt
     assert "change policy (added p, root, *, *; added g, eve, ops)" in capsys.readouterr().out
 
 
-def test_inspect_shows_what_newer_features_have_left(tmp_path: Path, capsys: Capture) -> None:
+def test_inspect_shows_state_of_newer_features(tmp_path: Path, capsys: Capture) -> None:
     path = str(tmp_path / "node")
     node = NodeFiles(RealDisk(), path, random=Random(1))
     node.commit(RaiseLevel(3), timestamp_ms=1_700_000_000_000)
@@ -401,9 +393,7 @@ def test_inspect_shows_the_producers(tmp_path: Path, capsys: Capture) -> None:
     assert producer["windows"] == [{"topic_id": 2, "next_sequence": 1, "offsets": {"0": 0}}]
 
 
-def test_inspect_shows_a_kafka_producer_with_each_topic_that_it_writes_to(
-    tmp_path: Path, capsys: Capture
-) -> None:
+def test_inspect_shows_kafka_producer_per_topic(tmp_path: Path, capsys: Capture) -> None:
     node = NodeFiles(RealDisk(), str(tmp_path / "node"), random=Random(1))
     opened = node.commit(OpenProducer(1 << 62, is_kafka=True), timestamp_ms=1_700_000_000_000)[0]
     assert isinstance(opened, ProducerOpened)

@@ -17,7 +17,7 @@ from tests.support.running import run
 
 
 def records_of(content: bytes) -> list[bytes]:
-    """What the records of a file are, said in another way."""
+    """A reference implementation of splitting a file into records."""
     lines = content.split(b"\n")
     return lines[:-1] if lines[-1] == b"" else lines
 
@@ -27,7 +27,7 @@ async def read_all(file: int) -> list[bytes]:
 
 
 @given(st.lists(st.text(alphabet="a\n\r\0", max_size=6).map(str.encode), max_size=8))
-def test_a_pipe_gives_the_lines_of_its_bytes_however_they_are_cut(chunks: list[bytes]) -> None:
+def test_pipe_yields_lines_in_any_chunking(chunks: list[bytes]) -> None:
     async def scenario() -> None:
         reading, writing = os.pipe()
         try:
@@ -55,7 +55,7 @@ def test_a_pipe_gives_the_lines_of_its_bytes_however_they_are_cut(chunks: list[b
         (b"\xff\0\n", [b"\xff\0"]),
     ],
 )
-def test_a_file_gives_its_lines_without_their_one_newline(
+def test_one_newline_is_stripped_per_line(
     content: bytes, records: list[bytes], tmp_path: Path
 ) -> None:
     path = tmp_path / "lines"
@@ -64,7 +64,7 @@ def test_a_file_gives_its_lines_without_their_one_newline(
         run(expect(file.fileno(), records))
 
 
-def test_a_file_longer_than_a_chunk_is_read_to_its_end(tmp_path: Path) -> None:
+def test_file_longer_than_chunk_is_fully_read(tmp_path: Path) -> None:
     records = [b"%d" % number for number in range(100_000)]
     path = tmp_path / "lines"
     path.write_bytes(b"\n".join(records))
@@ -77,7 +77,7 @@ async def expect(file: int, records: list[bytes]) -> None:
     assert await read_all(file) == records
 
 
-def test_a_line_that_no_cluster_takes_is_refused_after_the_lines_before_it(tmp_path: Path) -> None:
+def test_oversized_line_fails_after_earlier_lines(tmp_path: Path) -> None:
     path = tmp_path / "lines"
     path.write_bytes(b"a\nb\n" + bytes(lines_module.LINE_SIZE_MAX + 1))
 

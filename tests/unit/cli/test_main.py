@@ -1,4 +1,4 @@
-"""Finding the command, and errors that are one line: what is wrong, and what to do."""
+"""Command dispatch, and one-line errors that give the problem and the remedy."""
 
 from __future__ import annotations
 
@@ -66,9 +66,7 @@ HELPS = {
 
 
 @pytest.mark.parametrize("name", HELPS)
-def test_the_help_is_the_one_that_was_read_and_agreed(
-    name: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_help_matches_golden_file(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(HELPS[name]) == 0
     golden = GOLDEN / f"{name}.txt"
     text = capsys.readouterr().out
@@ -87,12 +85,12 @@ def parsers(parser: argparse.ArgumentParser) -> Iterator[CommandParser]:
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command.name)
-def test_every_help_has_examples_that_are_commands(command: Command) -> None:
+def test_help_examples_are_valid_commands(command: Command) -> None:
     for parser in parsers(main_module.parser_of(command)):
         assert parser.examples, f"{parser.prog} has no examples"
         for example in parser.examples:
             words = shlex.split(example.replace('"$(', "").replace(')"', ""), comments=True)
-            # A pipeline has several.
+            # A pipeline has several commands.
             runs = [list(each) for _, each in groupby(words, lambda word: word == "|")]
             found = [each[each.index("distlog") + 1 :] for each in runs if "distlog" in each]
             assert found, example
@@ -129,7 +127,7 @@ def test_commands_that_people_try_first(
     ],
     ids=" ".join,
 )
-def test_the_server_may_stand_anywhere(arguments: list[str]) -> None:
+def test_server_flag_works_in_any_position(arguments: list[str]) -> None:
     name, *rest = late(arguments)
     namespace = main_module.parser_of(main_module.find(name)).parse(late(rest))
     assert (namespace.server, namespace.action) == ("h:1", "list")
@@ -163,14 +161,14 @@ def test_every_command_is_in_the_overview(capsys: pytest.CaptureFixture[str]) ->
     assert all(command.name in overview and command.summary in overview for command in COMMANDS)
 
 
-def test_no_command_at_all_is_a_mistake_that_shows_the_overview(
+def test_missing_command_fails_with_overview(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert main([]) == 2
     assert "usage: distlog COMMAND" in capsys.readouterr().out
 
 
-def test_the_version_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--version"]) == 0
     assert capsys.readouterr().out == f"distlog {__version__}\n"
 
@@ -219,7 +217,7 @@ def test_the_version_is_told(capsys: pytest.CaptureFixture[str]) -> None:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_a_mistake_in_the_usage_is_named_with_the_remedy(
+def test_usage_error_gives_remedy(
     arguments: list[str], line: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(arguments) == 2
@@ -228,7 +226,7 @@ def test_a_mistake_in_the_usage_is_named_with_the_remedy(
     assert captured.err == f"distlog: error: {line}\n"
 
 
-def test_an_unknown_variable_is_refused_by_every_command(
+def test_every_command_refuses_unknown_variable(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("DISTLOG_SEVER", "127.0.0.1:1")
@@ -239,7 +237,7 @@ def test_an_unknown_variable_is_refused_by_every_command(
     )
 
 
-# --- What a command raises ---
+# --- Errors raised by commands --------------------------------------------------------------------
 
 
 def raising(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> None:
@@ -279,7 +277,7 @@ def test_an_error_is_one_line_and_an_exit_code(
     assert capsys.readouterr().err == f"distlog: error: {line}\n"
 
 
-def test_a_mistake_of_ours_has_an_incident_id_and_no_traceback(
+def test_bug_has_incident_id_and_no_traceback(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     raising(monkeypatch, ZeroDivisionError("division\nby zero"))
@@ -291,7 +289,7 @@ def test_a_mistake_of_ours_has_an_incident_id_and_no_traceback(
     )
 
 
-def test_the_traceback_of_a_mistake_is_there_for_whoever_asks(
+def test_traceback_is_shown_on_request(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     raising(monkeypatch, ZeroDivisionError("division by zero"))
@@ -308,7 +306,7 @@ def test_an_interrupt_is_quiet(
     assert capsys.readouterr() == ("", "")
 
 
-def test_an_interrupt_while_an_error_is_printed_is_quiet_too(
+def test_interrupt_during_error_output_is_quiet(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def interrupted(_text: str) -> None:

@@ -1,4 +1,4 @@
-"""`distlog produce`: a file becomes exactly that log, or it says from which line on it does not."""
+"""`distlog produce` writes a file exactly, or reports the first line that it did not write."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_a_file_becomes_the_log(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_file_of_windows_is_converted_unless_every_byte_is_wanted(
+def test_windows_file_is_converted_unless_raw(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def scenario() -> None:
@@ -63,7 +63,7 @@ def test_a_file_of_windows_is_converted_unless_every_byte_is_wanted(
     run(scenario())
 
 
-def test_lines_go_only_where_nobody_else_has_written(tmp_path: Path) -> None:
+def test_expected_offset_guards_lines(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"0"])
@@ -81,7 +81,7 @@ def test_lines_go_only_where_nobody_else_has_written(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_an_empty_file_is_no_record_and_no_mistake(tmp_path: Path) -> None:
+def test_empty_file_succeeds_without_records(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             summary = await produced(cluster, file_of(tmp_path, b""))
@@ -91,7 +91,7 @@ def test_an_empty_file_is_no_record_and_no_mistake(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_more_lines_than_one_block_holds_arrive(tmp_path: Path) -> None:
+def test_input_larger_than_a_block_arrives(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             lines = [b"%d" % number for number in range(25_000)]
@@ -101,13 +101,13 @@ def test_more_lines_than_one_block_holds_arrive(tmp_path: Path) -> None:
     run(scenario())
 
 
-# Those that end an attempt by themselves: the others take as long as the command's patience.
+# These faults end an attempt at once.  The others last until the command's timeout.
 ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT_UP)]
 
 
 @settings(max_examples=8, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=4))
-def test_failures_on_the_way_change_nothing(faults: list[Fault], tmp_path: Path) -> None:
+def test_faults_do_not_change_result(faults: list[Fault], tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster(faults=faults) as cluster:
             lines = [b"%d" % number for number in range(50)]
@@ -120,7 +120,7 @@ def test_failures_on_the_way_change_nothing(faults: list[Fault], tmp_path: Path)
 # --- Giving up ---
 
 
-def test_a_line_that_is_refused_is_named(tmp_path: Path) -> None:
+def test_refused_line_is_named(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             content = b"one\ntwo\n" + bytes(RECORD_SIZE_MAX + 1) + b"\nfour\n"
@@ -138,9 +138,7 @@ def test_a_line_that_is_refused_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("arguments", [(), ("--expected-offset", "0")])
-def test_lines_before_one_that_is_no_record_are_written(
-    arguments: tuple[str, ...], tmp_path: Path
-) -> None:
+def test_lines_before_invalid_one_are_written(arguments: tuple[str, ...], tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             path = file_of(tmp_path, b"a:one\nb:two\nthree\nd:four\n")
@@ -152,7 +150,7 @@ def test_lines_before_one_that_is_no_record_are_written(
     run(scenario())
 
 
-def test_an_input_that_ends_badly_is_said_after_the_lines_before_it(tmp_path: Path) -> None:
+def test_input_error_follows_earlier_lines(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             path = file_of(tmp_path, b"one\ntwo\n" + bytes(LINE_SIZE_MAX + 1))
@@ -165,11 +163,11 @@ def test_an_input_that_ends_badly_is_said_after_the_lines_before_it(tmp_path: Pa
     run(scenario())
 
 
-def test_what_may_be_written_is_said_when_it_gives_up(tmp_path: Path) -> None:
+def test_giving_up_reports_uncertain_lines(tmp_path: Path) -> None:
     async def scenario() -> None:
         faulty = FakeCluster(faults=[Fault.NONE, Fault.NONE, Fault.MUTE])
         async with faulty as cluster:
-            # So long that each is a block by itself.
+            # Each line is long enough to fill a block.
             lines = [bytes([letter]) * (64 << 10) for letter in b"abcd"]
             path = file_of(tmp_path, b"\n".join(lines))
             summary = await produced(cluster, path, "--timeout", "0.2")
@@ -184,7 +182,7 @@ def test_what_may_be_written_is_said_when_it_gives_up(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_cluster_that_does_not_answer_is_an_error_with_its_address(tmp_path: Path) -> None:
+def test_silent_cluster_error_names_address(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             for node in cluster.nodes:
@@ -195,7 +193,7 @@ def test_a_cluster_that_does_not_answer_is_an_error_with_its_address(tmp_path: P
     run(scenario())
 
 
-def test_an_input_that_cannot_be_read_is_named(tmp_path: Path) -> None:
+def test_unreadable_input_is_named(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             with pytest.raises(FileNotFoundError, match="absent"):
@@ -245,7 +243,7 @@ def test_an_unknown_topic_is_an_error(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_lines_are_spread_over_all_partitions_or_go_to_one(tmp_path: Path) -> None:
+def test_lines_go_to_all_partitions_or_one(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([], "orders")
@@ -270,12 +268,12 @@ def test_lines_are_spread_over_all_partitions_or_go_to_one(tmp_path: Path) -> No
     run(scenario())
 
 
-def test_a_refused_line_says_that_later_ones_may_be_in_other_partitions(tmp_path: Path) -> None:
+def test_refusal_warns_about_other_partitions(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([], "orders")
             cluster.add_to(cluster.topics["orders"], 2)
-            # So long that each is a block by itself.
+            # Each line is long enough to fill a block.
             long = b"x" * (64 << 10)
             content = b"\n".join([long, bytes(RECORD_SIZE_MAX + 1), long, long])
             summary = await produced(cluster, file_of(tmp_path, content), "--topic", "orders")
@@ -289,7 +287,7 @@ def test_a_refused_line_says_that_later_ones_may_be_in_other_partitions(tmp_path
 # --- As a process ---
 
 
-def test_a_pipe_is_produced_without_a_word(tmp_path: Path) -> None:
+def test_piped_input_is_produced_silently(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             server = ",".join(cluster.addresses)
@@ -312,7 +310,7 @@ def test_a_pipe_is_produced_without_a_word(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupt_says_how_many_lines_are_written(number: signal.Signals) -> None:
+def test_interrupt_reports_written_line_count(number: signal.Signals) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             server = ",".join(cluster.addresses)
@@ -321,7 +319,7 @@ def test_an_interrupt_says_how_many_lines_are_written(number: signal.Signals) ->
             )
             assert process.stdin is not None
             process.stdin.write(b"one\ntwo\n")
-            # Acknowledged: it is up, and waits for more.
+            # Once the record is acknowledged, the process is running and waits for more input.
             await cluster.wait_for(cluster.topics["default"], 1)
             process.send_signal(number)
             finished = await finish(process)

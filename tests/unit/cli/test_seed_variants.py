@@ -1,8 +1,7 @@
-"""Every state in which a directory of the seed system may be found: exactly the records that are whole are opened, verified, inspected
-and imported, and the directory stays as it is, to the byte.
+"""Seed directories in every possible state.  Open, verify, inspect and import find exactly the intact records, and change no byte.
 
-A directory is built by the seed's own rules: store and index are made with 1 MiB and 1,000 rows of zeros, records are written from
-the start, and a killed process leaves the rest as it was.
+The tests build directories as the seed system does: it preallocates 1 MiB of zeros for the store and 1,000 rows for the index, and
+writes records from the start.  A killed process leaves the rest unchanged.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ def write(directory: Path, *files: dict[str, bytes]) -> Path:
 def expect(
     seed: Path, records: list[bytes], tmp_path: Path, capsys: Capture, first: int = 0
 ) -> None:
-    """Hold every way to look at a seed against the records that it has."""
+    """Check that every way of reading a seed directory finds its records."""
     before = tree(seed)
     log = Log.open(RealDisk(), str(seed), LIMITS)
     assert (log.start_offset, log.next_offset) == (first, first + len(records))
@@ -81,7 +80,7 @@ def expect(
 
 
 def imported_records(disk: Disk, seed: str, target: str) -> list[bytes]:
-    """Adopt a seed, and read what its new log holds."""
+    """Import a seed directory and return the records of the new log."""
     mark = adopt(disk, seed, target, "n1", random=Random(1), now_ms=5)
     log = Log.open_at(disk, f"{target}/groups/0/topics/{1:020d}", LIMITS, mark)
     found = [log.read_record(offset) for offset in range(log.start_offset, log.next_offset)]
@@ -96,7 +95,7 @@ def seed_path(tmp_path: Path) -> Path:
     return tmp_path / "seed"
 
 
-def test_the_seeds_own_directory_is_what_its_rules_make() -> None:
+def test_built_directory_matches_real_seed() -> None:
     assert tree(SEED) == segment(0, RECORDS)
 
 
@@ -126,7 +125,7 @@ INDEXES: dict[str, bytes | None] = {
 
 
 @pytest.mark.parametrize("index", INDEXES)
-def test_whatever_the_index_is_the_records_of_the_store_are_found(
+def test_records_are_found_with_any_index(
     seed_path: Path, tmp_path: Path, capsys: Capture, index: str
 ) -> None:
     path, data = seed_path / f"{NAME}.idx", INDEXES[index]
@@ -137,7 +136,7 @@ def test_whatever_the_index_is_the_records_of_the_store_are_found(
 
 
 @pytest.mark.parametrize("index", ["missing", "garbage", "row 3 of zeros"])
-def test_an_index_that_is_not_right_is_noted(seed_path: Path, capsys: Capture, index: str) -> None:
+def test_wrong_index_is_noted(seed_path: Path, capsys: Capture, index: str) -> None:
     path, data = seed_path / f"{NAME}.idx", INDEXES[index]
     path.unlink()
     if data is not None:
@@ -150,7 +149,7 @@ def test_an_index_that_is_not_right_is_noted(seed_path: Path, capsys: Capture, i
 # --- The store ------------------------------------------------------------------------------------
 
 
-def test_a_store_that_is_cut_at_any_byte_keeps_the_records_before() -> None:
+def test_truncated_store_keeps_earlier_records() -> None:
     files = segment(0, RECORDS)
     ends = list(accumulate(8 + len(record) for record in RECORDS))
     for size in range(ends[-1] + 9):
@@ -185,21 +184,19 @@ def test_a_store_that_is_cut_at_any_byte_keeps_the_records_before() -> None:
     ],
     ids=repr,
 )
-def test_empty_records_and_records_of_zeros_are_records(
+def test_empty_and_all_zero_records_are_kept(
     tmp_path: Path, capsys: Capture, records: list[bytes]
 ) -> None:
     expect(write(tmp_path / "seed", segment(0, records)), records, tmp_path, capsys)
 
 
 @pytest.mark.parametrize("size", [STORE_SIZE - 8, STORE_SIZE, 3 * STORE_SIZE + 5])
-def test_a_store_may_have_grown_beyond_what_was_reserved(
-    tmp_path: Path, capsys: Capture, size: int
-) -> None:
+def test_store_may_outgrow_preallocation(tmp_path: Path, capsys: Capture, size: int) -> None:
     records = [b"first", bytes(size), b"last"]
     expect(write(tmp_path / "seed", segment(0, records)), records, tmp_path, capsys)
 
 
-def test_more_records_than_rows_were_reserved(tmp_path: Path, capsys: Capture) -> None:
+def test_records_may_outnumber_index_rows(tmp_path: Path, capsys: Capture) -> None:
     records = [b"%d" % number for number in range(ROW_COUNT + 500)]
     files = segment(0, records)
     files[f"{NAME}.idx"] = files[f"{NAME}.idx"][: 16 * ROW_COUNT]
@@ -226,7 +223,7 @@ def test_several_segments_are_one_log(tmp_path: Path, capsys: Capture, first: in
 def test_several_segments_need_no_index_either(
     tmp_path: Path, capsys: Capture, damage: str
 ) -> None:
-    # Without an index an empty record cannot be told from space.
+    # Without an index, an empty record looks like unused space.
     records = [b"record %d" % number for number in range(30)]
     files = [segment(0, records[:10]), segment(10, records[10:25]), segment(25, records[25:])]
     seed = write(tmp_path / "seed", *files)
@@ -238,16 +235,12 @@ def test_several_segments_need_no_index_either(
     expect(seed, records, tmp_path, capsys)
 
 
-def test_a_last_segment_that_was_only_reserved_holds_nothing(
-    tmp_path: Path, capsys: Capture
-) -> None:
+def test_preallocated_last_segment_is_empty(tmp_path: Path, capsys: Capture) -> None:
     records, files = three_segments()
     expect(write(tmp_path / "seed", *files, segment(30, [])), records, tmp_path, capsys)
 
 
-def test_records_that_are_missing_between_segments_are_a_fault_and_are_not_imported(
-    tmp_path: Path, capsys: Capture
-) -> None:
+def test_gap_between_segments_prevents_import(tmp_path: Path, capsys: Capture) -> None:
     _, files = three_segments()
     seed = write(tmp_path / "seed", *files)
     os.truncate(seed / f"{10:020d}.log", 40)
@@ -265,7 +258,7 @@ def test_records_that_are_missing_between_segments_are_a_fault_and_are_not_impor
     assert tree(seed) == before
 
 
-# --- Where nothing can be written -----------------------------------------------------------------
+# --- Read-only directories ------------------------------------------------------------------------
 
 
 @contextlib.contextmanager
@@ -279,19 +272,19 @@ def mounted_read_only(path: Path) -> Iterator[None]:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root; CI has it")
-def test_a_read_only_directory_is_as_good(seed_path: Path, tmp_path: Path, capsys: Capture) -> None:
+def test_read_only_directory_works(seed_path: Path, tmp_path: Path, capsys: Capture) -> None:
     with mounted_read_only(seed_path):
         with pytest.raises(OSError, match="Read-only"):
             (seed_path / "x").touch()
         expect(seed_path, RECORDS, tmp_path, capsys)
 
 
-# --- Whatever comes -------------------------------------------------------------------------------
+# --- Random damage --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("number", range(40))
-def test_any_damage_to_a_store_leaves_a_run_of_records_that_all_ways_agree_on(number: int) -> None:
-    """Without checksums damage inside a record cannot be seen; but nothing fails, and nothing is seen twice."""
+def test_all_readers_agree_after_any_damage(number: int) -> None:
+    """Without checksums, damage inside a record is undetectable.  But no reader fails or returns a record twice."""
     random = Random(number)
     records = [random.randbytes(random.randrange(1, 30)) for _ in range(20)]
     files = segment(0, records)

@@ -1,4 +1,4 @@
-"""`distlog serve` reads its flags through the table, and says what is wrong before it touches anything."""
+"""`distlog serve` takes its flags from the settings table, and reports errors before it changes anything."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_switch_needs_no_value() -> None:
     ],
     ids=["listen", "peers", "file", "level"],
 )
-def test_a_mistake_is_said_before_a_data_directory_is_made(
+def test_bad_flags_create_no_data_directory(
     arguments: list[str],
     problem: str,
     tmp_path: Path,
@@ -49,6 +49,6 @@ def test_a_mistake_is_said_before_a_data_directory_is_made(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_what_to_type_next_is_printed_at_once(capsys: pytest.CaptureFixture[str]) -> None:
+def test_next_steps_are_printed_at_once(capsys: pytest.CaptureFixture[str]) -> None:
     serve.announce("n1 is ready")
     assert capsys.readouterr().out == "n1 is ready\n"

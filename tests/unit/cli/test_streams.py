@@ -21,7 +21,7 @@ from tests.support.running import run
 SIZE = 1 << 20
 
 
-def test_a_pipe_that_takes_only_a_part_at_a_time_gets_everything() -> None:
+def test_partial_writes_lose_nothing() -> None:
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
     content = os.urandom(SIZE)
@@ -39,7 +39,7 @@ def test_a_pipe_that_takes_only_a_part_at_a_time_gets_everything() -> None:
     assert got == [content]
 
 
-def test_without_python_s_buffer_no_record_is_lost_in_a_pipe_that_does_not_block() -> None:
+def test_unbuffered_nonblocking_pipe_loses_nothing() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"x" * 1000] * 500)
@@ -63,7 +63,7 @@ def test_without_python_s_buffer_no_record_is_lost_in_a_pipe_that_does_not_block
     run(scenario())
 
 
-def test_a_tail_ends_when_its_reader_does_and_not_at_the_next_record() -> None:
+def test_idle_tail_ends_when_reader_closes() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"one"])
@@ -81,7 +81,7 @@ def test_a_tail_ends_when_its_reader_does_and_not_at_the_next_record() -> None:
 
 
 @pytest.mark.parametrize("closed", [">&-", "<&- >&- 2>&-"])
-def test_a_command_whose_output_is_closed_succeeds(closed: str) -> None:
+def test_command_with_closed_stdout_succeeds(closed: str) -> None:
     command = [sys.executable, "-m", "distlog", "--version"]
     done = subprocess.run(["sh", "-c", f'exec "$@" {closed}', "sh", *command], env=environment())
     assert done.returncode == 0
@@ -96,7 +96,7 @@ def test_a_full_disk_fails_a_command(arguments: str) -> None:
     assert done.stderr == b"distlog: error: No space left on device\n"
 
 
-def test_a_help_that_nobody_reads_to_its_end_is_no_mistake() -> None:
+def test_help_into_closed_pipe_succeeds() -> None:
     reading, writing = os.pipe()
     os.close(reading)
     command = [sys.executable, "-m", "distlog", "consume", "--help"]
@@ -105,11 +105,11 @@ def test_a_help_that_nobody_reads_to_its_end_is_no_mistake() -> None:
     assert (done.returncode, done.stderr) == (0, b"")
 
 
-def test_sigterm_has_an_effect_also_in_process_one_and_in_the_background() -> None:
+def test_sigterm_works_as_pid_1_and_in_background() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"one"])
-            # As a shell starts what a script runs in the background.
+            # A shell starts a script's background jobs this way.
             ignoring = "import os, signal, sys; signal.signal(signal.SIGINT, signal.SIG_IGN); os.execv(sys.executable, sys.argv[1:])"
             command = [sys.executable, "-m", "distlog", "consume", "--follow", "--server"]
             process = await asyncio.create_subprocess_exec(
@@ -120,11 +120,11 @@ def test_sigterm_has_an_effect_also_in_process_one_and_in_the_background() -> No
             )
             assert process.stdout is not None
             assert await process.stdout.readline() == b"one\n"
-            # Ctrl-C is not meant for it.
+            # A background job must ignore Ctrl-C.
             process.send_signal(signal.SIGINT)
             process.send_signal(signal.SIGTERM)
             finished = await finish(process)
-            # By itself: a signal without a handler, which would make it -15, does nothing to process 1.
+            # The process must exit by itself.  An unhandled signal would give -15, and PID 1 would ignore it.
             assert (finished.code, finished.error) == (128 + signal.SIGTERM, "")
 
     run(scenario())

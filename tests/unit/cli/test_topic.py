@@ -1,4 +1,4 @@
-"""`distlog topic`: what it asks for, what it prints, and what it does not do without being told twice."""
+"""`distlog topic`: its requests, its output, and its confirmations."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def said_json(
     return json.loads(await said(cluster, capsys, *arguments, "--json"))
 
 
-def test_a_topic_lives_from_its_creation_to_its_deletion(
+def test_topic_lifecycle(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async def scenario() -> None:
@@ -72,7 +72,7 @@ def test_a_topic_lives_from_its_creation_to_its_deletion(
     run(scenario())
 
 
-def test_the_list_and_the_description_are_for_people(capsys: pytest.CaptureFixture[str]) -> None:
+def test_list_and_describe_are_human_readable(capsys: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.fill([b"x" * 1016, b"y" * 1016])
@@ -99,7 +99,7 @@ def test_the_list_and_the_description_are_for_people(capsys: pytest.CaptureFixtu
     run(scenario())
 
 
-def test_json_has_plain_numbers_and_null_for_everything(
+def test_json_has_numbers_and_null_for_unlimited(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async def scenario() -> None:
@@ -137,7 +137,7 @@ def test_json_has_plain_numbers_and_null_for_everything(
     ("before", "start_offset"),
     [("0", 0), ("2", 2), ("end", 3), ("2023-11-14T22:13:25Z", 1), ("2023-11-14T23:00:00Z", 3)],
 )
-def test_a_trim_goes_to_an_offset_to_the_end_or_to_a_time(
+def test_trim_takes_offset_end_or_time(
     before: str, start_offset: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def scenario() -> None:
@@ -150,7 +150,7 @@ def test_a_trim_goes_to_an_offset_to_the_end_or_to_a_time(
     run(scenario())
 
 
-def test_refusals_are_the_errors_that_the_cluster_names(
+def test_cluster_errors_are_passed_on(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async def scenario() -> None:
@@ -190,7 +190,7 @@ def test_refusals_are_the_errors_that_the_cluster_names(
         ((), "required: ACTION"),
     ],
 )
-def test_what_is_wrong_with_the_arguments_is_said_before_anybody_is_called(
+def test_bad_arguments_fail_before_connecting(
     arguments: tuple[str, ...], problem: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["topic", *arguments]) == 2
@@ -201,7 +201,7 @@ def test_what_is_wrong_with_the_arguments_is_said_before_anybody_is_called(
 
 
 class Terminal(io.StringIO):
-    """Where a person types, and reads."""
+    """A fake terminal."""
 
     def isatty(self) -> bool:
         return True
@@ -211,7 +211,7 @@ class Terminal(io.StringIO):
     ("typed", "is_meant"),
     [("orders\n", True), ("order\n", False), ("y\n", False), ("", False)],
 )
-def test_a_person_types_the_name_of_what_is_to_be_deleted(
+def test_delete_asks_for_topic_name(
     typed: str, is_meant: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shown = Terminal()
@@ -223,13 +223,13 @@ def test_a_person_types_the_name_of_what_is_to_be_deleted(
     )
 
 
-def test_where_nobody_can_be_asked_nothing_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delete_without_terminal_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO("orders\n"))
     with pytest.raises(ConfigurationInvalid, match="give --yes"):
         topic.is_meant("orders")
 
 
-def test_a_deletion_that_was_not_meant_fails_and_calls_nobody(
+def test_unconfirmed_delete_sends_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     shown = Terminal()
@@ -242,14 +242,14 @@ def test_a_deletion_that_was_not_meant_fails_and_calls_nobody(
 # --- Partitions ---
 
 
-def test_partitions_are_shown_where_there_are_several(capsys: pytest.CaptureFixture[str]) -> None:
+def test_multiple_partitions_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             created = await said(cluster, capsys, "create", "orders", "--partitions", "2")
             assert created == "created orders; it has 2 partitions and keeps everything\n"
             grown = await said(cluster, capsys, "configure", "orders", "--partitions", "3")
             assert grown == "configured orders; it has 3 partitions and keeps everything\n"
-            # As often as wanted.
+            # Repeating the command is harmless.
             assert await said(cluster, capsys, "configure", "orders", "--partitions", "3") == grown
             with pytest.raises(InvalidRequest, match="orders has 3, and the number can only grow"):
                 await said(cluster, capsys, "configure", "orders", "--partitions", "2")
@@ -285,7 +285,7 @@ def test_partitions_are_shown_where_there_are_several(capsys: pytest.CaptureFixt
     run(scenario())
 
 
-def test_a_trim_is_for_all_partitions_or_for_one(capsys: pytest.CaptureFixture[str]) -> None:
+def test_trim_covers_all_partitions_or_one(capsys: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             await said(cluster, capsys, "create", "orders", "--partitions", "2")

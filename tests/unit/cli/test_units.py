@@ -1,4 +1,4 @@
-"""Sizes, ages and moments: what a person may write, and what is shown."""
+"""Parsing and formatting sizes, ages and times."""
 
 from __future__ import annotations
 
@@ -40,9 +40,7 @@ DAY_MS = 24 * 3600 * 1000
         (kept_age_ms, "forever", 0),
     ],
 )
-def test_what_is_written_is_what_is_meant(
-    parse: Callable[[str], Any], text: str, value: int
-) -> None:
+def test_valid_values_are_parsed(parse: Callable[[str], Any], text: str, value: int) -> None:
     assert parse(text) == value
 
 
@@ -57,7 +55,7 @@ def test_what_is_written_is_what_is_meant(
         ),
     ],
 )
-def test_what_is_unclear_is_refused_in_words(parse: Callable[[str], Any], text: str) -> None:
+def test_ambiguous_values_are_refused(parse: Callable[[str], Any], text: str) -> None:
     with pytest.raises(argparse.ArgumentTypeError, match="must be") as refused:
         parse(text)
     assert repr(text) in str(refused.value)
@@ -76,7 +74,7 @@ def test_what_is_unclear_is_refused_in_words(parse: Callable[[str], Any], text: 
         ("2023-11-14T22:13Z", 1_699_999_980_000),
     ],
 )
-def test_a_moment_is_the_first_whole_millisecond_not_before_it(text: str, value: int) -> None:
+def test_time_rounds_up_to_millisecond(text: str, value: int) -> None:
     assert moment_ms(text) == value
 
 
@@ -92,7 +90,7 @@ def test_a_moment_is_the_first_whole_millisecond_not_before_it(text: str, value:
         "2023-W46-2T00:00Z",
     ],
 )
-def test_what_is_no_moment_with_a_zone_is_none(text: str) -> None:
+def test_time_needs_valid_date_and_zone(text: str) -> None:
     assert moment_ms(text) is None
 
 
@@ -105,7 +103,7 @@ def test_an_offset_is_a_number(text: str, is_one: bool) -> None:
     assert is_offset(str((1 << 63) - 1))
 
 
-def test_values_are_shown_as_a_person_reads_them() -> None:
+def test_values_are_formatted_for_humans() -> None:
     sizes = (0, 1023, 1024, 1536, 64 << 20, (1 << 40) - 1, 1 << 60)
     assert [size_text(value) for value in sizes] == [
         *("0 B", "1023 B", "1.0 KiB", "1.5 KiB", "64.0 MiB", "1024.0 GiB", "1024.0 PiB"),

@@ -1,4 +1,4 @@
-"""`distlog user`: where it takes passwords from, and what becomes of the users."""
+"""`distlog user`: password sources, and adding and removing users."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.commands import parsed
 from tests.support.grpc_server import Serving, serve
 
 
-def test_a_password_is_a_line_of_a_file_that_not_every_user_may_read(tmp_path: Path) -> None:
+def test_password_comes_from_private_file(tmp_path: Path) -> None:
     path = tmp_path / "password"
     path.touch(0o640)
     path.write_text("correct hörse\n")
@@ -34,18 +34,18 @@ def test_a_password_is_a_line_of_a_file_that_not_every_user_may_read(tmp_path: P
         assert text.strip() == "" or text not in str(refused.value)
 
 
-def test_a_password_comes_by_the_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_password_comes_from_stdin(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(b"secret\r\n")))
     assert user.new_password("-") == "secret"
 
 
-def test_where_nobody_can_be_asked_a_file_is_required(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_is_required_without_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO())
     with pytest.raises(ConfigurationInvalid, match="without a terminal"):
         user.new_password(None)
 
 
-def test_a_person_types_it_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prompt_asks_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     typed = iter(("one", "one", "one", "two"))
     monkeypatch.setattr(user, "is_terminal", lambda _: True)
     monkeypatch.setattr(user.getpass, "getpass", lambda _: next(typed))

@@ -1,4 +1,4 @@
-"""verify: what it finds, what it says to do about it, and that it leaves everything as it is."""
+"""`distlog verify` reports faults with their remedies, and changes nothing."""
 
 from __future__ import annotations
 
@@ -27,9 +27,7 @@ from distlog.storage.log import Log, SegmentLimits
 from tests.support.directories import LIMITS, SEED, Capture, flip, json_of, topic_path, tree
 
 
-def test_verify_finds_nothing_wrong_and_changes_nothing(
-    node: Path, log_path: Path, capsys: Capture
-) -> None:
+def test_healthy_directory_passes_unchanged(node: Path, log_path: Path, capsys: Capture) -> None:
     for path, records in ((node, 8), (log_path, 20), (SEED, 8)):
         before = tree(path)
         assert main(["verify", str(path)]) == 0
@@ -113,7 +111,7 @@ def into_file(path: Path) -> None:
         ("journal", into_file, "it is a file, not a directory"),
     ],
 )
-def test_what_is_no_file_is_a_fault_with_its_remedy(
+def test_non_regular_file_is_a_fault(
     node: Path, capsys: Capture, name: str, replace: Callable[[Path], None], problem: str
 ) -> None:
     path = node / "groups" / "0" / name
@@ -133,9 +131,7 @@ def test_what_is_no_file_is_a_fault_with_its_remedy(
 
 
 @pytest.mark.parametrize("name", ["synced", f"{0:020d}.log"])
-def test_a_file_of_a_log_that_links_to_nothing_is_a_fault(
-    node: Path, capsys: Capture, name: str
-) -> None:
+def test_dangling_symlink_is_a_fault(node: Path, capsys: Capture, name: str) -> None:
     (node / "groups" / "0" / "checkpoint").unlink()
     shutil.rmtree(node / "groups" / "0" / "journal")
     path = topic_path(node) / name
@@ -146,10 +142,10 @@ def test_a_file_of_a_log_that_links_to_nothing_is_a_fault(
     assert faults[str(path)]["remedy"].startswith("restore")
 
 
-def test_a_file_that_the_disk_does_not_give_is_a_fault(
+def test_unreadable_file_is_a_fault(
     node: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With the checkpoint unread, the log's own mark says what was promised."""
+    """If the checkpoint is unreadable, the log's own mark says which records were acknowledged."""
     opened = RealDisk.open
 
     def refuse(disk: RealDisk, path: str, **options: bool) -> RealFile:
@@ -169,7 +165,7 @@ def test_a_file_that_the_disk_does_not_give_is_a_fault(
     assert len(shown["directories"][0]["faults"]) > 2
 
 
-def test_verify_notices_a_checkpoint_of_another_node(node: Path, capsys: Capture) -> None:
+def test_checkpoint_of_another_node_is_detected(node: Path, capsys: Capture) -> None:
     identity = json.loads((node / "node.json").read_text())
     del identity["crc32c"]
     identity["voters"]["n2"] = "00" * 16
@@ -190,7 +186,7 @@ def test_a_running_nodes_directory_is_refused(node: Path, capsys: Capture, comma
 
 
 @pytest.mark.parametrize("command", ["inspect", "verify"])
-def test_what_holds_no_log_is_refused(tmp_path: Path, capsys: Capture, command: str) -> None:
+def test_directory_without_log_is_refused(tmp_path: Path, capsys: Capture, command: str) -> None:
     (tmp_path / "file").write_text("")
     (tmp_path / "empty").mkdir()
     for name, problem in (
@@ -213,9 +209,7 @@ def test_verify_takes_one_directory_or_two_to_compare(node: Path, capsys: Captur
 # --- More than one fault --------------------------------------------------------------------------
 
 
-def test_verify_names_the_first_fault_and_counts_the_others(
-    log_path: Path, capsys: Capture
-) -> None:
+def test_first_fault_is_named_and_rest_counted(log_path: Path, capsys: Capture) -> None:
     first, second = (log_path / f"{base:020d}" for base in (0, 16))
     flip(first.with_suffix(".log"), 4 * 16 + 9)
     flip(first.with_suffix(".batch"), 9 * 64 + 30)
@@ -248,7 +242,7 @@ def test_verify_stops_counting_at_a_hundred(tmp_path: Path, capsys: Capture) -> 
     assert sum(line.startswith("fault: ") for line in lines) == 100
 
 
-def test_what_to_do_is_said_once_for_faults_that_share_it(log_path: Path, capsys: Capture) -> None:
+def test_shared_remedy_is_printed_once(log_path: Path, capsys: Capture) -> None:
     for number in (3, 5):
         flip(log_path / f"{0:020d}.log", 16 * number + 9)
     assert main(["verify", str(log_path)]) == 1
@@ -264,7 +258,7 @@ def test_what_to_do_is_said_once_for_faults_that_share_it(log_path: Path, capsys
 # --- A data directory -----------------------------------------------------------------------------
 
 
-def test_what_is_nobodys_is_noted_and_no_fault(node: Path, capsys: Capture) -> None:
+def test_unknown_file_is_only_noted(node: Path, capsys: Capture) -> None:
     for name in (
         "notes.txt",
         "node.json.tmp",
@@ -276,7 +270,7 @@ def test_what_is_nobodys_is_noted_and_no_fault(node: Path, capsys: Capture) -> N
     ):
         (node / name).write_text("")
     (node / "groups" / "0" / "topics" / f"{77:020d}").mkdir()
-    # That of the node's own agent is known.
+    # The directory of the node's own Serf agent is a known one.
     (node / "serf").mkdir()
     code, shown = json_of(capsys, "verify", str(node))
     notes = shown["directories"][0]["notes"]
@@ -308,7 +302,7 @@ def test_a_changed_identity_is_a_fault(
     assert {fault["offset"] for fault in faults} == {None}
 
 
-def test_a_mark_that_does_not_reach_the_checkpoint_is_a_fault(node: Path, capsys: Capture) -> None:
+def test_mark_behind_checkpoint_is_a_fault(node: Path, capsys: Capture) -> None:
     path = topic_path(node)
     Log.create(RealDisk(), f"{path}/other", LIMITS).close()
     shutil.copy(path / "other" / "synced", path / "synced")
@@ -319,7 +313,7 @@ def test_a_mark_that_does_not_reach_the_checkpoint_is_a_fault(node: Path, capsys
     assert fault["path"] == str(path / "synced")
 
 
-def test_every_byte_of_the_mark_that_counts_is_checked(node: Path, capsys: Capture) -> None:
+def test_every_significant_mark_byte_is_checked(node: Path, capsys: Capture) -> None:
     path = topic_path(node) / "synced"
     data = path.read_bytes()
     written = [at for at in (0, 64) if data[at : at + 64].strip(b"\0")]
@@ -332,7 +326,7 @@ def test_every_byte_of_the_mark_that_counts_is_checked(node: Path, capsys: Captu
             path.write_bytes(data)
 
 
-def test_a_batch_that_the_journal_never_had_is_a_fault(node: Path, capsys: Capture) -> None:
+def test_batch_unknown_to_journal_is_a_fault(node: Path, capsys: Capture) -> None:
     table = topic_path(node) / f"{0:020d}.batch"
     row = decode_row(table.read_bytes())
     assert row is not None
@@ -343,10 +337,8 @@ def test_a_batch_that_the_journal_never_had_is_a_fault(node: Path, capsys: Captu
         assert (code, fault["invariant"]) == (1, "provenance")
 
 
-def test_every_flipped_bit_of_a_small_data_directory_is_found_or_harmless(
-    node: Path, capsys: Capture
-) -> None:
-    """Harmless are the zeros between the operations of the journal, which nothing reads."""
+def test_every_bit_flip_is_found_or_harmless(node: Path, capsys: Capture) -> None:
+    """Flips in the zeros between journal operations are harmless, because nothing reads them."""
     random = Random(5)
     operations = list(read_operations(RealDisk(), str(node / "groups" / "0" / "journal")))
     ends = [each.position + HEADER.size + len(each.payload) for each in operations]
@@ -362,7 +354,7 @@ def test_every_flipped_bit_of_a_small_data_directory_is_found_or_harmless(
             path.write_bytes(data)
 
 
-# --- Where nothing can be written -----------------------------------------------------------------
+# --- Read-only file systems -----------------------------------------------------------------------
 
 
 @contextlib.contextmanager
@@ -379,9 +371,7 @@ def read_only(path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root; CI has it")
-def test_a_read_only_file_system_is_enough_to_look_at(
-    node: Path, log_path: Path, capsys: Capture
-) -> None:
+def test_read_only_file_system_works(node: Path, log_path: Path, capsys: Capture) -> None:
     for path in (node, log_path):
         with read_only(path) as mounted:
             with pytest.raises(OSError, match="Read-only"):
@@ -393,7 +383,7 @@ def test_a_read_only_file_system_is_enough_to_look_at(
     capsys.readouterr()
 
 
-# --- The bar --------------------------------------------------------------------------------------
+# --- The progress bar -----------------------------------------------------------------------------
 
 
 class Terminal(io.StringIO):
@@ -401,7 +391,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_a_terminal_sees_a_bar_that_goes_away(
+def test_progress_bar_is_shown_and_cleared(
     log_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     terminal = Terminal()
@@ -422,18 +412,16 @@ def test_a_terminal_sees_a_bar_that_goes_away(
         (0, 0, "x: [########################] 100% 0 B of 0 B"),
     ],
 )
-def test_the_bar_says_how_much_of_how_much(size: int, total: int, text: str) -> None:
+def test_progress_bar_shows_done_and_total(size: int, total: int, text: str) -> None:
     assert line("x", size, total) == text
 
 
-# --- What was never promised ----------------------------------------------------------------------
+# --- Unacknowledged data --------------------------------------------------------------------------
 
 
-def test_a_checkpoint_that_is_missing_is_a_fault_where_the_journal_does_not_have_everything(
-    node: Path, capsys: Capture
-) -> None:
+def test_missing_checkpoint_needs_complete_journal(node: Path, capsys: Capture) -> None:
     (node / "groups" / "0" / "checkpoint").unlink()
-    # The journal begins with entry 1: a start makes everything anew from it.
+    # The journal begins with entry 1, so a start can rebuild everything from it.
     assert main(["verify", str(node)]) == 0
     capsys.readouterr()
     for path in (node / "groups" / "0" / "journal").iterdir():
@@ -456,7 +444,7 @@ def test_a_checkpoint_that_is_missing_is_a_fault_where_the_journal_does_not_have
         ("groups/0/checkpoint", "let the node come back as a new member"),
     ],
 )
-def test_in_a_cluster_the_remedy_is_what_another_member_has(
+def test_cluster_remedy_is_another_member(
     node: Path, capsys: Capture, damaged: str, remedy: str
 ) -> None:
     identity = json.loads((node / "node.json").read_text())
@@ -473,7 +461,7 @@ def test_in_a_cluster_the_remedy_is_what_another_member_has(
     assert any(remedy in each for each in remedies), remedies
 
 
-def test_alone_the_remedy_is_a_backup(node: Path, capsys: Capture) -> None:
+def test_single_node_remedy_is_a_backup(node: Path, capsys: Capture) -> None:
     flip(topic_path(node) / f"{0:020d}.log", 40)
     _, shown = json_of(capsys, "verify", str(node))
     assert "from a backup" in shown["directories"][0]["faults"][0]["remedy"]

@@ -1,4 +1,4 @@
-"""A power cut is no fault: whatever it leaves of a node's directory, verify finds nothing wrong with what was promised."""
+"""After a power cut at any point, verify finds no fault in a node's acknowledged data."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PATH = "/n1"
 
 
 def live(disk: SimulatedDisk, random: Random) -> None:
-    """Do everything that a node does to its files, in a short life."""
+    """Perform every kind of file operation that a node performs."""
     now_ms = 1_700_000_000_000
     node = NodeFiles(disk, PATH, random=random, file_size_max=1024)
     opened = node.commit(CreateTopic("orders", LIMITS), OpenProducer(0), timestamp_ms=now_ms)[1]
@@ -65,7 +65,7 @@ def live(disk: SimulatedDisk, random: Random) -> None:
 def survivors_of(
     disk: SimulatedDisk, act: Callable[[], object], random: Random
 ) -> list[SimulatedDisk]:
-    """Return what a power cut, and a kill, before each operation of `act` leave of a disk."""
+    """Return the disk states left by a power cut or a kill before each operation of `act`."""
     survivors: list[SimulatedDisk] = []
     disk.hook = lambda operation, path: survivors.extend((disk.crash(random), disk.kill()))
     act()
@@ -74,7 +74,7 @@ def survivors_of(
 
 
 def start(disk: SimulatedDisk) -> None:
-    """Do what a start does to the files."""
+    """Perform the file operations of a node's start."""
     directory = DataDirectory.open(disk, PATH, "n1", Random(1))
     recovered = recover(
         disk,
@@ -89,12 +89,12 @@ def start(disk: SimulatedDisk) -> None:
 
 
 def is_synced_ahead(disk: SimulatedDisk, look: DirectorySurvey) -> bool:
-    """Tell whether a log was synced after the checkpoint that has it."""
+    """Tell whether a log was synced beyond its checkpoint."""
     marks = [(MarkFile.open(disk, each.log.path), each.image) for each in look.topics if each.image]
     return any(own is not None and own.mark != image.mark for own, image in marks)
 
 
-def test_a_power_cut_at_any_operation_leaves_no_fault() -> None:
+def test_power_cut_leaves_no_fault() -> None:
     disk = SimulatedDisk()
     outcomes = {"nobody's": 0, "whole": 0, "synced ahead": 0}
     for survivor in survivors_of(disk, lambda: live(disk, Random(1)), Random(7)):
@@ -112,7 +112,7 @@ def test_a_power_cut_at_any_operation_leaves_no_fault() -> None:
     assert outcomes["synced ahead"] > 20, outcomes
 
 
-def test_a_power_cut_while_a_start_cuts_leaves_no_fault() -> None:
+def test_power_cut_during_recovery_leaves_no_fault() -> None:
     disk = SimulatedDisk()
     random = Random(8)
     lived = survivors_of(disk, lambda: live(disk, Random(1)), random)

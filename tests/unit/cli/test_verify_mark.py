@@ -1,4 +1,4 @@
-"""verify: the file `synced` of a topic, beside a checkpoint that says how far the topic goes."""
+"""`distlog verify` checks a topic's `synced` file against the checkpoint."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NAMES = ("empty", "few", "many")
 
 @pytest.fixture
 def marks(tmp_path: Path) -> dict[str, Path]:
-    """The files of three topics of one node, by the topic's name; none has records of the same size."""
+    """The marks of three topics of one node, by topic name.  Each topic has another record size."""
     node = NodeFiles(RealDisk(), str(tmp_path / "n1"), random=Random(1))
     topics: list[Command] = [CreateTopic(name, SegmentLimits()) for name in NAMES]
     node.commit(*topics, timestamp_ms=1)
@@ -52,10 +52,8 @@ def test_the_mark_of_another_topic_is_a_fault(
 
 
 @pytest.mark.parametrize("content", [b"", bytes(128)])
-def test_a_mark_that_says_nothing_is_a_note(
-    marks: dict[str, Path], capsys: Capture, content: bytes
-) -> None:
-    """A crash can leave an empty one, and a start needs none beside a checkpoint."""
+def test_empty_mark_is_only_noted(marks: dict[str, Path], capsys: Capture, content: bytes) -> None:
+    """A crash can leave an empty mark, and a start needs no mark if there is a checkpoint."""
     marks["many"].write_bytes(content)
     code, shown = json_of(capsys, "verify", data_directory(marks))
     (directory,) = shown["directories"]

@@ -1,4 +1,4 @@
-"""`distlog cluster wait` goes by what the nodes say themselves."""
+"""`distlog cluster wait` relies on each node's own status."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from distlog.errors import NoLeader
 
 
 def status(node_id: str, leader_id: str, term: int, cluster_id: str = "c") -> NodeStatus:
-    """Return a status in which only what counts here is set."""
+    """Return a status with only the fields that matter here."""
     return NodeStatus(
         node_id=node_id,
         cluster_id=cluster_id,
@@ -40,7 +40,7 @@ def agreeing(*statuses: NodeStatus) -> list[str]:
     return sorted(each.node_id for each in agreement(statuses))
 
 
-def test_nodes_that_name_the_same_leader_in_the_same_term_agree() -> None:
+def test_same_leader_and_term_is_agreement() -> None:
     assert agreeing(status("n1", "n2", 3), status("n2", "n2", 3), status("n3", "n2", 3)) == [
         "n1",
         "n2",
@@ -48,12 +48,12 @@ def test_nodes_that_name_the_same_leader_in_the_same_term_agree() -> None:
     ]
 
 
-def test_nobody_agrees_while_no_leader_is_known() -> None:
+def test_no_agreement_without_leader() -> None:
     assert agreeing() == []
     assert agreeing(status("n1", "", 3), status("n2", "", 4)) == []
 
 
-def test_a_leader_that_does_not_say_so_itself_may_be_dead() -> None:
+def test_leader_must_confirm_its_role() -> None:
     assert agreeing(status("n1", "n2", 3), status("n3", "n2", 3)) == []
     assert agreeing(status("n1", "n2", 3), status("n2", "", 3)) == []
 
@@ -65,11 +65,11 @@ def test_the_newest_term_decides() -> None:
     ]
 
 
-def test_a_node_of_another_cluster_does_not_count() -> None:
+def test_node_of_another_cluster_is_ignored() -> None:
     assert agreeing(status("n1", "n1", 3), status("n2", "n1", 3, "other")) == ["n1"]
 
 
-def test_a_node_that_is_asked_under_two_addresses_counts_once() -> None:
+def test_node_with_two_addresses_counts_once() -> None:
     assert agreeing(status("n1", "n1", 3), status("n1", "n1", 3)) == ["n1"]
 
 
@@ -83,7 +83,7 @@ def test_a_node_that_is_asked_under_two_addresses_counts_once() -> None:
         pytest.param(4, 0, 3, 4, id="one more than the target is to go"),
     ],
 )
-def test_all_that_vote_or_are_about_to_are_waited_for(
+def test_current_and_future_voters_are_awaited(
     voters: int, learners: int, target: int, expected: int
 ) -> None:
     members = tuple(
@@ -98,7 +98,7 @@ def test_all_that_vote_or_are_about_to_are_waited_for(
     ("program", "shown"),
     [(".venv/bin/distlog", ".venv/bin/distlog"), ("/usr/local/bin/distlog", "distlog")],
 )
-def test_the_hint_can_be_typed_in_this_directory(
+def test_hint_works_in_current_directory(
     program: str, shown: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -115,14 +115,14 @@ def test_the_hint_can_be_typed_in_this_directory(
         (DEFAULT_SERVERS, "127.0.0.1:1", f"--server {DEFAULT_SERVERS} "),
     ],
 )
-def test_the_hint_names_the_servers_unless_other_commands_know_them(
+def test_hint_names_servers_only_if_needed(
     given: str, variable: str, shown: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DISTLOG_SERVER", variable)
     assert server_flag(argparse.Namespace(server=given)) == shown
 
 
-def test_it_says_what_it_waits_for(
+def test_wait_reason_is_printed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(connecting, "SILENCE_MAX_S", 0.0)

@@ -1,4 +1,4 @@
-"""A view that is shown again and again fits on its terminal."""
+"""A refreshing view fits its terminal."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from tests.support.running import run
 TEXT = "one\ntwo two two\nthree\nfour"
 
 
-def test_what_fits_is_shown_as_it_is() -> None:
+def test_small_view_is_unchanged() -> None:
     assert fitting(TEXT, 80, 4) == TEXT.splitlines()
 
 
-def test_what_does_not_fit_is_cut_and_counted() -> None:
+def test_large_view_is_cut_and_rest_counted() -> None:
     assert fitting(TEXT, 5, 3) == ["one", "two t", "... 2 more lines, without --watch"]
     assert fitting(TEXT, 5, 1) == ["... 4 more lines, without --watch"]
 
 
-def test_ctrl_c_is_the_proper_end_of_a_view(
+def test_ctrl_c_ends_view_normally(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(watching, "is_terminal", lambda _stream: True)
@@ -44,7 +44,7 @@ def test_ctrl_c_is_the_proper_end_of_a_view(
     ]
 
 
-def test_each_view_is_written_over_the_one_before_and_an_error_is_one_too(
+def test_views_and_errors_overwrite_last_view(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("shutil.get_terminal_size", lambda: os.terminal_size((40, 6)))

@@ -1,4 +1,4 @@
-"""A network between a client and a node: connections through it can die without a word, and new ones work."""
+"""A TCP proxy between a client and a node.  Existing connections can die silently while new ones work."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from distlog.base.addresses import host_and_port
 
 
 class Forwarder:
-    """Passes on what it is sent, at an address of its own."""
+    """Listens on its own address and forwards all traffic."""
 
     def __init__(self, target: str) -> None:
         self._target = host_and_port(target)
         self.address = ""
         self.connection_count = 0
-        # Set when the connections that exist are forgotten; each set of connections has its own.
+        # Set when the current connections are dropped.  Each generation of connections has its own event.
         self._forgotten = asyncio.Event()
         # Set when a client has closed one of those.
         self.has_closed_forgotten = asyncio.Event()
@@ -42,7 +42,7 @@ class Forwarder:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def forget_connections(self) -> None:
-        """Have everything disappear that is sent on the present connections, in both directions; they stay open."""
+        """Discard all traffic on the current connections, in both directions, but keep them open."""
         self._forgotten.set()
         self._forgotten = asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""A name server: it answers with the IPv4 address that a test has given to a name, and with nothing for other names."""
+"""A DNS server that returns the IPv4 addresses set by the test, and nothing for other names."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import cast
 HEAD = struct.Struct(">6H")
 RESPONSE, NO_SUCH_NAME = 0x8180, 0x8183
 TYPE_A, CLASS_IN = 1, 1
-# A pointer to the name in the question; type, class, seconds to keep, length.
+# A pointer to the name in the question, then type, class, TTL and length.
 ANSWER = struct.Struct(">HHHIH")
 NAME_OF_QUESTION = 0xC00C
 
 
 class NameServer(asyncio.DatagramProtocol):
-    """Listens at the port that resolvers ask, so it needs a network of its own."""
+    """Listens on the standard DNS port, so it needs a network namespace."""
 
     def __init__(self) -> None:
         self.addresses: dict[str, str] = {}
@@ -29,7 +29,7 @@ class NameServer(asyncio.DatagramProtocol):
         await loop.create_datagram_endpoint(lambda: self, ("127.0.0.1", 53))
 
     async def asked(self, count: int) -> None:
-        """Return when so many more questions have come."""
+        """Wait for the given number of further queries."""
         end = self._question_count + count
         while self._question_count < end:
             self._is_asked.clear()

@@ -1,4 +1,4 @@
-"""Clients and producers for tests: they give up early, and pause hardly at all before they try again."""
+"""Clients and producers for tests, with short timeouts and retry delays."""
 
 from __future__ import annotations
 

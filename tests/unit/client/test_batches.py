@@ -1,4 +1,4 @@
-"""Whole batches: what a consumer hands out untouched, checks, skips and reads ahead."""
+"""Consuming whole batches: passing them on unchanged, checking, skipping and reading ahead."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def batches_of(consumer: Consumer) -> list[Batch]:
     base_offset=st.integers(0, 1000),
     data=st.data(),
 )
-def test_the_wanted_records_are_those_that_were_asked_for(
+def test_batch_yields_only_requested_records(
     records: list[bytes], base_offset: int, data: st.DataObject
 ) -> None:
     start = data.draw(st.integers(base_offset, base_offset + len(records) - 1))
@@ -72,7 +72,7 @@ def test_the_wanted_records_are_those_that_were_asked_for(
     assert found.frames == Block.from_records(records).frames
 
 
-def test_keys_and_headers_are_told_and_what_is_no_record_is_a_value() -> None:
+def test_unparsable_record_becomes_plain_value() -> None:
     record = log_pb2.Record(key=b"k", value=b"v", headers=[log_pb2.Header(name="h", value=b"1")])
     message = answer([record.SerializeToString(), b"\xff\xff"], 5, ATTRIBUTE_STRUCTURED)
     found = batch(message, 5)
@@ -91,19 +91,19 @@ def test_frames_are_not_copied() -> None:
 @pytest.mark.parametrize(
     ("base_offset", "count"), [(4, 2), (0, 3)], ids=["behind the next", "before the next"]
 )
-def test_another_batch_than_the_next_is_not_believed(base_offset: int, count: int) -> None:
+def test_out_of_order_batch_is_rejected(base_offset: int, count: int) -> None:
     with pytest.raises(AnswerInvalid, match=f"sent offset {base_offset} where 3 comes next"):
         batch(answer([b"x"] * count, base_offset), 3)
 
 
-def test_bytes_that_changed_on_their_way_are_asked_for_again() -> None:
+def test_batch_corrupted_in_transit_is_refetched() -> None:
     message = answer([b"abc"])
     message.frames = message.frames[:-1] + b"x"
     with pytest.raises(Unreachable, match="the batch of offsets 0 to 0 was changed"):
         batch(message)
 
 
-def test_bytes_that_are_no_message_are_not_believed() -> None:
+def test_malformed_message_is_rejected() -> None:
     for data in (b"\xff", b"\x31\x00", answer([b"abc"]).SerializeToString()[:-1]):
         with pytest.raises(AnswerInvalid):
             batch_of(data, "n1", 0, None)
@@ -119,7 +119,7 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize(("frames", "count"), MALFORMED.values(), ids=MALFORMED.keys())
-def test_frames_that_are_no_such_records_are_not_believed(frames: bytes, count: int) -> None:
+def test_mismatched_frames_are_rejected(frames: bytes, count: int) -> None:
     message = answer([b"x"], record_count=count)
     message.frames, message.data_crc32c = frames, crc32c(frames)
     found = batch(message)
@@ -130,7 +130,7 @@ def test_frames_that_are_no_such_records_are_not_believed(frames: bytes, count: 
 
 
 def kafka_answer(records: Sequence[Given], codec: int = 0) -> log_pb2.ConsumeBatchResponse:
-    """Return an answer with what Kafka clients have written from offset 5 on, one batch for each half."""
+    """Return a response with Kafka records from offset 5 on, split into two batches."""
     half = len(records) // 2
     encoded_halves = [
         encoded(AiokafkaBuilder, each, codec) for each in (records[:half], records[half:])
@@ -148,7 +148,7 @@ def kafka_answer(records: Sequence[Given], codec: int = 0) -> log_pb2.ConsumeBat
 
 
 @pytest.mark.parametrize("codec", [0, 4])
-def test_records_of_kafka_clients_are_read_with_all_that_they_have(codec: int) -> None:
+def test_kafka_records_keep_all_fields(codec: int) -> None:
     given_records = [
         Given(5_000, b"k", b"a", [("h", b"1"), ("n", None)]),
         Given(4_000, b"k", None),
@@ -174,7 +174,7 @@ def test_records_of_kafka_clients_are_read_with_all_that_they_have(codec: int) -
     assert (name, content, null_name, null) == ("h", b"1", "n", b"")
 
 
-def test_a_kafka_batch_that_was_stored_wrongly_is_reported() -> None:
+def test_badly_stored_kafka_batch_is_reported() -> None:
     message = kafka_answer([Given()] * 4)
     message.frames = message.frames[:-1] + b"x"
     message.data_crc32c = crc32c(message.frames)
@@ -188,7 +188,7 @@ def test_a_kafka_batch_that_was_stored_wrongly_is_reported() -> None:
 # --- A consumer's batches ---
 
 
-def test_batches_come_whole_and_say_which_records_are_wanted() -> None:
+def test_whole_batches_mark_requested_records() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await client.open_producer() as producer:
@@ -205,7 +205,7 @@ def test_batches_come_whole_and_say_which_records_are_wanted() -> None:
     run(scenario())
 
 
-def test_batches_go_on_where_the_iteration_over_records_is_and_back() -> None:
+def test_batch_and_record_iteration_interleave() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await client.open_producer() as producer:
@@ -223,7 +223,7 @@ def test_batches_go_on_where_the_iteration_over_records_is_and_back() -> None:
     run(scenario())
 
 
-def test_a_damaged_batch_is_read_again_from_another_node() -> None:
+def test_damaged_batch_is_read_from_another_node() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill([b"0", b"1"])
@@ -236,7 +236,7 @@ def test_a_damaged_batch_is_read_again_from_another_node() -> None:
 
 
 @pytest.mark.parametrize("prefetch_size", [1, 4 << 20])
-def test_reading_ahead_changes_nothing_but_when_it_is_read(prefetch_size: int) -> None:
+def test_read_ahead_does_not_change_results(prefetch_size: int) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             values = [b"%d" % number for number in range(50)]
@@ -244,7 +244,7 @@ def test_reading_ahead_changes_nothing_but_when_it_is_read(prefetch_size: int) -
             consumer = client.consume(end=50, prefetch_size=prefetch_size)
             async with consumer:
                 assert (await anext(consumer)).value == b"0"
-                # Let it read ahead whatever it would.
+                # Give the consumer time to read ahead.
                 for _ in range(20):
                     await client.servers()
                 assert [record.value async for record in consumer] == values[1:]
@@ -252,10 +252,10 @@ def test_reading_ahead_changes_nothing_but_when_it_is_read(prefetch_size: int) -
     run(scenario())
 
 
-def test_a_consumer_holds_no_more_than_it_may_read_ahead() -> None:
+def test_read_ahead_memory_is_bounded() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
-            # More than gRPC and the sockets hold for a reader that does not read.
+            # More than gRPC and the sockets can buffer for an idle reader.
             cluster.fill([bytes(64 << 10)] * 600)
             async with client.consume(prefetch_size=256 << 10) as consumer:
                 await anext(consumer)
@@ -271,7 +271,7 @@ def test_a_consumer_holds_no_more_than_it_may_read_ahead() -> None:
     run(scenario())
 
 
-def test_a_consumer_that_has_reached_its_end_leaves_the_node() -> None:
+def test_finished_consumer_closes_its_stream() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill([b"0"])

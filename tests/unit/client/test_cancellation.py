@@ -1,4 +1,4 @@
-"""Some frameworks cancel all tasks of the event loop, those of a client too: nobody may wait for ever after that."""
+"""Some frameworks cancel all tasks of the event loop, including the client's.  No caller may hang afterwards."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from tests.support.running import run
 
 
 def cancel_tasks_of(package: str) -> None:
-    """Cancel the tasks whose code is in files of a package, but this one."""
+    """Cancel all other tasks whose code belongs to a package."""
     for task in asyncio.all_tasks() - {asyncio.current_task()}:
         code = getattr(task.get_coro(), "cr_code", None)
         if code is not None and f"/{package}/" in code.co_filename:
             task.cancel()
 
 
-def test_a_client_goes_on_and_a_producer_says_that_it_was_stopped() -> None:
+def test_client_survives_and_producer_stops() -> None:
     async def scenario() -> None:
         async with (
             FakeCluster(node_count=1) as cluster,
@@ -48,7 +48,7 @@ def test_a_client_goes_on_and_a_producer_says_that_it_was_stopped() -> None:
     run(scenario())
 
 
-def test_a_write_under_way_is_repeated_when_only_its_call_was_cancelled() -> None:
+def test_write_is_retried_if_its_rpc_is_cancelled() -> None:
     async def scenario() -> None:
         async with (
             FakeCluster(node_count=1) as cluster,

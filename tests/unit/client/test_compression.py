@@ -35,7 +35,7 @@ RECORDS = st.lists(
 
 @settings(max_examples=30)
 @given(records=RECORDS, codec=st.sampled_from(list(PACKERS)))
-def test_a_packed_block_has_the_same_records(records: list[NewRecord], codec: str) -> None:
+def test_compressed_block_has_same_records(records: list[NewRecord], codec: str) -> None:
     block = Block.from_records(*stored_form(records * 20))
     found = packer(codec)(block)
     assert found.record_count == len(records) * 20
@@ -50,7 +50,7 @@ def test_a_packed_block_has_the_same_records(records: list[NewRecord], codec: st
     assert [each[1:4] for each in read.records()] == records * 20
 
 
-def test_what_a_compressing_producer_writes_is_read_as_ever(tmp_path: Path) -> None:
+def test_compressed_records_read_normally(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with distlog.open(str(tmp_path)) as log:
             plain = await log.produce(b"plain")
@@ -73,7 +73,7 @@ def test_what_a_compressing_producer_writes_is_read_as_ever(tmp_path: Path) -> N
     run(scenario())
 
 
-def test_a_cluster_that_knows_no_such_batches_gets_them_as_they_are() -> None:
+def test_old_cluster_gets_uncompressed_blocks() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await client.open_producer(compression="gzip") as producer:

@@ -1,4 +1,4 @@
-"""`produce(..., expected_offset=...)`: written only if nobody else was faster, exactly, whatever fails meanwhile."""
+"""`produce(..., expected_offset=...)` writes only if no other writer came first, under any faults."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT
 
 @settings(max_examples=15)
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
-def test_accounts_that_are_read_and_changed_by_many_lose_nothing(faults: list[Fault]) -> None:
+def test_concurrent_updates_are_not_lost(faults: list[Fault]) -> None:
     async def add(client: Client, times: int) -> None:
         """Add 1 to the balance, which is the value of the last record."""
         seen, balance = 0, 0
@@ -43,7 +43,7 @@ def test_accounts_that_are_read_and_changed_by_many_lose_nothing(faults: list[Fa
     run(scenario())
 
 
-def test_a_record_whose_first_attempt_was_lost_is_refused_for_certain() -> None:
+def test_retry_of_lost_attempt_is_refused_for_sure() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill([b"a"])
@@ -57,7 +57,7 @@ def test_a_record_whose_first_attempt_was_lost_is_refused_for_certain() -> None:
     run(scenario())
 
 
-def test_a_node_that_would_ignore_the_offset_is_asked_for_nothing() -> None:
+def test_node_without_conditions_gets_no_write() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.knows_conditions = False
@@ -68,7 +68,7 @@ def test_a_node_that_would_ignore_the_offset_is_asked_for_nothing() -> None:
     run(scenario())
 
 
-def test_a_topic_with_several_partitions_has_no_single_end() -> None:
+def test_partitioned_topic_has_no_single_end() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=2)

@@ -1,4 +1,4 @@
-"""The connections to a node: enough of them, and none that is dead for long."""
+"""The client opens enough connections to a node, and soon replaces dead ones."""
 
 from __future__ import annotations
 
@@ -30,9 +30,7 @@ def short_pings(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("short_pings")
-def test_a_follower_whose_connection_died_without_a_word_goes_on_when_a_ping_is_not_answered() -> (
-    None
-):
+def test_ping_timeout_reconnects_tail() -> None:
     async def scenario() -> None:
         async with behind_a_network() as (cluster, network, client):
             cluster.fill([b"a"])
@@ -46,7 +44,7 @@ def test_a_follower_whose_connection_died_without_a_word_goes_on_when_a_ping_is_
     run(scenario())
 
 
-def test_a_write_on_a_connection_that_died_without_a_word_is_repeated_on_a_new_one(
+def test_write_retries_after_silent_disconnect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("distlog.client.transport.routing.ATTEMPT_TIMEOUT_S", 1.0)
@@ -61,7 +59,7 @@ def test_a_write_on_a_connection_that_died_without_a_word_is_repeated_on_a_new_o
     run(scenario())
 
 
-def test_a_producer_whose_connection_died_without_a_word_goes_on_by_a_new_one() -> None:
+def test_producer_survives_silent_disconnect() -> None:
     async def scenario() -> None:
         async with behind_a_network() as (cluster, network, client):
             async with await client.open_producer(answer_timeout_s=0.3) as producer:
@@ -73,7 +71,7 @@ def test_a_producer_whose_connection_died_without_a_word_goes_on_by_a_new_one() 
     run(scenario())
 
 
-def test_a_reader_whose_connection_died_without_a_word_goes_on_by_a_new_one() -> None:
+def test_reader_survives_silent_disconnect() -> None:
     async def scenario() -> None:
         async with behind_a_network() as (cluster, network, client):
             cluster.fill([b"a"])
@@ -86,7 +84,7 @@ def test_a_reader_whose_connection_died_without_a_word_goes_on_by_a_new_one() ->
     run(scenario())
 
 
-def test_followers_beyond_what_a_connection_carries_get_another_one(
+def test_excess_tails_get_another_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connections, "CALL_COUNT_MAX", 4)
@@ -103,7 +101,7 @@ def test_followers_beyond_what_a_connection_carries_get_another_one(
     run(scenario())
 
 
-def test_a_client_has_more_followers_and_producers_than_http2_lets_on_one_connection() -> None:
+def test_client_scales_past_http2_stream_limit() -> None:
     async def scenario() -> None:
         async with (
             FakeCluster(node_count=1, stream_count_max=100) as cluster,
@@ -118,7 +116,7 @@ def test_a_client_has_more_followers_and_producers_than_http2_lets_on_one_connec
     run(scenario())
 
 
-def test_a_connection_that_was_given_up_is_closed_when_nothing_is_on_it(
+def test_retired_connection_closes_when_idle(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("distlog.client.transport.routing.ATTEMPT_TIMEOUT_S", 1.0)

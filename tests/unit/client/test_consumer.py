@@ -29,7 +29,7 @@ async def next_of(consumer: Consumer) -> bytes:
     return (await anext(consumer)).value
 
 
-def test_it_reads_from_the_start_to_the_end() -> None:
+def test_reads_from_start_to_end() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(50))
@@ -40,7 +40,7 @@ def test_it_reads_from_the_start_to_the_end() -> None:
     run(scenario())
 
 
-def test_by_default_it_begins_at_the_first_record_that_is_kept() -> None:
+def test_default_start_is_first_retained_record() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(9))
@@ -54,7 +54,7 @@ def test_by_default_it_begins_at_the_first_record_that_is_kept() -> None:
     run(scenario())
 
 
-def test_a_trim_behind_the_first_record_is_no_new_beginning() -> None:
+def test_trim_after_first_record_does_not_reset() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(9))
@@ -68,7 +68,7 @@ def test_a_trim_behind_the_first_record_is_no_new_beginning() -> None:
     run(scenario())
 
 
-def test_latest_is_what_is_written_after_the_consumer_was_entered() -> None:
+def test_latest_is_fixed_on_entering_consumer() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(9))
@@ -79,7 +79,7 @@ def test_latest_is_what_is_written_after_the_consumer_was_entered() -> None:
     run(scenario())
 
 
-def test_a_record_carries_everything_that_was_produced_with_it() -> None:
+def test_record_keeps_all_fields() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.produce(b"")
@@ -92,7 +92,7 @@ def test_a_record_carries_everything_that_was_produced_with_it() -> None:
     run(scenario())
 
 
-def test_it_waits_for_what_is_not_there_yet() -> None:
+def test_waits_for_new_records() -> None:
     async def scenario() -> None:
         async with (
             FakeCluster() as cluster,
@@ -108,7 +108,7 @@ def test_it_waits_for_what_is_not_there_yet() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2, 7])
-def test_streams_that_keep_breaking_lose_and_repeat_nothing(count: int) -> None:
+def test_broken_streams_lose_and_repeat_nothing(count: int) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(30))
@@ -120,7 +120,7 @@ def test_streams_that_keep_breaking_lose_and_repeat_nothing(count: int) -> None:
     run(scenario())
 
 
-def test_it_reads_from_the_preferred_node_and_goes_elsewhere_when_that_dies() -> None:
+def test_fails_over_from_preferred_node() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(2))
@@ -136,7 +136,7 @@ def test_it_reads_from_the_preferred_node_and_goes_elsewhere_when_that_dies() ->
     run(scenario())
 
 
-def test_nodes_that_were_not_named_are_found_when_the_named_one_dies() -> None:
+def test_fails_over_to_discovered_nodes() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             client = Client(cluster.addresses[:1], retry_pause_s=0.001, timeout_s=20)
@@ -151,7 +151,7 @@ def test_nodes_that_were_not_named_are_found_when_the_named_one_dies() -> None:
     run(scenario())
 
 
-def test_a_node_that_keeps_silent_about_what_exists_is_left() -> None:
+def test_stalled_node_is_abandoned() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(3))
@@ -162,7 +162,7 @@ def test_a_node_that_keeps_silent_about_what_exists_is_left() -> None:
     run(scenario())
 
 
-def test_when_every_node_keeps_silent_about_what_exists_it_gives_up() -> None:
+def test_gives_up_when_all_nodes_stall() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.2) as client:
             cluster.fill(numbered(3))
@@ -174,13 +174,13 @@ def test_when_every_node_keeps_silent_about_what_exists_it_gives_up() -> None:
     run(scenario())
 
 
-def test_a_reader_that_takes_its_time_is_not_taken_for_a_silent_node() -> None:
+def test_slow_reader_is_not_a_stalled_node() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(3))
             async with client.consume(end=3, record_timeout_s=0.01) as consumer:
                 assert await next_of(consumer) == b"0"
-                # A busy machine may have needed more than one for the first record.
+                # A busy machine may have needed more than one call for the first record.
                 call_count = sum(node.calls.count("ConsumeBatch") for node in cluster.nodes)
                 # Longer than the node may be silent.
                 with pytest.raises(TimeoutError):
@@ -191,7 +191,7 @@ def test_a_reader_that_takes_its_time_is_not_taken_for_a_silent_node() -> None:
     run(scenario())
 
 
-def test_cancelling_a_reader_is_no_silence_of_the_node() -> None:
+def test_cancelled_read_is_not_a_stalled_node() -> None:
     async def scenario() -> None:
         async with (
             FakeCluster() as cluster,
@@ -208,9 +208,7 @@ def test_cancelling_a_reader_is_no_silence_of_the_node() -> None:
 
 
 @pytest.mark.parametrize(("error", "sent"), [(-1, 0), (1, 2)], ids=["repeated", "skipped"])
-def test_a_node_that_sends_another_record_than_the_next_is_not_believed(
-    error: int, sent: int
-) -> None:
+def test_out_of_order_record_is_rejected(error: int, sent: int) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(3))
@@ -222,7 +220,7 @@ def test_a_node_that_sends_another_record_than_the_next_is_not_believed(
     run(scenario())
 
 
-def test_an_offset_that_does_not_exist_is_an_error_with_the_range() -> None:
+def test_out_of_range_error_shows_range() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(3))
@@ -245,7 +243,7 @@ def test_an_unknown_topic_is_an_error() -> None:
     run(scenario())
 
 
-def test_when_no_node_answers_it_gives_up_after_its_timeout() -> None:
+def test_times_out_when_no_node_answers() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.1) as client:
             for node in cluster.nodes:
@@ -256,7 +254,7 @@ def test_when_no_node_answers_it_gives_up_after_its_timeout() -> None:
     run(scenario())
 
 
-def test_a_follower_outlives_an_outage_longer_than_the_timeout_of_calls_and_logs_that_it_waits(
+def test_tail_survives_and_logs_long_outage(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("distlog.client.client.TIMEOUT_S", 0.1)
@@ -282,7 +280,7 @@ def test_a_follower_outlives_an_outage_longer_than_the_timeout_of_calls_and_logs
     run(scenario())
 
 
-def test_a_follower_gives_up_when_it_was_told_to() -> None:
+def test_tail_obeys_its_timeout() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
             cluster.fill([b"a"])
@@ -295,7 +293,7 @@ def test_a_follower_gives_up_when_it_was_told_to() -> None:
     run(scenario())
 
 
-def test_a_follower_of_a_cluster_that_never_answered_gives_up_as_a_call_does(
+def test_tail_times_out_if_never_connected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("distlog.client.client.TIMEOUT_S", 0.1)

@@ -16,7 +16,7 @@ from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
 
 
-def test_everything_of_the_client_is_named_at_the_top() -> None:
+def test_client_names_are_exported_at_top_level() -> None:
     assert distlog.__all__ == distlog.client.__all__
     assert all(getattr(distlog, name) is getattr(distlog.client, name) for name in distlog.__all__)
     assert {"Client", "__version__"} <= set(dir(distlog))
@@ -24,14 +24,14 @@ def test_everything_of_the_client_is_named_at_the_top() -> None:
         getattr(distlog, "Clinet")  # noqa: B009
 
 
-def test_the_client_is_loaded_when_it_is_used() -> None:
+def test_client_is_imported_lazily() -> None:
     program = (
         "import sys, distlog; assert not {'grpc', 'asyncio', 'distlog.client'} & set(sys.modules)"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_a_client_without_addresses_takes_those_of_the_environment(
+def test_addresses_default_to_environment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario() -> None:
@@ -46,14 +46,14 @@ def test_a_client_without_addresses_takes_those_of_the_environment(
     run(scenario())
 
 
-def test_without_a_variable_it_is_the_nodes_of_this_machine(
+def test_addresses_fall_back_to_localhost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.delenv("DISTLOG_SERVER", raising=False)
     assert ",".join(Client()._routing.addresses) == DEFAULT_SERVERS
 
 
-def test_what_is_wrong_with_the_environment_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_environment_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DISTLOG_SERVER", "localhost")
     with pytest.raises(InvalidRequest, match="DISTLOG_SERVER: 'localhost' is not HOST:PORT"):
         Client()

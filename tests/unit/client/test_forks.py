@@ -19,7 +19,7 @@ Action = Callable[[], Coroutine[Any, Any, object]]
 
 
 def status_of_child(action: Action) -> int:
-    """Run `action` in a forked process; return how that ended: FORKED if it raised ClientForked."""
+    """Run `action` in a forked process and return its status: FORKED if it raised ClientForked."""
     child = os.fork()
     if child:
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
@@ -33,8 +33,8 @@ def status_of_child(action: Action) -> int:
         os._exit(status)
 
 
-def test_whatever_a_child_does_with_a_client_raises_an_error_that_says_what_to_do() -> None:
-    # A process of its own, in which gRPC begins with the client.
+def test_client_in_child_raises_helpful_error() -> None:
+    # Use a new process, so that the client is the first user of gRPC.
     code = "from tests.client.test_forks import use_in_children; use_in_children()"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
@@ -47,12 +47,12 @@ def use_in_children() -> None:
     ) as server:
         assert server.stdout is not None
         address = server.stdout.readline().strip()
-        # One that was only made before the fork works in the child.
+        # A client that was created but not used before the fork works in the child.
         client = Client(address)
         assert status_of_child(lambda: client.produce(b"a")) == DONE
         run(use_at(address))
         use_without_async(address)
-        # The server ends with its input.
+        # The server exits when its stdin closes.
 
 
 def serve() -> None:
@@ -88,7 +88,7 @@ async def use_at(address: str) -> None:
         finally:
             asyncio._set_running_loop(loop)
         assert statuses == [FORKED] * len(actions)
-        # The parent goes on.
+        # The parent's client still works.
         assert await client.produce(b"c") == 2
 
 

@@ -61,7 +61,7 @@ async def until_shared(client: Client, *members: GroupConsumer) -> None:
         await client.describe_group(members[0].group)
 
 
-def test_what_the_loop_has_not_asked_to_follow_is_read_again(distlog: Cluster) -> None:
+def test_unfinished_record_is_redelivered(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")
         async with client.consume(topic, group="workers") as records:
@@ -69,14 +69,14 @@ def test_what_the_loop_has_not_asked_to_follow_is_read_again(distlog: Cluster) -
         assert {record.topic for record in first} == {topic}
         async with client.consume(topic, group="workers") as records:
             second = await take(records, 6)
-        # The third one was in work.
+        # The third record was still being processed.
         assert first[2] in second
         assert len({(record.partition, record.offset) for record in first + second}) == 8
 
     tried(distlog, body)
 
 
-def test_two_members_share_and_a_record_in_work_keeps_its_partition(distlog: Cluster) -> None:
+def test_rebalance_waits_for_record_in_progress(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         async with client.consume(topic, group="sharing") as one:
             await fill(client, topic, b"a")
@@ -88,7 +88,7 @@ def test_two_members_share_and_a_record_in_work_keeps_its_partition(distlog: Clu
                 await take(one, 1)
                 await until_shared(client, one, two)
                 assert not one.assignment & two.assignment
-                # Everything was handed out once: what the first one had taken is committed before the second one begins.
+                # Each record is delivered once: the first member commits before the second one starts.
                 others = [await asking]
                 await client.produce(topic, b"last", partition=(await asking).partition)
                 others += await take(two, 1)
@@ -100,7 +100,7 @@ def test_two_members_share_and_a_record_in_work_keeps_its_partition(distlog: Clu
     tried(distlog, body)
 
 
-def test_members_that_leave_together_commit_what_they_have_done(
+def test_members_leaving_together_commit(
     distlog: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def body(client: Client, topic: str) -> None:
@@ -111,7 +111,7 @@ def test_members_that_leave_together_commit_what_they_have_done(
         await fill(client, topic, b"a", b"b")
         for member in members:
             await take(member, 2)
-        # Each of them changes the generation in which the others commit.
+        # Each departure changes the generation in which the others commit.
         await asyncio.gather(*(member.close() for member in members))
         assert set((await committed(client, "leaving")).values()) == {1}
 
@@ -119,7 +119,7 @@ def test_members_that_leave_together_commit_what_they_have_done(
     assert "without a word" not in caplog.text
 
 
-def test_without_auto_commit_the_program_decides(distlog: Cluster) -> None:
+def test_manual_commit_is_up_to_program(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")
         async with client.consume(topic, group="manual", auto_commit=False) as records:
@@ -135,11 +135,11 @@ def test_without_auto_commit_the_program_decides(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
-def test_a_group_that_begins_at_the_end_misses_nothing_from_then_on(distlog: Cluster) -> None:
+def test_group_starting_at_end_misses_nothing(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"old")
         async with client.consume(topic, group="late", start="latest") as records:
-            # Also if it died now.
+            # This holds even if the member dies now.
             assert await committed(client, "late") == dict.fromkeys(range(PARTITION_COUNT), 1)
             await client.add_partitions(topic, partition_count=PARTITION_COUNT + 1)
             await fill(client, topic, b"new")
@@ -149,7 +149,7 @@ def test_a_group_that_begins_at_the_end_misses_nothing_from_then_on(distlog: Clu
     tried(distlog, body)
 
 
-def test_callbacks_are_told_and_may_commit(distlog: Cluster) -> None:
+def test_rebalance_callbacks_run_and_may_commit(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         told: list[tuple[str, int]] = []
 
@@ -204,7 +204,7 @@ def test_embedded_consumer_reports_cancelled_tasks(tmp_path: Path) -> None:
     run(scenario())
 
 
-def test_a_callback_that_fails_ends_the_loop(distlog: Cluster) -> None:
+def test_failing_callback_ends_loop(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         def fail(partitions: frozenset[TopicPartition]) -> None:
             raise LookupError("no state for it")
@@ -216,7 +216,7 @@ def test_a_callback_that_fails_ends_the_loop(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
-def test_records_that_were_removed_are_skipped_with_a_warning(
+def test_trimmed_records_are_skipped_with_warning(
     distlog: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def body(client: Client, topic: str) -> None:
@@ -231,7 +231,7 @@ def test_records_that_were_removed_are_skipped_with_a_warning(
     assert "the group goes on at the first record that is kept" in caplog.text
 
 
-def test_a_group_reads_several_topics_and_stops_at_their_ends(distlog: Cluster) -> None:
+def test_group_reads_several_topics_to_their_ends(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         other = f"{topic}-2"
         await client.create_topic(other)
@@ -247,7 +247,7 @@ def test_a_group_reads_several_topics_and_stops_at_their_ends(distlog: Cluster) 
     tried(distlog, body)
 
 
-def test_a_member_that_is_taken_out_still_reads_to_the_end(distlog: Cluster) -> None:
+def test_evicted_member_still_reads_to_end(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")
         async with client.consume(topic, group="ending", end="latest") as records:
@@ -260,7 +260,7 @@ def test_a_member_that_is_taken_out_still_reads_to_the_end(distlog: Cluster) -> 
     tried(distlog, body)
 
 
-def test_partitions_may_be_let_go_of_one_right_after_the_other(distlog: Cluster) -> None:
+def test_back_to_back_revocations_work(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a")
         async with client.consume(topic, group="quick") as records:
@@ -273,7 +273,7 @@ def test_partitions_may_be_let_go_of_one_right_after_the_other(distlog: Cluster)
     tried(distlog, body)
 
 
-def test_a_member_that_cannot_commit_leaves_all_the_same(
+def test_member_leaves_even_if_commit_fails(
     distlog: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refuse(*_: Any) -> Any:
@@ -290,7 +290,7 @@ def test_a_member_that_cannot_commit_leaves_all_the_same(
     assert "the last offsets are not committed" in caplog.text
 
 
-def test_what_cannot_be_joined_says_so_at_once(distlog: Cluster) -> None:
+def test_impossible_join_fails_at_once(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         for refused, options in (
             (TopicNotFound, {"topic": "nothing"}),
@@ -313,7 +313,7 @@ def test_what_cannot_be_joined_says_so_at_once(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
-def test_a_group_is_looked_after_from_a_program(distlog: Cluster) -> None:
+def test_client_administers_groups(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")
         async with client.consume(topic, group="kept") as records:
@@ -333,7 +333,7 @@ def test_a_group_is_looked_after_from_a_program(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
-def test_programs_without_async_have_the_same(distlog: Cluster) -> None:
+def test_sync_client_supports_groups(distlog: Cluster) -> None:
     told: list[int] = []
     topic = distlog.topic
     with SyncClient(distlog.address) as log:
@@ -341,7 +341,7 @@ def test_programs_without_async_have_the_same(distlog: Cluster) -> None:
         log.produce(topic, b"b")
 
         def revoked(partitions: frozenset[TopicPartition]) -> None:
-            # In the thread of the program, so it may wait for the client.
+            # The callback runs in the program's thread, so it may block on the client.
             records.commit()
             told.append(len(partitions))
 
@@ -351,14 +351,14 @@ def test_programs_without_async_have_the_same(distlog: Cluster) -> None:
         assert told == [1]
         with log.consume(topic, group="threads", end="latest") as rest:
             assert [record.value for record in rest] == [b"b"]
-        # Without a `with` statement it leaves at the end.
+        # Without a `with` statement, the member leaves when the iteration ends.
         assert list(log.consume(topic, group="threads", end="latest")) == []
         assert log.describe_group("threads").members == ()
         last = log.consume(topic, group="threads")
     assert list(last) == []
 
 
-def test_a_client_closes_although_its_groups_cannot_be_left(
+def test_client_closes_even_if_leave_fails(
     distlog: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(group_session, "LEAVE_TIMEOUT_S", 0.2)

@@ -1,4 +1,4 @@
-"""Names of nodes: one that stands for nothing, and one whose address changes, as that of a pod does at each restart."""
+"""Host names that do not resolve, and names whose address changes, as a pod's does at each restart."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAME = "n1.test"
 
 
 @needs_own_network
-def test_a_name_without_an_address_is_an_error_that_says_so_and_nothing_was_written(
+def test_unresolvable_name_fails_without_writing(
     tmp_path: Path,
 ) -> None:
     run_in_own_network(write_to_nowhere, tmp_path)
@@ -39,7 +39,7 @@ def write_to_nowhere() -> None:
 
 
 @needs_own_network
-def test_a_node_that_comes_back_at_another_address_is_found_at_once(tmp_path: Path) -> None:
+def test_node_at_new_address_is_found_at_once(tmp_path: Path) -> None:
     run_in_own_network(move_twice, tmp_path)
 
 
@@ -54,7 +54,7 @@ def move_twice() -> None:
 
 
 async def move(names: NameServer, *, is_told: bool) -> None:
-    """Restart a node at another address.  is_told: whether its name stands for the old one meanwhile, or for none."""
+    """Restart a node at another address.  `is_told`: whether its name meanwhile resolves to the old address, or to none."""
     names.addresses[NAME] = "127.0.0.2"
     async with FakeCluster(node_count=1, host="127.0.0.2") as cluster:
         (node,) = cluster.nodes
@@ -67,7 +67,7 @@ async def move(names: NameServer, *, is_told: bool) -> None:
             if not is_told:
                 del names.addresses[NAME]
             writing = asyncio.create_task(client.produce(b"b"))
-            # So long that gRPC by itself would look the name up again only after many seconds.
+            # Wait until gRPC's own backoff would delay the next lookup by many seconds.
             await names.asked(10)
             cluster.host = "127.0.0.3"
             await node.start()

@@ -1,4 +1,4 @@
-"""A producer keeps as much on its way as its cluster acknowledges in about a second."""
+"""A producer keeps about one second of the cluster's throughput in flight."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ MIB = 1 << 20
 @pytest.mark.parametrize(
     ("rate", "least", "most"),
     [
-        # An idle cluster takes all that the producer may have in memory, and a busy one gets as little as possible.
+        # An idle cluster gets the producer's whole memory budget, and a busy one gets the minimum.
         (100 * MIB, 32 * MIB, 32 * MIB),
         (10 * MIB, 4 * MIB, 11 * MIB),
         (MIB // 10, PACE_MIN, PACE_MIN),
     ],
 )
-def test_it_follows_the_rate_of_the_cluster(rate: int, least: int, most: int) -> None:
+def test_window_follows_cluster_rate(rate: int, least: int, most: int) -> None:
     now = 0.0
     pace = AdaptiveLimit(MIB, 32 * MIB, lambda: now)
     on_their_way: deque[tuple[int, float]] = deque()
@@ -34,7 +34,7 @@ def test_it_follows_the_rate_of_the_cluster(rate: int, least: int, most: int) ->
     assert pace.batch_size == min(MIB, pace.size // 2)
 
 
-def test_it_keeps_the_limits_of_its_caller() -> None:
+def test_window_obeys_callers_limits() -> None:
     now = 0.0
     pace = AdaptiveLimit(100, 1000, lambda: now)
     pace.acknowledged(100, 0.0)

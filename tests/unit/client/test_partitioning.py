@@ -10,7 +10,7 @@ from kafka.partitioner.default import murmur2 as murmur2_of_kafka_python
 
 from distlog.client.producing.partitioning import SPREAD_COUNT_MAX, Turns, murmur2, partition_of_key
 
-# Of Kafka's own tests, where the numbers are signed.
+# From Kafka's own tests, where the numbers are signed.
 KNOWN = {
     b"21": -973932308,
     b"foobar": -790332482,
@@ -21,16 +21,14 @@ KNOWN = {
 }
 
 
-def test_the_hash_is_the_one_of_the_java_client() -> None:
+def test_hash_matches_java_client() -> None:
     assert {key: murmur2(key) for key in KNOWN} == {
         key: number & 0xFFFF_FFFF for key, number in KNOWN.items()
     }
 
 
 @given(st.binary(max_size=40), st.integers(1, 1000))
-def test_a_key_goes_to_the_partition_that_another_client_chooses(
-    key: bytes, partition_count: int
-) -> None:
+def test_partition_matches_other_client(key: bytes, partition_count: int) -> None:
     expected = (murmur2_of_kafka_python(key) & 0x7FFF_FFFF) % partition_count
     assert partition_of_key(key, partition_count) == expected
 

@@ -1,4 +1,4 @@
-"""Topics with several partitions: each keeps its order, has every record once, and nobody has to know of them."""
+"""Topics with several partitions: each keeps its order and has every record once, and callers may ignore them."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def read(consumer: Consumer, count: int) -> list[Record]:
     keys=st.lists(st.none() | st.sampled_from([b"a", b"b", b"c", b""]), min_size=1, max_size=60),
     batch_record_count=st.integers(1, 8),
 )
-def test_under_any_failures_each_partition_is_exactly_what_was_produced_for_it(
+def test_partitions_are_exact_under_any_faults(
     faults: list[Fault], keys: list[bytes | None], batch_record_count: int
 ) -> None:
     async def scenario() -> None:
@@ -82,7 +82,7 @@ def test_under_any_failures_each_partition_is_exactly_what_was_produced_for_it(
     run(scenario())
 
 
-def test_records_without_a_key_are_spread_in_batches() -> None:
+def test_keyless_records_are_spread_in_batches() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=PARTITION_COUNT)
@@ -92,7 +92,7 @@ def test_records_without_a_key_are_spread_in_batches() -> None:
             partitions = cluster.topics["orders"].partitions
             assert all(len(each.values) >= 30 for each in partitions)
             assert all(len(each.batch_ends) <= 5 for each in partitions)
-            # One by one, too.
+            # Single records are spread too.
             for value in numbered(PARTITION_COUNT):
                 await client.produce(value, topic="orders")
             assert {values[-1] for values in values_of(cluster)} == set(numbered(PARTITION_COUNT))
@@ -130,11 +130,11 @@ def test_short_lived_clients_begin_at_different_partitions() -> None:
     run(scenario())
 
 
-def test_batches_that_their_size_fills_are_spread_too() -> None:
+def test_full_batches_are_spread_too() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=PARTITION_COUNT)
-            # Three records fit, and leave room for none.
+            # Three records fill a batch.
             async with await client.open_producer("orders", batch_size=350) as producer:
                 await producer.produce_many([bytes(100)] * 90)
             assert all(len(values) >= 27 for values in values_of(cluster))
@@ -142,7 +142,7 @@ def test_batches_that_their_size_fills_are_spread_too() -> None:
     run(scenario())
 
 
-def test_a_record_goes_where_its_caller_says() -> None:
+def test_explicit_partition_is_obeyed() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=PARTITION_COUNT)
@@ -183,7 +183,7 @@ def test_a_batch_has_the_keys_of_one_partition() -> None:
     run(scenario())
 
 
-def test_partitions_that_are_added_are_used() -> None:
+def test_producer_uses_added_partitions() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders")
@@ -191,7 +191,7 @@ def test_partitions_that_are_added_are_used() -> None:
                 await (await producer.produce(b"a"))
                 await client.produce(b"b", topic="orders")
                 assert await client.add_partitions("orders", partition_count=2) == 2
-                # The first answer tells the producer.
+                # The first response tells the producer the new count.
                 for value in numbered(4):
                     await (await producer.produce(value))
                 for value in numbered(2):
@@ -202,7 +202,7 @@ def test_partitions_that_are_added_are_used() -> None:
     run(scenario())
 
 
-def test_a_repeat_is_recognised_although_partitions_were_added_meanwhile() -> None:
+def test_retry_is_deduplicated_after_topic_grows() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders")
@@ -221,7 +221,7 @@ def test_a_repeat_is_recognised_although_partitions_were_added_meanwhile() -> No
 
 
 @pytest.mark.parametrize("is_used", [False, True])
-def test_a_producer_goes_on_in_all_partitions_of_a_topic_that_was_created_again(
+def test_producer_resumes_in_recreated_partitions(
     is_used: bool,
 ) -> None:
     async def scenario() -> None:
@@ -244,7 +244,7 @@ def test_a_producer_goes_on_in_all_partitions_of_a_topic_that_was_created_again(
     run(scenario())
 
 
-def test_a_refused_record_stops_what_is_behind_it_in_its_partition() -> None:
+def test_refusal_stops_later_records_of_partition() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=2)
@@ -265,7 +265,7 @@ def test_a_refused_record_stops_what_is_behind_it_in_its_partition() -> None:
     run(scenario())
 
 
-def test_a_partition_that_lost_records_stops_the_producer() -> None:
+def test_partition_data_loss_stops_producer() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=2)
@@ -280,7 +280,7 @@ def test_a_partition_that_lost_records_stops_the_producer() -> None:
     run(scenario())
 
 
-def test_a_batch_from_a_generator_goes_to_the_partition_of_its_key() -> None:
+def test_generator_batch_is_partitioned_by_key() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=PARTITION_COUNT)
@@ -297,7 +297,7 @@ def test_a_batch_from_a_generator_goes_to_the_partition_of_its_key() -> None:
 # --- Reading ---
 
 
-def test_a_consumer_reads_all_partitions_and_goes_on_where_it_was() -> None:
+def test_consumer_reads_all_partitions_and_resumes() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=PARTITION_COUNT)
@@ -323,7 +323,7 @@ def test_a_consumer_reads_all_partitions_and_goes_on_where_it_was() -> None:
     run(scenario())
 
 
-def test_a_consumer_reads_partitions_that_are_added() -> None:
+def test_consumer_reads_added_partitions() -> None:
     async def scenario() -> None:
         async with (
             FakeCluster() as cluster,
@@ -334,21 +334,21 @@ def test_a_consumer_reads_partitions_that_are_added() -> None:
             assert (await anext(consumer)).value == b"a"
             await client.add_partitions(partition_count=2)
             await client.produce(b"b", partition=1)
-            # The fake tells of it beside the next record of partition 0.
+            # The fake reports the new partition with the next record of partition 0.
             await client.produce(b"c", partition=0)
             assert {(await anext(consumer)).value for _ in range(2)} == {b"b", b"c"}
 
     run(scenario())
 
 
-def test_one_offset_is_none_of_several_partitions() -> None:
+def test_plain_offset_is_refused_for_partitions() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=2)
             cluster.fill([b"a"], "orders")
             with pytest.raises(InvalidRequest, match="orders has 2 partitions"):
                 await read(client.consume("orders", start=0), 1)
-            # Also where nothing was asked for, because partition 0 is empty.
+            # This holds even if nothing was requested, because partition 0 is empty.
             await client.create_topic("jobs", partition_count=2)
             cluster.fill([b"a"], "jobs", 1)
             with pytest.raises(InvalidRequest, match="jobs has 2 partitions"):
@@ -359,7 +359,7 @@ def test_one_offset_is_none_of_several_partitions() -> None:
     run(scenario())
 
 
-def test_single_records_times_and_trims_are_those_of_a_partition() -> None:
+def test_reads_times_and_trims_are_per_partition() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=2)
@@ -376,7 +376,7 @@ def test_single_records_times_and_trims_are_those_of_a_partition() -> None:
     run(scenario())
 
 
-def test_an_offset_keeps_its_partition_when_it_is_copied() -> None:
+def test_copied_offset_keeps_its_partition() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=2)
@@ -391,7 +391,7 @@ def test_an_offset_keeps_its_partition_when_it_is_copied() -> None:
 # --- Nodes that do not know partitions ---
 
 
-def test_an_older_node_is_not_taken_for_one_that_knows_partitions() -> None:
+def test_node_without_partitions_is_detected() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.knows_partitions = False
@@ -410,14 +410,14 @@ def test_an_older_node_is_not_taken_for_one_that_knows_partitions() -> None:
                 assert type(caught.value) is error
             assert cluster.log == [b"a", b"b"]
             assert cluster.topics["default"].start_offset == 0
-            # Who does not ask for partitions notices nothing.
+            # Callers that use no partitions notice nothing.
             assert await client.produce(b"c", key=b"k") == 2
             assert [each.value for each in await read(client.consume(), 3)] == [b"a", b"b", b"c"]
 
     run(scenario())
 
 
-def test_nothing_is_written_behind_an_answer_about_another_partition() -> None:
+def test_response_for_wrong_partition_stops_writes() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=2)

@@ -1,4 +1,4 @@
-"""A producer: whatever fails on the way, the log is what was produced, and what is not in it is said to be missing."""
+"""Under any faults, the log holds exactly the produced records, and the producer reports those that are missing."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.unit.client.producing import client_of, numbered, open_producer, prod
 
 # --- Exactly once, in order ---
 
-# A cluster that does not come to understand a sequence has lost something, and then the producer stops.
+# If the cluster keeps refusing a sequence, it has lost data, and the producer stops.
 FAULTS = st.lists(st.sampled_from(list(Fault)), max_size=25).filter(
     lambda faults: faults.count(Fault.NOT_CAUGHT_UP) < OUT_OF_SEQUENCE_COUNT_MAX
 )
@@ -42,7 +42,7 @@ FAULTS = st.lists(st.sampled_from(list(Fault)), max_size=25).filter(
     batch_record_count=st.integers(1, 8),
     linger_s=st.sampled_from([0.0, 0.001]),
 )
-def test_under_any_failures_the_log_is_exactly_what_was_produced(
+def test_log_is_exact_under_any_faults(
     faults: list[Fault], values: list[bytes], batch_record_count: int, linger_s: float
 ) -> None:
     async def scenario() -> None:
@@ -56,7 +56,7 @@ def test_under_any_failures_the_log_is_exactly_what_was_produced(
             assert await asyncio.gather(*acknowledgements) == list(range(len(values)))
             assert producer.acknowledged_count == len(values)
             assert (producer.first_offset, producer.last_offset) == (0, len(values) - 1)
-            # What was sent again was the same block, byte for byte.
+            # Each retry sent the same block, byte for byte.
             assert cluster.wrong_repeats == []
 
     run(scenario())
@@ -64,7 +64,7 @@ def test_under_any_failures_the_log_is_exactly_what_was_produced(
 
 @settings(max_examples=10)
 @given(faults=FAULTS)
-def test_producers_that_share_a_topic_each_keep_their_order(faults: list[Fault]) -> None:
+def test_concurrent_producers_keep_their_order(faults: list[Fault]) -> None:
     async def scenario() -> None:
         async def produce(client: Client, name: bytes) -> None:
             async with await open_producer(client) as producer:
@@ -86,7 +86,7 @@ def test_producers_that_share_a_topic_each_keep_their_order(faults: list[Fault])
     [Fault.BREAK_AFTER, Fault.MUTE, Fault.MOVE_AND_BREAK_AFTER],
     ids=lambda fault: fault.name,
 )
-def test_the_property_would_notice_a_cluster_that_does_not_recognise_repeats(fault: Fault) -> None:
+def test_property_detects_missing_deduplication(fault: Fault) -> None:
     async def scenario() -> None:
         faulty = FakeCluster(faults=[Fault.NONE, fault], remembers=False)
         async with faulty as cluster, client_of(cluster) as client:
@@ -98,7 +98,7 @@ def test_the_property_would_notice_a_cluster_that_does_not_recognise_repeats(fau
     run(scenario())
 
 
-def test_a_leader_that_dies_is_replaced_without_the_caller_noticing() -> None:
+def test_leader_failover_is_transparent() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await open_producer(client) as producer:
@@ -132,7 +132,7 @@ def test_keys_headers_and_the_topic_arrive() -> None:
     run(scenario())
 
 
-# --- What stops a producer ---
+# --- Errors that stop a producer ------------------------------------------------------------------
 
 
 def outcome_of(acknowledgement: asyncio.Future[int]) -> type[DistlogError] | int:
@@ -141,7 +141,7 @@ def outcome_of(acknowledgement: asyncio.Future[int]) -> type[DistlogError] | int
     return acknowledgement.result() if error is None else type(error)
 
 
-def test_a_refused_record_stops_the_producer_before_anything_behind_it_is_written() -> None:
+def test_refusal_stops_all_later_records() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await open_producer(client)
@@ -168,7 +168,7 @@ def test_a_refused_record_stops_the_producer_before_anything_behind_it_is_writte
     run(scenario())
 
 
-def test_a_producer_that_expired_while_it_rested_goes_on_with_another_identity() -> None:
+def test_expired_idle_producer_gets_new_identity() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await open_producer(client, batch_record_count=1)
@@ -183,7 +183,7 @@ def test_a_producer_that_expired_while_it_rested_goes_on_with_another_identity()
     run(scenario())
 
 
-def test_a_producer_goes_on_in_a_topic_that_was_deleted_and_created_again() -> None:
+def test_producer_resumes_in_recreated_topic() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("jobs")
@@ -197,13 +197,13 @@ def test_a_producer_goes_on_in_a_topic_that_was_deleted_and_created_again() -> N
             await producer.close()
             assert [each.result() for each in acknowledgements] == [0, 1, 2]
             assert cluster.topics["jobs"].values == numbered(3)
-            # Whoever opens it by its id still stops it.
+            # Opening the same producer id still fences it.
             assert producer.producer_id == first_id
 
     run(scenario())
 
 
-def test_a_record_in_doubt_is_not_written_again_to_a_topic_that_was_created_again() -> None:
+def test_uncertain_record_skips_recreated_topic() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("jobs")
@@ -219,7 +219,7 @@ def test_a_record_in_doubt_is_not_written_again_to_a_topic_that_was_created_agai
     run(scenario())
 
 
-def test_a_repeat_that_meets_an_expired_producer_has_an_unknown_outcome() -> None:
+def test_retry_after_expiry_has_unknown_outcome() -> None:
     async def scenario() -> None:
         async with (
             FakeCluster(faults=[Fault.BREAK_AFTER]) as cluster,
@@ -252,7 +252,7 @@ def test_a_newer_instance_stops_the_older_one() -> None:
     run(scenario())
 
 
-def test_acknowledged_records_that_vanished_are_reported() -> None:
+def test_lost_acknowledged_records_are_reported() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await open_producer(client, batch_record_count=1)
@@ -268,7 +268,7 @@ def test_acknowledged_records_that_vanished_are_reported() -> None:
     run(scenario())
 
 
-def test_an_offset_that_goes_back_is_reported() -> None:
+def test_decreasing_offset_is_reported() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await open_producer(client)
@@ -292,7 +292,7 @@ def test_an_unknown_topic_is_refused() -> None:
     run(scenario())
 
 
-def test_a_producer_that_gives_up_says_which_records_may_be_there() -> None:
+def test_giving_up_reports_uncertain_records() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await open_producer(client, delivery_timeout_s=0.2, batch_record_count=1)
@@ -303,7 +303,7 @@ def test_a_producer_that_gives_up_says_which_records_may_be_there() -> None:
             with pytest.raises(OutcomeUnknown):
                 await producer.close()
             outcomes = [outcome_of(each) for each in acknowledgements]
-            # What was in flight when the answers stayed away, and what never left.
+            # First the records that were in flight when responses stopped, then those that were never sent.
             assert outcomes == [OutcomeUnknown] * 16 + [ProducerStopped] * 4
             assert producer.acknowledged_count == 3
             cluster.gate.set()
@@ -311,7 +311,7 @@ def test_a_producer_that_gives_up_says_which_records_may_be_there() -> None:
     run(scenario())
 
 
-def test_when_no_node_answers_nothing_new_is_said_to_be_written() -> None:
+def test_unreachable_cluster_acknowledges_nothing() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await open_producer(client, delivery_timeout_s=0.1)
@@ -321,7 +321,7 @@ def test_when_no_node_answers_nothing_new_is_said_to_be_written() -> None:
             acknowledgements.append(await producer.produce(b"behind", key=b"another block"))
             with pytest.raises(Unreachable, match="refused"):
                 await producer.close()
-            # Those of the first block share its fate.
+            # All records of the first block have the same outcome.
             assert [outcome_of(each) for each in acknowledgements] == [
                 Unreachable,
                 Unreachable,
@@ -331,7 +331,7 @@ def test_when_no_node_answers_nothing_new_is_said_to_be_written() -> None:
     run(scenario())
 
 
-# --- The ends of its life ---
+# --- Closing --------------------------------------------------------------------------------------
 
 
 def test_an_aborted_producer_leaves_nobody_waiting() -> None:
@@ -353,7 +353,7 @@ def test_an_aborted_producer_leaves_nobody_waiting() -> None:
     run(scenario())
 
 
-def test_leaving_the_client_delivers_what_open_producers_hold() -> None:
+def test_client_exit_flushes_open_producers() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             async with client_of(cluster) as client:
@@ -364,7 +364,7 @@ def test_leaving_the_client_delivers_what_open_producers_hold() -> None:
     run(scenario())
 
 
-def test_leaving_the_client_fails_if_an_open_producer_cannot_deliver() -> None:
+def test_client_exit_fails_if_flush_fails() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             with pytest.raises(TopicNotFound):
@@ -374,7 +374,7 @@ def test_leaving_the_client_fails_if_an_open_producer_cannot_deliver() -> None:
     run(scenario())
 
 
-def test_an_error_in_the_body_of_the_client_stops_its_producers_at_once() -> None:
+def test_exception_in_client_body_stops_producers() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             cluster.gate.clear()
@@ -394,7 +394,7 @@ def test_an_error_in_the_body_of_the_client_stops_its_producers_at_once() -> Non
     run(scenario())
 
 
-def test_a_failure_that_nobody_was_told_is_logged_when_the_client_is_left(
+def test_unseen_failure_is_logged_on_exit(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario() -> None:
@@ -413,7 +413,7 @@ def test_a_failure_that_nobody_was_told_is_logged_when_the_client_is_left(
     run(scenario())
 
 
-def test_records_that_the_end_of_the_event_loop_drops_are_logged(
+def test_records_dropped_at_loop_end_are_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario() -> None:
@@ -427,7 +427,7 @@ def test_records_that_the_end_of_the_event_loop_drops_are_logged(
     assert "the event loop ended before all records were acknowledged" in caplog.text
 
 
-def test_an_error_in_the_body_does_not_wait_for_acknowledgements() -> None:
+def test_exception_in_body_skips_flush() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.gate.clear()
@@ -446,7 +446,7 @@ def test_an_error_in_the_body_does_not_wait_for_acknowledgements() -> None:
     run(scenario())
 
 
-def test_a_caller_that_no_longer_wants_to_know_does_not_stop_the_record() -> None:
+def test_cancelled_future_still_writes_record() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await client.open_producer() as producer:
@@ -457,7 +457,7 @@ def test_a_caller_that_no_longer_wants_to_know_does_not_stop_the_record() -> Non
     run(scenario())
 
 
-def test_a_closed_producer_takes_nothing() -> None:
+def test_closed_producer_refuses_records() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await client.open_producer()

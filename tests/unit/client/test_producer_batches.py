@@ -1,4 +1,4 @@
-"""A producer's memory and its batches: who waits, what shares a block, and what is refused as a whole."""
+"""A producer's memory limit and batching."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from tests.unit.client.producing import client_of, numbered, open_producer, prod
 # --- Memory ---
 
 
-def test_a_producer_lets_its_caller_wait_while_its_memory_is_full() -> None:
+def test_full_producer_blocks_caller() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.gate.clear()
             values = [bytes(1000)] * 9
-            # A record counts with something for what it costs beside its bytes.
+            # Each record counts with a fixed overhead beyond its bytes.
             producer = await client.open_producer(memory_size=9 * 1100)
             await produce_all(producer, values)
             waiting = asyncio.create_task(producer.produce(b"last"))
@@ -44,7 +44,7 @@ def test_a_producer_lets_its_caller_wait_while_its_memory_is_full() -> None:
     run(scenario())
 
 
-def test_a_producer_that_stops_lets_go_who_waits_for_room() -> None:
+def test_stopping_releases_blocked_callers() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.gate.clear()
@@ -62,7 +62,7 @@ def test_a_producer_that_stops_lets_go_who_waits_for_room() -> None:
 # --- Batches ---
 
 
-def test_a_lone_record_is_sent_at_once_and_a_burst_shares_blocks() -> None:
+def test_lone_record_is_sent_and_burst_is_batched() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await open_producer(client, linger_s=0.0) as producer:
@@ -75,10 +75,10 @@ def test_a_lone_record_is_sent_at_once_and_a_burst_shares_blocks() -> None:
     run(scenario())
 
 
-def test_records_that_linger_wait_for_others() -> None:
+def test_lingering_records_wait_for_others() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
-            # Longer than this test may take: only what ends the waiting has anything sent.
+            # The linger time exceeds the test's timeout, so it never triggers a send.
             producer = await open_producer(client, linger_s=1000.0, batch_record_count=3)
             offsets = await produce_all(producer, numbered(4))
             assert await asyncio.gather(*offsets[:3]) == [0, 1, 2]
@@ -93,7 +93,7 @@ def test_records_that_linger_wait_for_others() -> None:
     run(scenario())
 
 
-def test_a_record_lingers_no_longer_than_it_may() -> None:
+def test_linger_time_is_bounded() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await open_producer(client, linger_s=0.005) as producer:
@@ -104,7 +104,7 @@ def test_a_record_lingers_no_longer_than_it_may() -> None:
     run(scenario())
 
 
-def test_full_memory_ends_the_waiting_for_others() -> None:
+def test_full_memory_ends_linger() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await open_producer(client, linger_s=1000.0, memory_size=1)
@@ -116,7 +116,7 @@ def test_full_memory_ends_the_waiting_for_others() -> None:
     run(scenario())
 
 
-def test_a_block_is_cut_where_records_with_keys_begin_and_end() -> None:
+def test_keyed_and_plain_records_split_blocks() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await open_producer(client) as producer:
@@ -139,7 +139,7 @@ def test_a_block_is_cut_where_records_with_keys_begin_and_end() -> None:
     run(scenario())
 
 
-def test_a_batch_is_written_whole_and_is_told_its_offsets() -> None:
+def test_batch_is_atomic_and_returns_offsets() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await open_producer(client, batch_record_count=2) as producer:
@@ -157,7 +157,7 @@ def test_a_batch_is_written_whole_and_is_told_its_offsets() -> None:
 
 
 @pytest.mark.parametrize("records", [[], [bytes(2 << 20)] * 2], ids=["none", "too large"])
-def test_a_batch_that_no_cluster_takes_is_refused_at_once(records: list[bytes]) -> None:
+def test_oversized_batch_is_refused_at_once(records: list[bytes]) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await open_producer(client) as producer:
@@ -199,7 +199,7 @@ def test_many_records_need_no_future_each() -> None:
     run(scenario())
 
 
-def test_who_produces_many_records_gives_way_for_each_block() -> None:
+def test_produce_many_yields_after_each_block() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             turns = 0
@@ -218,7 +218,7 @@ def test_who_produces_many_records_gives_way_for_each_block() -> None:
                     await producer.produce(value)
                 each = turns
                 counting.cancel()
-            # Ten blocks; the last one is followed by nothing, and the task takes a turn to begin.
+            # Ten blocks.  There is no yield after the last one, and the task needs one turn to start.
             assert 8 <= many <= 20
             assert 8 <= each <= 20
             assert cluster.log == numbered(100) * 2
@@ -226,7 +226,7 @@ def test_who_produces_many_records_gives_way_for_each_block() -> None:
     run(scenario())
 
 
-def test_many_records_of_which_one_is_refused_are_written_up_to_it() -> None:
+def test_produce_many_stops_at_refused_record() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             producer = await open_producer(client)
@@ -240,7 +240,7 @@ def test_many_records_of_which_one_is_refused_are_written_up_to_it() -> None:
 
 
 @pytest.mark.parametrize("value", ["text", 5, None])
-def test_a_value_that_is_no_bytes_is_refused_before_it_is_taken(value: Any) -> None:
+def test_non_bytes_value_is_refused_at_once(value: Any) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             async with await open_producer(client) as producer:
@@ -271,7 +271,7 @@ def test_a_value_that_is_no_bytes_is_refused_before_it_is_taken(value: Any) -> N
     ],
     ids=str,
 )
-def test_a_limit_that_cannot_be_kept_is_refused(options: dict[str, int]) -> None:
+def test_impossible_limit_is_refused(options: dict[str, int]) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             with pytest.raises(InvalidRequest, match=next(iter(options))):
@@ -280,7 +280,7 @@ def test_a_limit_that_cannot_be_kept_is_refused(options: dict[str, int]) -> None
     run(scenario())
 
 
-def test_an_answer_about_another_number_of_records_is_reported() -> None:
+def test_wrong_record_count_is_reported() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.record_count_error = 1

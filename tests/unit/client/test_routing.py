@@ -1,4 +1,4 @@
-"""Finding the leader, and single reads: with hints, with wrong ones, and with nodes that do not answer."""
+"""Leader lookup and single reads, with correct hints, wrong hints and silent nodes."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_one_address_is_enough() -> None:
     run(scenario())
 
 
-def test_the_leader_is_asked_for_once() -> None:
+def test_leader_is_looked_up_once() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
             for _ in range(3):
@@ -55,7 +55,7 @@ def test_the_leader_is_asked_for_once() -> None:
     run(scenario())
 
 
-def test_a_new_client_connects_only_with_the_node_that_leads() -> None:
+def test_new_client_connects_only_to_leader() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.produce(b"a")
@@ -65,7 +65,7 @@ def test_a_new_client_connects_only_with_the_node_that_leads() -> None:
 
 
 @pytest.mark.parametrize("doubt", ["cut off", "knows no leader", "does not answer"])
-def test_all_nodes_are_asked_when_the_first_one_leaves_a_doubt(doubt: str) -> None:
+def test_doubtful_answer_queries_all_nodes(doubt: str) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             first, *others = cluster.nodes
@@ -83,7 +83,7 @@ def test_all_nodes_are_asked_when_the_first_one_leaves_a_doubt(doubt: str) -> No
     run(scenario())
 
 
-def test_whom_a_node_names_is_not_asked_who_it_is() -> None:
+def test_named_nodes_are_not_asked_for_identity() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             async with Client(cluster.addresses[0], retry_pause_s=0.001, timeout_s=20) as client:
@@ -94,7 +94,7 @@ def test_whom_a_node_names_is_not_asked_who_it_is() -> None:
     run(scenario())
 
 
-def test_nodes_of_two_clusters_are_never_taken_for_one() -> None:
+def test_two_clusters_are_never_mixed() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as one, FakeCluster(node_count=1) as other:
             one.cluster_id, other.cluster_id = "a" * 16, "b" * 16
@@ -110,7 +110,7 @@ def test_nodes_of_two_clusters_are_never_taken_for_one() -> None:
     run(scenario())
 
 
-def test_a_node_that_began_a_cluster_of_its_own_is_left_out() -> None:
+def test_node_of_another_cluster_is_ignored() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as lost, FakeCluster(node_count=2) as cluster:
             lost.cluster_id, cluster.cluster_id = "a" * 16, "b" * 16
@@ -127,7 +127,7 @@ def test_a_node_that_began_a_cluster_of_its_own_is_left_out() -> None:
     run(scenario())
 
 
-def test_a_client_in_use_goes_on_when_one_node_comes_back_as_another_cluster(
+def test_client_survives_node_changing_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(routing, "POLL_AGE_MAX_S", 0.0)
@@ -149,7 +149,7 @@ def test_a_client_in_use_goes_on_when_one_node_comes_back_as_another_cluster(
     run(scenario())
 
 
-def test_a_client_notices_that_another_cluster_is_at_its_addresses() -> None:
+def test_replaced_cluster_is_detected() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
             cluster.cluster_id = "a" * 16
@@ -157,7 +157,7 @@ def test_a_client_notices_that_another_cluster_is_at_its_addresses() -> None:
             cluster.cluster_id = "b" * 16
             node = cluster.nodes[0]
             node.calls.clear()
-            # The client looks at who the nodes are; this answer comes behind that one.
+            # The client refreshes its node list; this response arrives after that one.
             await node.called("GetServers")
             await client.node_status(node.address)
             for call in (client.produce(b"b"), client.read(0)):
@@ -168,7 +168,7 @@ def test_a_client_notices_that_another_cluster_is_at_its_addresses() -> None:
     run(scenario())
 
 
-def test_nobody_writes_to_another_cluster_that_took_the_addresses_while_the_client_was_idle(
+def test_idle_client_never_writes_to_new_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(routing, "POLL_INTERVAL_S", 1000.0)
@@ -186,7 +186,7 @@ def test_nobody_writes_to_another_cluster_that_took_the_addresses_while_the_clie
     run(scenario())
 
 
-def test_the_looks_of_a_client_that_nobody_uses_come_more_and_more_seldom(
+def test_idle_client_refreshes_with_backoff(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(routing, "POLL_INTERVAL_S", 0.01)
@@ -204,7 +204,7 @@ def test_the_looks_of_a_client_that_nobody_uses_come_more_and_more_seldom(
                 return loop.time() - began_at
 
             pauses = [await look_s() for _ in range(8)]
-            # Twice as long each time.
+            # The interval doubles each time.
             assert pauses[-1] > 0.6
             await client.produce(b"b")
             assert await look_s() < 0.6
@@ -212,7 +212,7 @@ def test_the_looks_of_a_client_that_nobody_uses_come_more_and_more_seldom(
     run(scenario())
 
 
-def test_a_client_that_is_in_use_knows_a_new_node_within_a_second_and_outlives_all_others() -> None:
+def test_active_client_soon_learns_new_node() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=2) as cluster, client_of(cluster) as client:
             await client.produce(b"a")
@@ -224,7 +224,7 @@ def test_a_client_that_is_in_use_knows_a_new_node_within_a_second_and_outlives_a
             while new.address not in client._routing.addresses:
                 old[0].calls.clear()
                 await old[0].called("GetServers")
-                # The answer is under way; this one comes behind it, and teaches the client nothing.
+                # The refresh is in flight.  This call's response arrives after it, and does not change the node list.
                 await client.node_status(old[0].address)
             assert loop.time() - added_at < 1.5
             cluster.move_leader()
@@ -237,7 +237,7 @@ def test_a_client_that_is_in_use_knows_a_new_node_within_a_second_and_outlives_a
     run(scenario())
 
 
-def test_parity_b17_a_client_lists_addresses_with_their_roles_and_learns_when_they_change() -> None:
+def test_parity_b17_client_tracks_addresses_and_roles() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
 
@@ -256,7 +256,7 @@ def test_parity_b17_a_client_lists_addresses_with_their_roles_and_learns_when_th
     run(scenario())
 
 
-def test_a_client_asks_another_node_when_the_leader_does_not_say_who_the_nodes_are() -> None:
+def test_node_list_falls_back_to_another_node() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=2) as cluster, client_of(cluster) as client:
             await client.produce(b"a")
@@ -268,7 +268,7 @@ def test_a_client_asks_another_node_when_the_leader_does_not_say_who_the_nodes_a
     run(scenario())
 
 
-def test_a_refusal_with_a_hint_is_followed_without_asking_around() -> None:
+def test_leader_hint_is_followed_directly() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.produce(b"a")
@@ -285,7 +285,7 @@ def test_a_refusal_with_a_hint_is_followed_without_asking_around() -> None:
     run(scenario())
 
 
-def test_a_node_that_wrongly_takes_itself_for_the_leader_is_outvoted() -> None:
+def test_stale_leader_is_outvoted() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.leader = 1
@@ -297,7 +297,7 @@ def test_a_node_that_wrongly_takes_itself_for_the_leader_is_outvoted() -> None:
     run(scenario())
 
 
-def test_without_a_leader_the_deadline_ends_it_and_nothing_is_written() -> None:
+def test_no_leader_times_out_without_writing() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.1) as client:
             cluster.leader, cluster.election_rounds = None, 1_000_000
@@ -315,7 +315,7 @@ def test_without_a_leader_the_deadline_ends_it_and_nothing_is_written() -> None:
     run(scenario())
 
 
-def test_an_election_is_waited_for() -> None:
+def test_client_waits_for_election() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.leader, cluster.election_rounds = None, 10
@@ -326,14 +326,14 @@ def test_an_election_is_waited_for() -> None:
 
 @asynccontextmanager
 async def silent_address() -> AsyncIterator[str]:
-    """An address that accepts connections and never says anything."""
+    """An address that accepts connections and never responds."""
     server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0)
     async with server:
         host, port = server.sockets[0].getsockname()
         yield f"{host}:{port}"
 
 
-def test_an_address_that_never_answers_does_not_hold_up_the_others() -> None:
+def test_silent_address_does_not_delay_others() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, silent_address() as silent:
             addresses = [silent, *cluster.addresses]
@@ -343,7 +343,7 @@ def test_an_address_that_never_answers_does_not_hold_up_the_others() -> None:
     run(scenario())
 
 
-def test_an_address_that_never_answers_is_an_error_in_the_end() -> None:
+def test_silent_address_times_out() -> None:
     async def scenario() -> None:
         async with silent_address() as silent, Client(silent, timeout_s=0.1) as client:
             with pytest.raises(Unreachable):
@@ -354,7 +354,7 @@ def test_an_address_that_never_answers_is_an_error_in_the_end() -> None:
     run(scenario())
 
 
-def test_something_else_that_speaks_grpc_is_recognised() -> None:
+def test_foreign_grpc_server_is_detected() -> None:
     async def scenario() -> None:
         server = grpc.aio.server()
         address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
@@ -374,7 +374,7 @@ def test_something_else_that_speaks_grpc_is_recognised() -> None:
 @pytest.mark.parametrize(
     "address", ["localhost", "127.0.0.1:99999", "127.0.0.1:0", "::1:8400", "::1", "http://a:1/"]
 )
-def test_what_is_no_address_is_refused_before_something_else_is_connected_to(address: str) -> None:
+def test_invalid_address_fails_before_connecting(address: str) -> None:
     with pytest.raises(InvalidRequest, match="is not HOST:PORT"):
         Client(["127.0.0.1:8400", address])
 
@@ -386,7 +386,7 @@ def test_what_is_no_address_is_refused_before_something_else_is_connected_to(add
     run(scenario())
 
 
-def test_an_error_says_who_named_an_address_that_nobody_typed() -> None:
+def test_error_names_source_of_learned_address() -> None:
     async def scenario() -> None:
         async with silent_address() as elsewhere:
             pass
@@ -403,13 +403,13 @@ def test_an_error_says_who_named_an_address_that_nobody_typed() -> None:
     run(scenario())
 
 
-def test_an_ipv6_address_that_an_older_node_tells_without_brackets_is_understood() -> None:
+def test_unbracketed_ipv6_of_old_node_is_parsed() -> None:
     assert told_address("::1:8400") == "[::1]:8400"
     assert told_address("[::1]:8400") == "[::1]:8400"
     assert told_address("n1") == ""
 
 
-def test_no_address_is_a_mistake_of_the_caller() -> None:
+def test_empty_address_list_is_refused() -> None:
     with pytest.raises(InvalidRequest, match="addresses"):
         Client(" , ")
 
@@ -417,7 +417,7 @@ def test_no_address_is_a_mistake_of_the_caller() -> None:
 # --- Single reads ---
 
 
-def test_a_record_and_the_range_are_read_from_any_node_that_answers() -> None:
+def test_reads_use_any_responsive_node() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill([b"a", b"b"])
@@ -455,7 +455,7 @@ def test_the_status_of_a_node_is_its_own_view() -> None:
     run(scenario())
 
 
-def test_lists_of_several_nodes_become_one() -> None:
+def test_server_lists_are_merged() -> None:
     first = [Server("n1", "a:1", True, True), Server("n2", "", False, False)]
     second = [Server("n2", "b:1", True, True), Server("n1", "a:1", False, True)]
     third = [Server("n2", "b:1", True, True), Server("n3", "", False, False)]
@@ -467,13 +467,13 @@ def test_lists_of_several_nodes_become_one() -> None:
     assert merged([]) == []
 
 
-# --- What a failed attempt means ---
+# --- Classifying failed attempts ------------------------------------------------------------------
 
-# Of HTTP/2: what a client begins with, and types of frames.
+# HTTP/2 constants: the size of the client preface, and frame types.
 PREFACE_SIZE, HEADERS, SETTINGS = 24, b"\x01", b"\x04"
 
 
-def test_a_status_of_the_transport_leaves_the_outcome_of_a_write_unknown() -> None:
+def test_transport_error_means_unknown_outcome() -> None:
     metadata = grpc.aio.Metadata()
     for code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.INTERNAL, grpc.StatusCode.CANCELLED):
         error = grpc.aio.AioRpcError(code, metadata, metadata, details="x")
@@ -481,7 +481,7 @@ def test_a_status_of_the_transport_leaves_the_outcome_of_a_write_unknown() -> No
         assert isinstance(read_error(error, "a:1"), Unreachable)
 
 
-def test_a_write_for_which_no_connection_came_about_was_never_sent() -> None:
+def test_failed_connect_means_not_written() -> None:
     async def scenario() -> None:
         async with silent_address() as address:
             pass
@@ -497,10 +497,10 @@ def test_a_write_for_which_no_connection_came_about_was_never_sent() -> None:
     run(scenario())
 
 
-def test_a_write_whose_connection_breaks_may_have_been_carried_out() -> None:
+def test_broken_connection_may_have_written() -> None:
     async def scenario() -> None:
         async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            """Take a connection of HTTP/2, and close it when the head of a call has come."""
+            """Accept an HTTP/2 connection, and close it when a call's headers arrive."""
             writer.write(bytes(3) + SETTINGS + bytes(5))
             await reader.readexactly(PREFACE_SIZE)
             kind = b""
@@ -524,7 +524,7 @@ def test_a_write_whose_connection_breaks_may_have_been_carried_out() -> None:
     run(scenario())
 
 
-def test_pauses_double_to_a_limit_and_a_hint_is_followed_at_once_but_once() -> None:
+def test_backoff_doubles_and_one_hint_skips_it() -> None:
     backoff = RetryPauses(1.0, None)
     overloaded, hint = Overloaded("q", 1), NotLeader("n2", "a:1")
     assert [backoff.next_pause_s(overloaded) for _ in range(7)] == [

@@ -1,4 +1,4 @@
-"""Concurrent calls of `Client.produce`: they share blocks, and each is told what became of its own record."""
+"""Concurrent calls of `Client.produce` share blocks, and each gets the result of its own record."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.unit.client.producing import PATIENT_S, PAUSE_S, client_of, numbered
 from tests.unit.client.test_cancellation import cancel_tasks_of
 
 
-def test_those_that_wait_share_a_block() -> None:
+def test_waiting_calls_share_a_block() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
 
@@ -34,7 +34,7 @@ def test_those_that_wait_share_a_block() -> None:
     run(scenario())
 
 
-def test_a_refused_record_takes_no_other_with_it() -> None:
+def test_refused_record_fails_no_other() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.record_size_max = 5
@@ -60,7 +60,7 @@ def test_each_caller_gets_an_error_of_its_own() -> None:
     run(scenario())
 
 
-def test_keys_and_headers_go_where_they_would_go_alone() -> None:
+def test_batching_keeps_partition_of_each_key() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("orders", partition_count=4)
@@ -80,7 +80,7 @@ def test_keys_and_headers_go_where_they_would_go_alone() -> None:
     run(scenario())
 
 
-def test_a_caller_that_is_cancelled_before_its_turn_writes_nothing() -> None:
+def test_call_cancelled_in_queue_writes_nothing() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.gate.clear()
@@ -88,7 +88,7 @@ def test_a_caller_that_is_cancelled_before_its_turn_writes_nothing() -> None:
             calls = [asyncio.create_task(client.produce(first))]
             await cluster.nodes[0].called("ProduceBatch")
             calls += [asyncio.create_task(client.produce(value)) for value in others]
-            # They begin to wait.
+            # Let the calls start waiting.
             await asyncio.sleep(0)
             calls[2].cancel()
             cluster.gate.set()
@@ -98,13 +98,13 @@ def test_a_caller_that_is_cancelled_before_its_turn_writes_nothing() -> None:
     run(scenario())
 
 
-def test_shared_blocks_under_way_are_repeated_when_somebody_cancels_their_tasks() -> None:
+def test_cancelled_shared_blocks_are_retried() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
             await client.produce(b"a")
             cluster.gate.clear()
             cluster.nodes[0].calls.clear()
-            # Tasks of this file, which nobody cancels.
+            # These tasks belong to this file, so they are not cancelled.
             waiting = [asyncio.create_task(write(client.produce(b"b"))) for _ in range(3)]
             await cluster.nodes[0].called("block")
             cancel_tasks_of("distlog/client")
@@ -115,7 +115,7 @@ def test_shared_blocks_under_way_are_repeated_when_somebody_cancels_their_tasks(
     run(scenario())
 
 
-def test_when_no_node_can_be_reached_everybody_is_told() -> None:
+def test_unreachable_cluster_fails_all_callers() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.5) as client:
             for node in cluster.nodes:
@@ -127,7 +127,7 @@ def test_when_no_node_can_be_reached_everybody_is_told() -> None:
     run(scenario())
 
 
-def test_a_block_whose_answer_was_lost_is_not_written_twice() -> None:
+def test_lost_response_causes_no_duplicate() -> None:
     async def scenario() -> None:
         lost = [Fault.NONE, Fault.BREAK_AFTER, Fault.END_AFTER, Fault.MOVE_AND_BREAK_AFTER]
         async with FakeCluster(faults=lost) as cluster, client_of(cluster) as client:
@@ -140,7 +140,7 @@ def test_a_block_whose_answer_was_lost_is_not_written_twice() -> None:
     run(scenario())
 
 
-def test_callers_share_a_block_whatever_time_they_have_and_go_on_with_it() -> None:
+def test_callers_in_one_block_keep_own_timeouts() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1, faults=[Fault.MUTE]) as cluster:
             routing = Routing(cluster.addresses, retry_pause_s=PAUSE_S, random=None)
@@ -149,7 +149,7 @@ def test_callers_share_a_block_whatever_time_they_have_and_go_on_with_it() -> No
             async def call(value: bytes, timeout_s: float) -> int:
                 return await records.produce("", NewRecord(value), None, Deadline(timeout_s))
 
-            # Their block is written, and nobody is told.
+            # Their block is written but not acknowledged.
             times_s = PATIENT_S, 0.3, PATIENT_S / 2, PATIENT_S
             outcomes = await asyncio.gather(
                 *map(call, numbered(4), times_s), return_exceptions=True

@@ -1,4 +1,4 @@
-"""The stream that blocks go out on, without a network: each call gets its own answer or none."""
+"""The stream that carries blocks, without a network: each call gets its own response or none."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CALL_COUNT = 3
 
 
 class FakeCall:
-    """What gRPC gives for a call.  It answers each request with the request's size as the offset, when a test lets it."""
+    """A fake gRPC call.  When the test allows it, it answers each request with the request's size as the offset."""
 
     def __init__(self) -> None:
         self.is_cancelled = False
@@ -57,7 +57,7 @@ def stream_of(call: FakeCall) -> ProduceStream:
     return ProduceStream(node)
 
 
-def test_calls_at_the_same_time_get_their_own_answers() -> None:
+def test_concurrent_calls_get_own_responses() -> None:
     async def scenario() -> None:
         call = FakeCall()
         stream = stream_of(call)
@@ -69,7 +69,7 @@ def test_calls_at_the_same_time_get_their_own_answers() -> None:
 
 
 @pytest.mark.parametrize("abandoned", [0, 1])
-def test_nobody_gets_the_answer_of_a_call_that_was_given_up(abandoned: int) -> None:
+def test_response_of_abandoned_call_is_dropped(abandoned: int) -> None:
     async def scenario() -> None:
         call = FakeCall()
         stream = stream_of(call)
@@ -80,7 +80,7 @@ def test_nobody_gets_the_answer_of_a_call_that_was_given_up(abandoned: int) -> N
         calls[abandoned].cancel()
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
         assert isinstance(outcomes.pop(abandoned), asyncio.CancelledError)
-        # The first one waited for its own answer already.
+        # The first call was already waiting for its own response.
         *others, last = outcomes
         assert isinstance(last, OutcomeUnknown)
         assert abandoned == 0 or others[0].base_offset == 1  # type: ignore[union-attr]
@@ -89,7 +89,7 @@ def test_nobody_gets_the_answer_of_a_call_that_was_given_up(abandoned: int) -> N
     run(scenario())
 
 
-def test_a_stream_that_nobody_uses_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_stream_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(single_records, "IDLE_S", 0.0)
 
     async def scenario() -> None:

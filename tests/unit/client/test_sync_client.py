@@ -1,4 +1,4 @@
-"""The client for programs without `async`: the same client, called from any thread."""
+"""The synchronous client wraps the async one, and any thread may call it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.unit.client.producing import PATIENT_S, PAUSE_S, numbered
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
-    """A cluster that is served while the test waits."""
+    """A cluster that keeps serving while the test blocks."""
     thread, cluster = LoopThread(), FakeCluster()
     thread.run(cluster.__aenter__())
     yield cluster
@@ -54,7 +54,7 @@ def test_a_script_writes_and_reads(cluster: FakeCluster) -> None:
         log.produce(b"late")
 
 
-def test_it_works_where_an_event_loop_runs(cluster: FakeCluster) -> None:
+def test_works_inside_running_event_loop(cluster: FakeCluster) -> None:
     async def cell() -> None:
         with client_of(cluster) as log:
             log.produce(b"from a notebook")
@@ -83,7 +83,7 @@ def test_a_producer_keeps_the_order_of_the_calls(cluster: FakeCluster) -> None:
     assert cluster.log == numbered(6)
 
 
-def test_a_full_producer_makes_its_caller_wait_or_says_so(cluster: FakeCluster) -> None:
+def test_full_producer_blocks_or_raises(cluster: FakeCluster) -> None:
     cluster.gate.clear()
     value = b"v" * 100_000
     with client_of(cluster) as log:
@@ -94,7 +94,7 @@ def test_a_full_producer_makes_its_caller_wait_or_says_so(cluster: FakeCluster) 
         producer.abort()
 
 
-def test_a_producer_that_stopped_says_why(cluster: FakeCluster) -> None:
+def test_stopped_producer_gives_reason(cluster: FakeCluster) -> None:
     with client_of(cluster) as log:
         producer = log.producer()
         refused = producer.produce(b"v" * (RECORD_SIZE_MAX + 1))
@@ -124,19 +124,19 @@ def test_ctrl_c_ends_a_wait_and_loses_no_record(cluster: FakeCluster) -> None:
         assert next(records).value == b"a"
 
 
-def test_a_child_process_does_not_wait_for_a_thread_that_it_does_not_have() -> None:
+def test_forked_child_does_not_hang() -> None:
     async def nothing() -> None:
         pass
 
     thread = LoopThread()
-    # As another thread has it at the moment of the fork.
+    # Another thread may hold the lock at the moment of the fork.
     with thread._lock:
         thread.forked()
         thread.end(nothing)
     assert thread.is_ended
 
 
-def test_a_program_that_closes_nothing_loses_nothing(cluster: FakeCluster) -> None:
+def test_exit_without_close_loses_nothing(cluster: FakeCluster) -> None:
     program = (
         "from distlog import SyncClient\n"
         "log = SyncClient()\n"
@@ -163,8 +163,8 @@ def test_a_program_that_closes_nothing_loses_nothing(cluster: FakeCluster) -> No
         (GroupConsumer, SyncGroupConsumer),
     ],
 )
-def test_whatever_the_async_client_offers_is_there(asynchronous: type, synchronous: type) -> None:
-    # What only its parts call: `check_working`, `forked`; and `wait` and `take`, of which the iterator is made.
+def test_sync_client_covers_async_api(asynchronous: type, synchronous: type) -> None:
+    # Internal methods: only the client calls `check_working` and `forked`, and the iterator uses `wait` and `take`.
     internal = {
         "check_complete",
         "cut_off",

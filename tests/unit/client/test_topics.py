@@ -1,4 +1,4 @@
-"""Topics through the client: made, changed and deleted once, whatever happens to the calls; and offsets of times."""
+"""The client creates, changes and deletes a topic exactly once under any faults, and finds offsets by time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.client_faults import Fault
 from tests.support.fake_cluster import TIMESTAMP_MS, FakeCluster
 from tests.support.running import run
 
-# Faults that end an attempt by themselves; the others are a producer's.
+# Faults that end an attempt by themselves; the others apply only to producers.
 ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT_UP)]
 FAULTS = st.lists(st.sampled_from(ENDING), max_size=8)
 
@@ -23,7 +23,7 @@ def client_of(cluster: FakeCluster, timeout_s: float = 20.0) -> Client:
     return Client(cluster.addresses, retry_pause_s=0.001, timeout_s=timeout_s)
 
 
-def test_a_topic_is_created_described_configured_trimmed_and_deleted() -> None:
+def test_topic_lifecycle() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.move_leader()
@@ -51,7 +51,7 @@ def test_a_topic_is_created_described_configured_trimmed_and_deleted() -> None:
     run(scenario())
 
 
-def test_a_topic_that_may_exist_is_left_as_it_is() -> None:
+def test_exist_ok_leaves_topic_unchanged() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             topic_id = await client.create_topic("orders", exist_ok=True)
@@ -64,7 +64,7 @@ def test_a_topic_that_may_exist_is_left_as_it_is() -> None:
     run(scenario())
 
 
-def test_what_is_refused_is_raised_as_it_was_said() -> None:
+def test_server_errors_are_raised_unchanged() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             with pytest.raises(TopicExists):
@@ -82,7 +82,7 @@ def test_what_is_refused_is_raised_as_it_was_said() -> None:
 
 @settings(max_examples=20)
 @given(faults=FAULTS)
-def test_under_any_failures_a_configuration_and_a_trim_are_what_was_asked_for(
+def test_configure_and_trim_survive_any_faults(
     faults: list[Fault],
 ) -> None:
     async def scenario() -> None:
@@ -98,7 +98,7 @@ def test_under_any_failures_a_configuration_and_a_trim_are_what_was_asked_for(
 
 @settings(max_examples=20)
 @given(faults=FAULTS)
-def test_under_any_failures_a_deletion_ends_well_and_meets_no_other_topic(
+def test_delete_survives_faults_and_hits_one_topic(
     faults: list[Fault],
 ) -> None:
     async def scenario() -> None:
@@ -111,7 +111,7 @@ def test_under_any_failures_a_deletion_ends_well_and_meets_no_other_topic(
     run(scenario())
 
 
-def test_a_repeated_deletion_leaves_a_topic_alone_that_was_made_meanwhile() -> None:
+def test_retried_delete_spares_recreated_topic() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill([b"a"], "orders")
@@ -134,7 +134,7 @@ def test_a_repeated_deletion_leaves_a_topic_alone_that_was_made_meanwhile() -> N
 
 @settings(max_examples=20)
 @given(faults=FAULTS)
-def test_a_creation_says_whether_the_topic_is_there_or_that_nobody_knows(
+def test_create_reports_success_or_unknown_outcome(
     faults: list[Fault],
 ) -> None:
     async def scenario() -> None:
@@ -149,7 +149,7 @@ def test_a_creation_says_whether_the_topic_is_there_or_that_nobody_knows(
     run(scenario())
 
 
-def test_the_first_offset_of_a_time_is_found_on_any_node_and_its_absence_needs_a_leader() -> None:
+def test_time_lookup_needs_leader_only_on_miss() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.2) as client:
             cluster.fill([b"a", b"b", b"c"])

@@ -1,4 +1,4 @@
-"""Single records through `Client.produce`: each once, and an error that says whether it is there."""
+"""`Client.produce` writes each record once, and its errors say whether the record was written."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def client_of(cluster: FakeCluster, timeout_s: float = 20.0) -> Client:
 
 @settings(max_examples=15)
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
-def test_under_any_failures_each_record_is_there_once_and_in_the_order_of_the_calls(
+def test_records_are_exact_under_any_faults(
     faults: list[Fault],
 ) -> None:
     async def scenario() -> None:
@@ -50,7 +50,7 @@ def test_under_any_failures_each_record_is_there_once_and_in_the_order_of_the_ca
 
 @settings(max_examples=10)
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
-def test_concurrent_calls_are_each_there_once(faults: list[Fault]) -> None:
+def test_concurrent_calls_write_once_each(faults: list[Fault]) -> None:
     async def scenario() -> None:
         async with FakeCluster(faults=faults) as cluster, client_of(cluster) as client:
             values = [b"%d" % number for number in range(40)]
@@ -61,7 +61,7 @@ def test_concurrent_calls_are_each_there_once(faults: list[Fault]) -> None:
     run(scenario())
 
 
-def test_the_property_would_notice_a_cluster_that_does_not_recognise_repeats() -> None:
+def test_property_detects_missing_deduplication() -> None:
     async def scenario() -> None:
         faulty = FakeCluster(faults=[Fault.BREAK_AFTER], remembers=False)
         async with faulty as cluster, client_of(cluster) as client:
@@ -71,7 +71,7 @@ def test_the_property_would_notice_a_cluster_that_does_not_recognise_repeats() -
     run(scenario())
 
 
-def test_an_identity_is_used_again_for_the_next_record() -> None:
+def test_identity_is_reused_for_next_record() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             for _ in range(5):
@@ -83,7 +83,7 @@ def test_an_identity_is_used_again_for_the_next_record() -> None:
     run(scenario())
 
 
-def test_the_two_names_of_the_default_topic_share_a_sequence() -> None:
+def test_default_topic_aliases_share_sequence() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.produce(b"a")
@@ -111,7 +111,7 @@ def test_a_refused_record_leaves_no_trace(value: bytes, topic: str, error: type[
     run(scenario())
 
 
-def test_an_identity_that_expired_while_it_rested_is_replaced() -> None:
+def test_expired_idle_identity_is_replaced() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.produce(b"a")
@@ -122,7 +122,7 @@ def test_an_identity_that_expired_while_it_rested_is_replaced() -> None:
     run(scenario())
 
 
-def test_records_are_written_to_a_topic_that_was_deleted_and_created_again() -> None:
+def test_produce_works_in_recreated_topic() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             await client.create_topic("jobs")
@@ -135,14 +135,14 @@ def test_records_are_written_to_a_topic_that_was_deleted_and_created_again() -> 
     run(scenario())
 
 
-def test_at_the_deadline_the_outcome_of_what_was_sent_is_unknown() -> None:
+def test_timeout_after_send_has_unknown_outcome() -> None:
     async def scenario() -> None:
         faulty = FakeCluster(faults=[Fault.NONE, Fault.MUTE])
         async with faulty as cluster, client_of(cluster, timeout_s=1.5) as client:
             await client.produce(b"a")
             with pytest.raises(OutcomeUnknown, match="no answer within"):
                 await client.produce(b"b")
-            # Its identity wrote it, which the client cannot know; it is not used again.
+            # The record was written, but the client cannot know that, so it does not reuse the identity.
             await client.produce(b"c")
             assert cluster.log == [b"a", b"b", b"c"]
             assert cluster.nodes[0].calls.count("OpenProducer") == 2
@@ -150,12 +150,12 @@ def test_at_the_deadline_the_outcome_of_what_was_sent_is_unknown() -> None:
     run(scenario())
 
 
-def test_a_later_refusal_does_not_make_an_unknown_outcome_known() -> None:
+def test_later_refusal_keeps_outcome_unknown() -> None:
     async def scenario() -> None:
         faulty = FakeCluster(faults=[Fault.ELECTION_AFTER])
         async with faulty as cluster, client_of(cluster, timeout_s=1.0) as client:
             cluster.election_length = 1_000_000
-            # Every attempt but the first is told that there is no leader and that it wrote nothing.
+            # Every attempt after the first is refused with NoLeader, which means that it wrote nothing.
             with pytest.raises(OutcomeUnknown):
                 await client.produce(b"a")
             assert cluster.log == [b"a"]
@@ -163,9 +163,9 @@ def test_a_later_refusal_does_not_make_an_unknown_outcome_known() -> None:
     run(scenario())
 
 
-def test_a_refusal_is_not_made_unknown_by_an_attempt_that_has_no_time_left_to_be_answered() -> None:
+def test_no_attempt_starts_just_before_deadline() -> None:
     async def scenario() -> None:
-        # At 0, 0.4, 1.2 and 2.8 s, were there no limit: the last one would have a fifteenth of the time.
+        # Without the limit, attempts would start at 0, 0.4, 1.2 and 2.8 s, and the last would get a fifteenth of the time.
         faulty = FakeCluster(faults=[*[Fault.FULL] * 3, Fault.MUTE])
         async with (
             faulty as cluster,
@@ -178,7 +178,7 @@ def test_a_refusal_is_not_made_unknown_by_an_attempt_that_has_no_time_left_to_be
     run(scenario())
 
 
-def test_when_no_node_can_be_reached_nothing_is_written() -> None:
+def test_unreachable_cluster_means_not_written() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.1) as client:
             for node in cluster.nodes:
@@ -189,7 +189,7 @@ def test_when_no_node_can_be_reached_nothing_is_written() -> None:
     run(scenario())
 
 
-def test_a_message_over_the_limit_of_the_transport_is_a_record_too_large() -> None:
+def test_transport_limit_raises_record_too_large() -> None:
     async def scenario() -> None:
         async with FakeCluster(message_size_max=4096) as cluster, client_of(cluster) as client:
             with pytest.raises(RecordTooLarge) as caught:
@@ -199,7 +199,7 @@ def test_a_message_over_the_limit_of_the_transport_is_a_record_too_large() -> No
     run(scenario())
 
 
-def test_a_repeat_that_is_refused_does_not_deny_what_was_written_before() -> None:
+def test_refused_retry_keeps_outcome_unknown() -> None:
     async def scenario() -> None:
         async with FakeCluster(node_count=1) as cluster:
             routing = Routing(cluster.addresses, retry_pause_s=0.001, random=None)
@@ -221,7 +221,7 @@ def test_a_repeat_that_is_refused_does_not_deny_what_was_written_before() -> Non
             await asyncio.wait([first])
             with pytest.raises(OutcomeUnknown):
                 await identities.deliver(delivery)
-            # It must not have the sequence of a record that may be there.
+            # The next record must not reuse the sequence of one that may have been written.
             request = log_pb2.ProduceRequest(record=b"b")
 
             async def send_next(node: RemoteNode, timeout_s: float) -> log_pb2.ProduceResponse:

@@ -1,4 +1,4 @@
-"""What a program's log says when calls only seem to hang."""
+"""The client logs why a call is waiting."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def said_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(waiting, "SILENCE_MAX_S", 0.0)
 
 
-def test_a_call_without_a_server_says_what_it_waits_for(
+def test_wait_for_server_is_logged(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
@@ -35,7 +35,7 @@ def test_a_call_without_a_server_says_what_it_waits_for(
     run(scenario())
 
 
-def test_calls_without_a_majority_say_so_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_wait_for_majority_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, Client(cluster.addresses, timeout_s=0.5) as client:
             cluster.leader, cluster.election_rounds = None, 1_000_000
@@ -48,7 +48,7 @@ def test_calls_without_a_majority_say_so_once(caplog: pytest.LogCaptureFixture) 
     run(scenario())
 
 
-def test_a_program_that_wants_to_be_told_finds_nothing_in_its_log(
+def test_wait_callback_replaces_logging(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario() -> None:

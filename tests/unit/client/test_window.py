@@ -1,4 +1,4 @@
-"""The window of a producer: whatever happens to the streams, each block is sent in order, unchanged, and acknowledged once."""
+"""The producer's window: under any stream failures, each block is sent in order and unchanged, and is acknowledged once."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
 
 
 def window_of(count: int = 0, **limits: int) -> Window:
-    """Return a window with so many blocks of one record."""
+    """Return a window with the given number of one-record blocks."""
     window = Window("t", 9, 2, BatchLimits(**{"record_count_max": 1, **limits}))
     for number in range(count):
         window.add(b"%d" % number)
@@ -65,13 +65,11 @@ def records_of(block: PendingBlock) -> list[bytes]:
     ),
     record_count_max=st.integers(1, 4),
 )
-def test_every_stream_carries_the_same_blocks_in_order_from_the_first_unacknowledged(
-    steps: list[str], record_count_max: int
-) -> None:
+def test_new_stream_resends_unacknowledged_blocks(steps: list[str], record_count_max: int) -> None:
     window = window_of(record_count_max=record_count_max)
     added: list[bytes] = []
     acknowledged: list[bytes] = []
-    # The bytes of each sequence, from when it was sent first.
+    # The bytes of each sequence as first sent.
     sent: dict[int, bytes] = {}
     on_stream: list[int] = []
     first_on_stream = 0
@@ -98,7 +96,7 @@ def test_every_stream_carries_the_same_blocks_in_order_from_the_first_unacknowle
         assert len(window) == len(added) - len(acknowledged)
 
 
-def test_a_request_says_whose_block_it_is() -> None:
+def test_request_names_its_producer() -> None:
     window = window_of(2)
     window.take_next()
     block = window.take_next()
@@ -108,21 +106,21 @@ def test_a_request_says_whose_block_it_is() -> None:
     assert (request.sequence, records_of(block)) == (1, [b"1"])
 
 
-def test_no_more_is_in_flight_than_the_cluster_remembers() -> None:
+def test_in_flight_blocks_fit_dedup_window() -> None:
     window = window_of(40)
     assert take_all_that_fit(window) == list(range(16))
     window.take_answered()
     assert take_all_that_fit(window) == [16]
 
 
-def test_large_blocks_in_flight_are_limited_by_their_bytes() -> None:
+def test_in_flight_bytes_are_limited() -> None:
     window = window_of()
     for _ in range(5):
         window.add(bytes(10 * MIB))
     assert take_all_that_fit(window) == [0, 1, 2]
 
 
-def test_a_block_larger_than_the_limit_goes_alone() -> None:
+def test_oversized_block_is_sent_alone() -> None:
     window = window_of(1)
     window.add(bytes(IN_FLIGHT_SIZE_MAX + 1))
     window.add(b"2")
@@ -131,7 +129,7 @@ def test_a_block_larger_than_the_limit_goes_alone() -> None:
         window.take_answered()
 
 
-def test_only_what_was_in_flight_when_the_outcome_got_lost_may_be_written() -> None:
+def test_only_in_flight_blocks_are_uncertain() -> None:
     window = window_of(3)
     window.take_next()
     window.restart(may_be_written=False)
@@ -143,7 +141,7 @@ def test_only_what_was_in_flight_when_the_outcome_got_lost_may_be_written() -> N
     assert [block.may_be_written for block in window.take_all()] == [True, True, False]
 
 
-def test_stopping_leaves_what_is_acknowledged_as_it_was() -> None:
+def test_stopping_keeps_acknowledged_results() -> None:
     window = window_of(5)
     take_all_that_fit(window)
     window.take_answered()
@@ -160,14 +158,14 @@ def block_counts(window: Window) -> list[int]:
     return [block.record_count for block in window.take_all()]
 
 
-def test_a_block_is_cut_at_its_number_of_records() -> None:
+def test_block_is_cut_at_record_limit() -> None:
     window = window_of(7, record_count_max=3)
     assert block_counts(window) == [3, 3, 1]
 
 
-def test_a_block_is_cut_at_its_bytes() -> None:
+def test_block_is_cut_at_size_limit() -> None:
     window = window_of(record_count_max=100, size_max=50)
-    # With its prefix each takes 20, so a third does not fit; one of exactly the limit fills it; a larger one is alone.
+    # Each takes 20 bytes with its prefix, so a third does not fit.  A record at the limit fills a block; a larger one goes alone.
     for size in (12, 12, 12, 22, 1, 43, 1):
         window.add(bytes(size))
     assert block_counts(window) == [2, 2, 1, 1, 1]
@@ -180,7 +178,7 @@ def test_a_large_record_has_a_block_of_its_own() -> None:
     assert block_counts(window) == [2, 1, 3]
 
 
-def test_a_batch_is_one_block_whatever_the_limits_and_keeps_its_place() -> None:
+def test_batch_stays_one_block_and_in_order() -> None:
     window = window_of(1, record_count_max=2)
     loop = asyncio.new_event_loop()
     window.add_batch([b"b"] * 5, 0, loop.create_future())
@@ -189,12 +187,12 @@ def test_a_batch_is_one_block_whatever_the_limits_and_keeps_its_place() -> None:
     assert [records_of(block)[0] for block in window.take_all()] == [b"0", b"b", b"c"]
 
 
-def test_adding_says_when_there_is_something_to_look_at() -> None:
+def test_add_reports_when_to_wake_sender() -> None:
     window = window_of(record_count_max=3)
     assert [window.add(b"x") for _ in range(4)] == [True, False, True, True]
 
 
-def test_blocks_that_are_not_full_are_cut_while_few_are_in_flight() -> None:
+def test_partial_block_is_cut_if_few_in_flight() -> None:
     window = window_of(record_count_max=100)
     cut = 0
     for _ in range(2 * PARTIAL_IN_FLIGHT_MAX):
@@ -206,12 +204,12 @@ def test_blocks_that_are_not_full_are_cut_while_few_are_in_flight() -> None:
     window.take_answered()
     assert window.may_cut
     window.cut()
-    # It would wait behind the one that was just cut.
+    # This record would wait behind the block that was just cut.
     window.add(b"x")
     assert not window.may_cut
 
 
-def test_who_waits_is_told_the_offset_of_each_record(loop: asyncio.AbstractEventLoop) -> None:
+def test_waiters_get_offset_of_each_record(loop: asyncio.AbstractEventLoop) -> None:
     window = window_of(record_count_max=100)
     futures = [loop.create_future() for _ in range(2)]
     window.add(b"nobody waits")
@@ -231,7 +229,7 @@ def test_who_waits_is_told_the_offset_of_each_record(loop: asyncio.AbstractEvent
 # --- Memory ---
 
 
-def test_it_is_full_at_its_bytes_until_enough_is_acknowledged() -> None:
+def test_full_window_frees_on_acknowledgement() -> None:
     cost = 1 + 8 + RECORD_COST
     window = window_of(record_count_max=2, memory_size_max=5 * cost)
     for _ in range(5):

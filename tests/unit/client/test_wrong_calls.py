@@ -1,4 +1,4 @@
-"""Calls that cannot mean anything are refused before anything is sent, in words that say what would be right."""
+"""The client refuses invalid calls before it sends anything, and its errors say how to fix them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def read_topic(client: Client, topic: Any) -> None:
 
 
 async def produce_many(client: Client, values: Any) -> None:
-    """Leave with an error, and nothing that anybody would wait for."""
+    """Exit with an error, so that no records are left to wait for."""
     producer = await client.open_producer()
     try:
         await producer.produce_many(values)
@@ -141,7 +141,7 @@ WRONG: dict[str, tuple[Call, type[Exception], str]] = {
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_a_wrong_call_is_refused_in_words_that_help(name: str) -> None:
+def test_invalid_call_gets_helpful_error(name: str) -> None:
     call, kind, words = WRONG[name]
 
     async def scenario() -> None:
@@ -154,7 +154,7 @@ def test_a_wrong_call_is_refused_in_words_that_help(name: str) -> None:
     run(scenario())
 
 
-def test_bytes_of_any_kind_and_headers_in_a_dict_are_taken_everywhere() -> None:
+def test_bytes_like_and_header_dicts_are_accepted() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             value, key, headers = bytearray(b"v"), memoryview(b"k"), {"h": bytearray(b"1")}
@@ -169,7 +169,7 @@ def test_bytes_of_any_kind_and_headers_in_a_dict_are_taken_everywhere() -> None:
     run(scenario())
 
 
-def test_a_closed_client_says_that_it_is_closed() -> None:
+def test_closed_client_raises_clear_error() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             async with client_of(cluster) as client:
@@ -181,7 +181,7 @@ def test_a_closed_client_says_that_it_is_closed() -> None:
     run(scenario())
 
 
-def test_a_client_in_a_second_event_loop_says_so() -> None:
+def test_use_in_second_event_loop_is_refused() -> None:
     client = Client("127.0.0.1:1", timeout_s=0.1)
 
     async def use() -> None:
@@ -195,7 +195,7 @@ def test_a_client_in_a_second_event_loop_says_so() -> None:
 
 
 @pytest.mark.parametrize("addresses", [None, 8400, b"127.0.0.1:8400", [8400]])
-def test_addresses_that_are_no_texts_are_refused(addresses: Any) -> None:
+def test_non_string_addresses_are_refused(addresses: Any) -> None:
     with pytest.raises(TypeError, match="addresses must be HOST:PORT, or a list of them, not "):
         Client(addresses)
 
@@ -209,7 +209,7 @@ def test_a_malformed_address_is_refused_at_once(address: str) -> None:
         Client(address)
 
 
-def test_what_was_open_in_another_event_loop_is_no_obstacle_to_closing_the_client() -> None:
+def test_close_works_from_another_event_loop() -> None:
     made: list[Client] = []
 
     async def use() -> None:

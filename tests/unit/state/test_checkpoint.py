@@ -1,4 +1,4 @@
-"""The checkpoint: its bytes, and that a crash leaves the old one whole or the new one."""
+"""The checkpoint's format, and its atomic replacement under crashes."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def encoded(image: CheckpointImage) -> bytes:
     return b"".join(encode_checkpoint(image))
 
 
-def test_the_bytes_of_a_checkpoint_are_those_of_the_page_about_them() -> None:
+def test_checkpoint_bytes_match_docs() -> None:
     example = PAGE.read_text("utf-8").partition("```checkpoint\n")[2].partition("```")[0]
     assert encoded(IMAGE).hex() == bytes.fromhex(example).hex()
 
@@ -115,23 +115,23 @@ def images() -> st.SearchStrategy[CheckpointImage]:
 
 
 @given(images())
-def test_a_checkpoint_decodes_to_what_was_encoded(image: CheckpointImage) -> None:
+def test_checkpoint_round_trips(image: CheckpointImage) -> None:
     assert decode_checkpoint(encoded(image), PATH) == image
 
 
-def test_many_producers_come_back_in_their_order() -> None:
+def test_many_producers_keep_their_order() -> None:
     image = replace(IMAGE, producer_rows=producer_rows(10_000))
     assert decode_checkpoint(encoded(image), PATH) == image
 
 
 @pytest.mark.parametrize("size", range(len(encoded(IMAGE))))
-def test_a_checkpoint_cut_at_any_byte_is_refused(size: int) -> None:
+def test_truncated_checkpoint_is_refused(size: int) -> None:
     with pytest.raises(CorruptCheckpoint):
         decode_checkpoint(encoded(IMAGE)[:size], PATH)
 
 
 @pytest.mark.parametrize("position", range(len(encoded(IMAGE))))
-def test_a_checkpoint_with_any_byte_changed_is_refused(position: int) -> None:
+def test_any_changed_byte_is_refused(position: int) -> None:
     changed = bytearray(encoded(IMAGE))
     changed[position] ^= 0x40
     with pytest.raises(CorruptCheckpoint, match=PATH):
@@ -139,13 +139,13 @@ def test_a_checkpoint_with_any_byte_changed_is_refused(position: int) -> None:
 
 
 @given(st.data())
-def test_a_body_that_only_its_checksum_likes_is_refused_in_words(data: st.DataObject) -> None:
+def test_bad_body_with_valid_checksum_is_refused(data: st.DataObject) -> None:
     whole = encoded(IMAGE)
     body = bytearray(whole[40:])
     position = data.draw(st.integers(0, len(body) - 1))
     body[position : position + data.draw(st.integers(0, 9))] = data.draw(st.binary(max_size=9))
     changed = sealed(whole[:24] + len(body).to_bytes(8, "little"), bytes(body))
-    # Anything else that it raises fails the test.
+    # Any other exception fails the test.
     with suppress(CorruptCheckpoint):
         decode_checkpoint(changed, PATH)
 
@@ -156,14 +156,14 @@ def sealed(header: bytes, body: bytes) -> bytes:
     return header + crc32c(header).to_bytes(4, "little") + body
 
 
-def test_a_body_with_something_after_its_end_is_refused() -> None:
+def test_trailing_bytes_in_body_are_refused() -> None:
     whole = encoded(IMAGE)
     body = whole[40:] + b"\0"
     with pytest.raises(CorruptCheckpoint, match="after its end"):
         decode_checkpoint(sealed(whole[:24] + len(body).to_bytes(8, "little"), body), PATH)
 
 
-def test_a_file_with_something_after_its_end_is_refused() -> None:
+def test_trailing_bytes_in_file_are_refused() -> None:
     whole = encoded(IMAGE)
     with pytest.raises(
         CorruptCheckpoint, match=f"{len(whole) - 39} bytes instead of {len(whole) - 40}"
@@ -171,7 +171,7 @@ def test_a_file_with_something_after_its_end_is_refused() -> None:
         decode_checkpoint(whole + b"\0", PATH)
 
 
-def test_a_newer_version_is_named_and_not_called_corrupt() -> None:
+def test_newer_version_is_not_called_corrupt() -> None:
     whole = encoded(IMAGE)
     newer = sealed(whole[:8] + b"\7\0\0\0" + whole[12:32], whole[40:])
     with pytest.raises(FormatUnsupported, match="format 7") as error:
@@ -185,7 +185,7 @@ AT_LEVEL_2 = replace(IMAGE, level=2)
 
 
 @pytest.mark.parametrize("policy", [IMAGE.policy, NO_POLICY])
-def test_a_checkpoint_above_level_1_says_so_with_rules_and_without(policy: Policy) -> None:
+def test_level_is_stored_with_and_without_rules(policy: Policy) -> None:
     image = replace(AT_LEVEL_2, policy=policy)
     data = encoded(image)
     assert (data[8], data[-4:]) == (6, b"\2\0\0\0")
@@ -193,12 +193,12 @@ def test_a_checkpoint_above_level_1_says_so_with_rules_and_without(policy: Polic
 
 
 def extended(data: bytes, more: bytes) -> bytes:
-    """Return a checkpoint with more behind its body, as a newer version may write it."""
+    """Return a checkpoint with extra data after its body, as a newer version may write it."""
     body = data[40:] + more
     return sealed(data[:24] + len(body).to_bytes(8, "little"), body)
 
 
-def test_what_a_newer_version_has_put_behind_the_level_is_named() -> None:
+def test_unknown_section_is_named() -> None:
     section = b"\3\0 \0\0 \1\0\0\0 \2\0\0\0\0\0\0\0 xy".replace(b" ", b"")
     with pytest.raises(FormatUnsupported, match="format 6 with a section of kind 3"):
         decode_checkpoint(extended(encoded(AT_LEVEL_2), section), PATH)
@@ -207,7 +207,7 @@ def test_what_a_newer_version_has_put_behind_the_level_is_named() -> None:
         decode_checkpoint(encoded(newer), PATH)
 
 
-def test_less_than_a_section_behind_the_level_is_damage() -> None:
+def test_partial_section_is_corruption() -> None:
     with pytest.raises(CorruptCheckpoint, match="it ends too early"):
         decode_checkpoint(extended(encoded(AT_LEVEL_2), b"xy"), PATH)
 
@@ -216,7 +216,7 @@ def test_sections_keep_their_rows() -> None:
     image = replace(AT_LEVEL_2, sections={GROUPS: [b"one", b""], COMMITTED_OFFSETS: [b"two"]})
     data = encoded(image)
     assert decode_checkpoint(data, PATH) == image
-    # The size of the last section, which is in front of its row.
+    # The size of the last section, which precedes its row.
     body = data[40:-15] + b"\x08" + data[-14:]
     with pytest.raises(CorruptCheckpoint, match="not as long as it says"):
         decode_checkpoint(sealed(data[:32], body), PATH)
@@ -243,7 +243,7 @@ e803000000000000 00000000 02000000 01000000 00000000
 """
 
 
-def test_a_checkpoint_of_the_third_version_is_read_and_written_where_there_is_no_target() -> None:
+def test_version_3_is_used_without_target() -> None:
     configuration = replace(IMAGE.configuration, target=0)
     expected = replace(IMAGE, configuration=configuration, policy=NO_POLICY)
     assert decode_checkpoint(bytes.fromhex(VERSION_3), PATH) == expected
@@ -270,21 +270,21 @@ e803000000000000 00000000 02000000 01000000 03000000
 """
 
 
-def test_a_checkpoint_of_the_fourth_version_is_read_and_written_where_there_is_no_policy() -> None:
+def test_version_4_is_used_without_policy() -> None:
     expected = replace(IMAGE, policy=NO_POLICY)
     assert decode_checkpoint(bytes.fromhex(VERSION_4), PATH) == expected
     assert encoded(expected) == bytes.fromhex(VERSION_4)
 
 
 @pytest.mark.parametrize("version", [0, 255])
-def test_a_version_that_never_was_is_refused(version: int) -> None:
+def test_invalid_version_is_refused(version: int) -> None:
     whole = encoded(IMAGE)
     other = sealed(whole[:8] + bytes([version, 0, 0, 0]) + whole[12:32], whole[40:])
     with pytest.raises(FormatUnsupported):
         decode_checkpoint(other, PATH)
 
 
-def test_a_file_of_something_else_is_no_checkpoint() -> None:
+def test_foreign_file_is_refused() -> None:
     with pytest.raises(CorruptCheckpoint, match="not a distlog checkpoint"):
         decode_checkpoint(b"something else" * 100, PATH)
 
@@ -292,11 +292,11 @@ def test_a_file_of_something_else_is_no_checkpoint() -> None:
 # --- The file -------------------------------------------------------------------------------------
 
 
-def test_without_a_file_there_was_no_checkpoint() -> None:
+def test_missing_file_means_no_checkpoint() -> None:
     assert read_checkpoint(SimulatedDisk(), PATH) is None
 
 
-def test_a_checkpoint_is_read_as_it_was_written() -> None:
+def test_checkpoint_file_round_trips() -> None:
     disk = SimulatedDisk()
     write_checkpoint(disk, PATH, IMAGE)
     newer = replace(IMAGE, durable_sequence=41)
@@ -305,7 +305,7 @@ def test_a_checkpoint_is_read_as_it_was_written() -> None:
     assert disk.list_directory("") == [PATH]
 
 
-def test_a_full_disk_leaves_the_old_checkpoint_and_no_scrap() -> None:
+def test_full_disk_keeps_old_checkpoint_only() -> None:
     disk = SimulatedDisk(capacity=3000)
     write_checkpoint(disk, PATH, IMAGE)
     with pytest.raises(StorageFull):
@@ -316,7 +316,7 @@ def test_a_full_disk_leaves_the_old_checkpoint_and_no_scrap() -> None:
 
 
 class PowerCut(Exception):
-    """Thrown out of a disk operation, at which the machine stops."""
+    """Raised by the disk operation at which the machine stops."""
 
 
 def operations(disk: SimulatedDisk, action: Callable[[], object]) -> int:
@@ -327,7 +327,7 @@ def operations(disk: SimulatedDisk, action: Callable[[], object]) -> int:
 
 
 def cut_before(disk: SimulatedDisk, number: int) -> None:
-    """Have the machine stop before its next operation but `number`."""
+    """Stop the machine after `number` further disk operations."""
     left = number
 
     def hook(_operation: str, _path: str) -> None:
@@ -354,7 +354,7 @@ STEPS = write_steps()
 
 
 @pytest.mark.seeds(20)
-def test_a_power_cut_at_any_step_leaves_the_old_checkpoint_or_the_new_one(seed: int) -> None:
+def test_power_cut_leaves_old_or_new_checkpoint(seed: int) -> None:
     for step in range(STEPS + 1):
         disk = SimulatedDisk()
         new = write_old_then_new(disk)
@@ -370,7 +370,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_checkpoint_or_the_new_one(seed: 
 
 
 @pytest.mark.parametrize("step", range(1, STEPS + 1))
-def test_a_disk_that_refuses_any_step_leaves_the_old_checkpoint_or_the_new_one(step: int) -> None:
+def test_disk_error_leaves_old_or_new_checkpoint(step: int) -> None:
     disk = SimulatedDisk()
     new = write_old_then_new(disk)
     disk.fail_at = disk.operation_count + step
@@ -412,7 +412,7 @@ def checkpoint_steps() -> int:
 
 
 @pytest.mark.seeds(4)
-def test_a_power_cut_at_any_step_of_a_checkpoint_loses_nothing(seed: int) -> None:
+def test_power_cut_in_checkpoint_loses_nothing(seed: int) -> None:
     for step in range(checkpoint_steps() + 1):
         replica = busy_replica()
         disk = replica.disk

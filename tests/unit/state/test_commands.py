@@ -1,4 +1,4 @@
-"""The bytes of an entry: they are replicated and kept, so they never change."""
+"""The encoding of entries.  It is replicated and stored, so it must never change."""
 
 from __future__ import annotations
 
@@ -108,13 +108,13 @@ GOLDEN: dict[str, tuple[Command, str]] = {
 
 
 @pytest.mark.parametrize(("command", "golden"), GOLDEN.values(), ids=GOLDEN)
-def test_the_bytes_of_each_command_are_what_they_always_were(command: Command, golden: str) -> None:
+def test_command_bytes_are_stable(command: Command, golden: str) -> None:
     payload = encode_entry([command], timestamp_ms=1000)
     assert payload.hex() == bytes.fromhex(HEADER + golden).hex()
     assert comparable(decode_entry(payload).commands) == comparable([command])
 
 
-def test_the_bytes_of_an_entry_are_those_of_the_page_about_them() -> None:
+def test_entry_bytes_match_docs() -> None:
     page = ROOT / "docs" / "change" / "formats.md"
     example = page.read_text("utf-8").partition("```entry\n")[2].partition("```")[0]
     some = [GOLDEN["append of a producer"][0], OpenProducer(0)]
@@ -129,7 +129,7 @@ def test_the_bytes_of_an_entry_are_those_of_the_page_about_them() -> None:
     ],
     ids=["records", "a Kafka batch"],
 )
-def test_a_block_in_an_entry_is_the_block_as_it_travels(block: Block) -> None:
+def test_block_in_entry_keeps_wire_format(block: Block) -> None:
     entry = encode_entry([Append(1, block)], 0)
     assert entry.endswith(block.encode())
     (command,) = decode_entry(entry).commands
@@ -138,14 +138,14 @@ def test_a_block_in_an_entry_is_the_block_as_it_travels(block: Block) -> None:
 
 
 @given(st.lists(commands(), min_size=1, max_size=8), TIMESTAMPS)
-def test_an_entry_decodes_to_what_was_encoded(some: list[Command], timestamp_ms: int) -> None:
+def test_entry_round_trips(some: list[Command], timestamp_ms: int) -> None:
     entry = decode_entry(encode_entry(some, timestamp_ms))
     assert entry.timestamp_ms == timestamp_ms
     assert comparable(entry.commands) == comparable(some)
 
 
 @given(st.lists(commands(), min_size=1, max_size=8))
-def test_the_size_of_an_entry_is_known_before_it_is_encoded(some: list[Command]) -> None:
+def test_entry_size_is_known_before_encoding(some: list[Command]) -> None:
     size = ENTRY_HEADER.size + sum(map(command_size, some))
     assert len(encode_entry(some, 0)) == size
 
@@ -154,7 +154,7 @@ ENTRY = encode_entry([command for command, _ in GOLDEN.values()], timestamp_ms=1
 
 
 def refused(payload: bytes) -> bool:
-    """Tell whether a payload is refused; anything but the two errors of decode_entry passes through and fails the test."""
+    """Tell whether decode_entry refuses a payload.  Any exception other than its two errors fails the test."""
     try:
         decode_entry(payload)
     except (EntryCorrupt, EntryUnknown):
@@ -163,16 +163,16 @@ def refused(payload: bytes) -> bool:
 
 
 @pytest.mark.parametrize("size", range(len(ENTRY)))
-def test_an_entry_cut_at_any_byte_is_refused(size: int) -> None:
+def test_truncated_entry_is_refused(size: int) -> None:
     assert refused(ENTRY[:size])
 
 
-def test_an_entry_with_bytes_after_its_end_is_refused() -> None:
+def test_trailing_bytes_are_refused() -> None:
     assert refused(ENTRY + b"\0")
 
 
 @given(st.data())
-def test_a_changed_entry_raises_nothing_but_its_own_errors(data: st.DataObject) -> None:
+def test_mutated_entry_raises_only_entry_errors(data: st.DataObject) -> None:
     changed = bytearray(ENTRY)
     for _ in range(data.draw(st.integers(1, 4))):
         changed[data.draw(st.integers(0, len(ENTRY) - 1))] = data.draw(st.integers(0, 255))
@@ -180,7 +180,7 @@ def test_a_changed_entry_raises_nothing_but_its_own_errors(data: st.DataObject) 
 
 
 @given(st.binary(max_size=200))
-def test_garbage_raises_nothing_but_the_errors_of_an_entry(payload: bytes) -> None:
+def test_garbage_raises_only_entry_errors(payload: bytes) -> None:
     refused(payload)
     refused(ENTRY[: ENTRY_HEADER.size] + payload)
 
@@ -209,9 +209,7 @@ def test_a_changed_bit_in_a_record_is_refused() -> None:
         pytest.param(39, 1, "reserved 1", id="a reserved field of a block"),
     ],
 )
-def test_what_a_newer_version_wrote_stops_the_node_in_words(
-    position: int, value: int, found: str
-) -> None:
+def test_newer_format_stops_node_with_clear_error(position: int, value: int, found: str) -> None:
     payload = bytearray(encode_entry([append(b"x")], 0))
     payload[position] = value
     with pytest.raises(EntryUnknown, match=found) as error:
@@ -219,19 +217,19 @@ def test_what_a_newer_version_wrote_stops_the_node_in_words(
     assert "newer version" in str(error.value)
 
 
-def test_a_stamp_of_an_unknown_kind_of_producer_is_of_a_newer_version() -> None:
+def test_unknown_producer_kind_means_newer_version() -> None:
     payload = bytearray(encode_entry([append(b"x", stamp=ProducerStamp(1, 0, 0))], 0))
     payload[17 + 8 + 28] = 2
     with pytest.raises(EntryUnknown, match="a producer of kind 2"):
         decode_entry(bytes(payload))
 
 
-def test_a_higher_level_than_this_version_knows_stops_the_node() -> None:
+def test_unknown_level_stops_node() -> None:
     with pytest.raises(EntryUnknown, match=f"level {HIGHEST_LEVEL + 1} of the cluster"):
         decode_entry(encode_entry([RaiseLevel(HIGHEST_LEVEL + 1)], 0))
 
 
-def test_a_flag_of_another_command_is_of_a_newer_version() -> None:
+def test_foreign_flag_means_newer_version() -> None:
     payload = bytearray(encode_entry([DeleteTopic(1)], 0))
     payload[18] = 1
     with pytest.raises(EntryUnknown, match="flags"):
@@ -239,14 +237,14 @@ def test_a_flag_of_another_command_is_of_a_newer_version() -> None:
 
 
 @pytest.mark.parametrize("count", [0, COMMAND_COUNT_MAX + 1, (1 << 32) - 1])
-def test_a_count_of_commands_that_no_leader_writes_is_corrupt(count: int) -> None:
+def test_impossible_command_count_is_corrupt(count: int) -> None:
     payload = bytearray(encode_entry([OpenProducer(0)], 0))
     struct.pack_into("<I", payload, 5, count)
     with pytest.raises(EntryCorrupt, match=f"{count} commands"):
         decode_entry(bytes(payload))
 
 
-def test_an_entry_holds_as_many_commands_as_producer_ids_can_tell_apart() -> None:
+def test_command_limit_keeps_producer_ids_unique() -> None:
     payload = encode_entry([OpenProducer(0)] * COMMAND_COUNT_MAX, 0)
     assert len(decode_entry(payload).commands) == COMMAND_COUNT_MAX
 
@@ -264,7 +262,7 @@ def test_an_entry_holds_as_many_commands_as_producer_ids_can_tell_apart() -> Non
         *[(9, 0, 11), (9, 0, 13)],
     ],
 )
-def test_a_body_of_the_wrong_size_is_corrupt_whatever_follows_it(
+def test_wrong_body_size_is_always_corrupt(
     kind: int, flags: int, size: int, followed: bytes
 ) -> None:
     header = ENTRY_HEADER.pack(100, 1, 1, 0, 1, 0)
@@ -277,7 +275,7 @@ def test_a_body_of_the_wrong_size_is_corrupt_whatever_follows_it(
     ("golden", "flags_without"),
     [("create topic with retention", None), ("configure topic", 1), ("configure topic", 2)],
 )
-def test_a_retention_has_one_form_only(golden: str, flags_without: int | None) -> None:
+def test_retention_has_one_encoding(golden: str, flags_without: int | None) -> None:
     payload = bytearray(encode_entry([GOLDEN[golden][0]], 0))
     if flags_without is None:
         payload[17 + 8 + 16 : 17 + 8 + 32] = bytes(16)
@@ -287,14 +285,14 @@ def test_a_retention_has_one_form_only(golden: str, flags_without: int | None) -
         decode_entry(bytes(payload))
 
 
-def test_a_single_partition_has_one_form_only() -> None:
+def test_single_partition_has_one_encoding() -> None:
     payload = bytearray(encode_entry([GOLDEN["create topic with partitions"][0]], 0))
     struct.pack_into("<I", payload, 17 + 8 + 16, 1)
     with pytest.raises(EntryCorrupt, match="the partition count is 1"):
         decode_entry(bytes(payload))
 
 
-def test_a_topic_name_that_is_no_text_is_corrupt() -> None:
+def test_undecodable_topic_name_is_corrupt() -> None:
     payload = encode_entry([CreateTopic("orders", SegmentLimits())], 0)
     with pytest.raises(EntryCorrupt, match="UTF-8"):
         decode_entry(payload[:-1] + b"\xff")
@@ -307,7 +305,7 @@ def test_empty_records_are_kept() -> None:
     assert list(command.block.records()) == [b"", b""]
 
 
-def test_a_large_block_comes_back_whole() -> None:
+def test_large_block_round_trips() -> None:
     block = Block.from_records([bytes([number % 256]) * 1000 for number in range(4000)])
     (command,) = decode_entry(encode_entry([Append(1, block)], 0)).commands
     assert isinstance(command, Append)

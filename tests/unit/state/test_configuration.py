@@ -26,7 +26,7 @@ NAMES = st.text(alphabet="abc123-.", min_size=1, max_size=6)
 VOTERS = st.dictionaries(NAMES, NAMES, min_size=1, max_size=5)
 
 
-def test_the_cluster_id_is_what_it_always_was() -> None:
+def test_cluster_id_is_stable() -> None:
     # echo -n 'n1=aa\nn2=bb' with a real line feed, through sha256sum.
     formed = Configuration.form({"n2": "bb", "n1": "aa"})
     assert formed.cluster_id == "cb391ae960f17876"
@@ -34,9 +34,7 @@ def test_the_cluster_id_is_what_it_always_was() -> None:
 
 
 @given(VOTERS, st.randoms(use_true_random=False))
-def test_the_order_in_which_voters_were_heard_does_not_matter(
-    voters: dict[str, str], random: Random
-) -> None:
+def test_voter_order_does_not_matter(voters: dict[str, str], random: Random) -> None:
     shuffled = list(voters.items())
     random.shuffle(shuffled)
     assert Configuration.form(dict(shuffled)) == Configuration.form(voters)
@@ -50,7 +48,7 @@ def test_other_nodes_or_directories_are_another_cluster(
     assert same == (some == others)
 
 
-def test_a_wiped_node_is_no_longer_the_voter_that_it_was() -> None:
+def test_wiped_node_is_not_the_old_voter() -> None:
     before = Configuration.form({"n1": "aa", "n2": "bb"})
     wiped = Configuration.form({"n1": "aa", "n2": "cc"})
     assert before.cluster_id != wiped.cluster_id
@@ -62,7 +60,7 @@ FORMED = Configuration.form({"n1": "aa", "n2": "bb"})
 HERE, THERE = Addresses("h1:8401", "h1:8400"), Addresses("h3:8401", "h3:8400")
 
 
-def test_a_learner_becomes_a_voter_and_keeps_its_address() -> None:
+def test_promoted_learner_keeps_address() -> None:
     learning = FORMED.with_learner("n3", "cc", {"n1": HERE, "n3": THERE, "n9": HERE})
     assert (dict(learning.voters), learning.learners) == (dict(FORMED.voters), {"n3": "cc"})
     assert learning.addresses == {"n1": HERE, "n3": THERE}, "of members only"
@@ -72,9 +70,7 @@ def test_a_learner_becomes_a_voter_and_keeps_its_address() -> None:
     assert voting.cluster_id == FORMED.cluster_id, "it is the same cluster for ever"
 
 
-def test_a_removed_identity_is_remembered_and_its_name_may_come_back_with_another_directory() -> (
-    None
-):
+def test_removal_bans_identity_but_not_name() -> None:
     removed = FORMED.without("n2")
     assert removed.members == {"n1": "aa"}
     assert removed.removed == (("n2", "bb"),)
@@ -84,7 +80,7 @@ def test_a_removed_identity_is_remembered_and_its_name_may_come_back_with_anothe
         removed.with_learner("n2", "bb", {"n2": THERE})
 
 
-def test_the_oldest_removed_identities_are_forgotten_one_day() -> None:
+def test_oldest_removed_identities_are_dropped() -> None:
     configuration = FORMED
     for number in range(REMOVED_COUNT_MAX + 3):
         configuration = configuration.with_learner("n3", f"{number}", {"n3": THERE}).without("n3")
@@ -96,9 +92,7 @@ def test_the_oldest_removed_identities_are_forgotten_one_day() -> None:
 
 
 @given(configurations(), st.integers(-(1 << 63), (1 << 63) - 1))
-def test_an_entry_decodes_to_the_configuration_that_was_encoded(
-    configuration: Configuration, timestamp_ms: int
-) -> None:
+def test_configuration_round_trips(configuration: Configuration, timestamp_ms: int) -> None:
     payload = encode_configuration_entry(configuration, timestamp_ms)
     assert payload.startswith(CONFIGURATION_START)
     decoded = decode_configuration_entry(payload, configuration.raft_index)
@@ -116,7 +110,7 @@ EXAMPLE = Configuration(
 PAYLOAD = encode_configuration_entry(EXAMPLE, 1000)
 
 
-def test_the_bytes_of_a_configuration_are_those_of_the_page_about_them() -> None:
+def test_configuration_bytes_match_docs() -> None:
     page = ROOT / "docs" / "change" / "formats.md"
     example = page.read_text("utf-8").partition("```configuration\n")[2].partition("```")[0]
     assert PAYLOAD.hex() == bytes.fromhex(example).hex()
@@ -131,16 +125,16 @@ def refused(payload: bytes) -> bool:
 
 
 @pytest.mark.parametrize("size", range(3, len(PAYLOAD)))
-def test_a_configuration_cut_at_any_byte_is_refused(size: int) -> None:
+def test_truncated_configuration_is_refused(size: int) -> None:
     assert refused(PAYLOAD[:size])
 
 
 @given(st.integers(3, len(PAYLOAD) - 1), st.binary(min_size=1, max_size=4))
-def test_a_changed_configuration_is_read_or_refused_in_words(place: int, other: bytes) -> None:
+def test_mutated_configuration_parses_or_is_refused(place: int, other: bytes) -> None:
     refused(PAYLOAD[:place] + other + PAYLOAD[place + len(other) :])
 
 
-def test_a_configuration_without_voters_or_with_a_member_twice_is_refused() -> None:
+def test_no_voters_or_duplicate_member_is_refused() -> None:
     nobody = replace(EXAMPLE, voters={}, learners={"n1": "aa"})
     assert refused(encode_configuration_entry(nobody, 0))
     twice = PAYLOAD.replace(b"n2", b"n1")
@@ -148,7 +142,7 @@ def test_a_configuration_without_voters_or_with_a_member_twice_is_refused() -> N
     assert refused(PAYLOAD + b"\0")
 
 
-def test_a_configuration_of_an_older_version_has_no_target() -> None:
+def test_old_configuration_has_no_target() -> None:
     older = replace(EXAMPLE, target=0)
     payload = encode_configuration_entry(older, 1000)
     assert payload[5:9] == bytes(4)
@@ -157,7 +151,7 @@ def test_a_configuration_of_an_older_version_has_no_target() -> None:
         decode_configuration_entry(PAYLOAD[:5] + b"\x21" + PAYLOAD[6:], 1)
 
 
-def test_a_command_entry_is_no_configuration() -> None:
+def test_command_entry_is_not_a_configuration() -> None:
     assert not NO_OP.startswith(CONFIGURATION_START)
     assert not encode_entry([OpenProducer(0)], 0).startswith(CONFIGURATION_START)
     with pytest.raises(EntryUnknown):

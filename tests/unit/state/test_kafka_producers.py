@@ -1,4 +1,4 @@
-"""The table of Kafka producers: exactly once under any retries of a Kafka client, bounded, and the same everywhere."""
+"""The Kafka producer table is deterministic and bounded, and gives exactly-once writes under any retries."""
 
 from __future__ import annotations
 
@@ -47,14 +47,14 @@ def write(
     log: int = LOG,
     now_ms: int = 0,
 ) -> Outcome:
-    """Do what `apply` does; return what `check` said, an error as its class."""
+    """Act like `apply`; return the result of `check`, or the class of its error."""
     found = table.check(of, log, record_count, now_ms=now_ms)
     if found is None:
         table.record(of, log, record_count, base_offset, now_ms=now_ms)
     return type(found) if isinstance(found, DistlogError) else found
 
 
-def test_ids_of_new_producers_fit_into_kafkas_and_are_apart_from_distlogs_own() -> None:
+def test_ids_fit_kafka_and_differ_from_native_ids() -> None:
     random = Random(1)
     ids = {new_producer_id(random) for _ in range(1000)}
     assert len(ids) == 1000
@@ -71,7 +71,7 @@ def test_sequences_count_records_and_not_batches() -> None:
     assert write(table, stamp(10), 1) is None
 
 
-def test_a_repeat_gives_the_first_offset_for_the_last_five_batches() -> None:
+def test_retry_of_last_five_batches_returns_offset() -> None:
     table = KafkaProducerTable()
     for number in range(7):
         assert write(table, stamp(3 * number), 3, 100 + number) is None
@@ -79,14 +79,14 @@ def test_a_repeat_gives_the_first_offset_for_the_last_five_batches() -> None:
     assert repeats == [OutOfSequence] * 2 + [100 + number for number in range(2, 7)]
 
 
-def test_a_batch_that_begins_like_another_one_is_no_repeat_of_it() -> None:
+def test_batch_with_same_start_only_is_no_retry() -> None:
     table = KafkaProducerTable()
     write(table, stamp(0), 10)
     assert write(table, stamp(0), 5) is OutOfSequence
     assert write(table, stamp(5), 5) is OutOfSequence
 
 
-def test_a_gap_is_refused_with_the_sequence_that_comes_next() -> None:
+def test_gap_error_names_next_sequence() -> None:
     table = KafkaProducerTable()
     write(table, stamp(0), 10)
     error = table.check(stamp(20), LOG, 1, now_ms=0)
@@ -94,7 +94,7 @@ def test_a_gap_is_refused_with_the_sequence_that_comes_next() -> None:
     assert (error.producer_id, error.expected, error.actual) == (7, 10, 20)
 
 
-def test_sequence_0_follows_the_highest_one() -> None:
+def test_sequence_wraps_to_0() -> None:
     table = KafkaProducerTable()
     write(table, stamp(0), HIGHEST, 5)
     assert write(table, stamp(HIGHEST), 1, 6) is None
@@ -103,7 +103,7 @@ def test_sequence_0_follows_the_highest_one() -> None:
     assert write(table, stamp(3), 1) is None
 
 
-def test_a_batch_may_reach_across_the_highest_sequence() -> None:
+def test_batch_may_span_sequence_wrap() -> None:
     table = KafkaProducerTable()
     write(table, stamp(0), HIGHEST - 1)
     assert write(table, stamp(HIGHEST - 1), 5, 9) is None
@@ -122,14 +122,14 @@ def test_a_batch_may_reach_across_the_highest_sequence() -> None:
         pytest.param(stamp(0, producer_id=-1), id="no producer"),
     ],
 )
-def test_a_stamp_that_no_client_may_send_is_refused(impossible: ProducerStamp) -> None:
+def test_invalid_stamp_is_refused(impossible: ProducerStamp) -> None:
     assert write(KafkaProducerTable(), impossible, 1) is InvalidRequest
 
 
 # --- Logs that a producer has not written to ----------------------------------------------------
 
 
-def test_a_producer_begins_in_each_log_with_sequence_0() -> None:
+def test_each_log_starts_at_sequence_0() -> None:
     table = KafkaProducerTable()
     assert write(table, stamp(0), 1, 5) is None
     assert write(table, stamp(1), 1, log=OTHER_LOG) is ProducerUnknown
@@ -138,7 +138,7 @@ def test_a_producer_begins_in_each_log_with_sequence_0() -> None:
     assert write(table, stamp(0), 1, log=OTHER_LOG) == 6
 
 
-def test_behind_a_first_batch_in_flight_another_sequence_is_a_gap() -> None:
+def test_gap_after_first_batch_in_flight_is_refused() -> None:
     table = KafkaProducerTable()
     assert table.check(stamp(10), LOG, 1, now_ms=0, expected=10) is None
     assert isinstance(table.check(stamp(20), LOG, 1, now_ms=0, expected=10), OutOfSequence)
@@ -147,7 +147,7 @@ def test_behind_a_first_batch_in_flight_another_sequence_is_a_gap() -> None:
 # --- Epochs: clients raise them by themselves ---------------------------------------------------
 
 
-def test_an_epoch_that_the_client_has_raised_begins_with_sequence_0() -> None:
+def test_raised_epoch_starts_at_sequence_0() -> None:
     table = KafkaProducerTable()
     write(table, stamp(0), 10)
     assert write(table, stamp(10, epoch=1), 1) is OutOfSequence
@@ -156,13 +156,13 @@ def test_an_epoch_that_the_client_has_raised_begins_with_sequence_0() -> None:
     assert write(table, stamp(10, epoch=0), 1) is ProducerFenced
 
 
-def test_a_client_that_is_told_that_it_is_unknown_goes_on_with_its_next_epoch() -> None:
+def test_unknown_producer_resumes_with_next_epoch() -> None:
     table = KafkaProducerTable()
     assert write(table, stamp(500), 1) is ProducerUnknown
     assert write(table, stamp(0, epoch=1), 1) is None
 
 
-def test_a_new_epoch_in_one_log_leaves_the_older_one_valid_in_another() -> None:
+def test_epochs_are_per_log() -> None:
     table = KafkaProducerTable()
     for log in (LOG, OTHER_LOG):
         write(table, stamp(0), 10, log=log)
@@ -170,7 +170,7 @@ def test_a_new_epoch_in_one_log_leaves_the_older_one_valid_in_another() -> None:
     assert write(table, stamp(10, epoch=0), 1, log=OTHER_LOG) is None
 
 
-def test_batches_of_an_older_epoch_are_no_repeats() -> None:
+def test_older_epoch_batches_are_not_retries() -> None:
     table = KafkaProducerTable()
     for number in range(3):
         write(table, stamp(number), 1, number)
@@ -182,7 +182,7 @@ def test_batches_of_an_older_epoch_are_no_repeats() -> None:
 # --- Limits -------------------------------------------------------------------------------------
 
 
-def test_a_window_that_nobody_uses_for_seven_days_is_forgotten_when_another_begins() -> None:
+def test_idle_window_expires_after_seven_days() -> None:
     table = KafkaProducerTable()
     write(table, stamp(0), 1)
     assert write(table, stamp(0, producer_id=8), 1, now_ms=7 * DAY_MS) is None
@@ -193,7 +193,7 @@ def test_a_window_that_nobody_uses_for_seven_days_is_forgotten_when_another_begi
     assert write(table, stamp(2), 1, now_ms=14 * DAY_MS + 1) is ProducerUnknown
 
 
-def test_old_windows_leave_the_table_a_few_at_a_time() -> None:
+def test_old_windows_are_evicted_gradually() -> None:
     table = KafkaProducerTable()
     for producer_id in range(40):
         write(table, stamp(0, producer_id=producer_id), 1)
@@ -204,7 +204,7 @@ def test_old_windows_leave_the_table_a_few_at_a_time() -> None:
     assert counts == [25, 10, 3, 4]
 
 
-def test_without_room_the_least_recently_used_window_goes() -> None:
+def test_full_table_evicts_least_recent_window() -> None:
     table = KafkaProducerTable(KafkaProducerLimits(window_count_max=2))
     for producer_id in (1, 2):
         write(table, stamp(0, producer_id=producer_id), 1)
@@ -215,7 +215,7 @@ def test_without_room_the_least_recently_used_window_goes() -> None:
     assert write(table, stamp(2, producer_id=1), 1, now_ms=11 * MINUTE_MS) is None
 
 
-def test_a_window_stays_while_its_client_may_still_repeat_a_batch() -> None:
+def test_window_stays_while_retry_is_possible() -> None:
     table = KafkaProducerTable(KafkaProducerLimits(window_count_max=2))
     for log in (LOG, OTHER_LOG):
         write(table, stamp(0), 1, 5, log=log)
@@ -224,7 +224,7 @@ def test_a_window_stays_while_its_client_may_still_repeat_a_batch() -> None:
     assert write(table, stamp(1), 1, now_ms=10 * MINUTE_MS) is None
 
 
-def test_an_append_of_a_producer_with_many_logs_touches_one_row() -> None:
+def test_append_touches_one_row_of_many() -> None:
     table = KafkaProducerTable()
     for log in range(1, 1001):
         write(table, stamp(0), 1, log=log)
@@ -237,7 +237,7 @@ def test_an_append_of_a_producer_with_many_logs_touches_one_row() -> None:
 # --- Rows ---------------------------------------------------------------------------------------
 
 
-def test_the_bytes_of_a_row_are_what_they_always_were() -> None:
+def test_row_bytes_are_stable() -> None:
     table = KafkaProducerTable()
     for number in range(6):
         write(table, stamp(10 * number, 3, 0x20000), 10, 0x100 + number, now_ms=1000 + number)
@@ -257,14 +257,14 @@ def test_the_bytes_of_a_row_are_what_they_always_were() -> None:
 
 @dataclass
 class KafkaPartition:
-    """What a Kafka broker remembers of one producer in one partition, without bytes and without a limit."""
+    """A model of a Kafka broker's state for one producer in one partition, without encoding or limits."""
 
     epoch: int = -1
     # First and last sequence, and the first offset, of each batch of this epoch.
     batches: list[tuple[int, int, int]] = field(default_factory=list)
 
     def append(self, epoch: int, first: int, record_count: int, offset: int) -> Outcome:
-        """Take a batch, or say what a broker says of it."""
+        """Accept a batch, or return the broker's verdict."""
         last = (first + record_count - 1) % KAFKA_SEQUENCE_COUNT
         if epoch < self.epoch:
             return ProducerFenced
@@ -276,7 +276,7 @@ class KafkaPartition:
             if first != (0 if last_known == HIGHEST else last_known + 1):
                 return OutOfSequence
         elif first != 0:
-            # A broker that knows nothing of the producer takes any sequence, and may reorder by that.  We do not.
+            # A Kafka broker accepts any sequence from an unknown producer, which can reorder records.  We do not.
             return ProducerUnknown if self.epoch < 0 else OutOfSequence
         else:
             self.epoch, self.batches = epoch, []
@@ -285,9 +285,9 @@ class KafkaPartition:
 
 
 def any_batch(random: Random, known: KafkaPartition) -> tuple[int, int, int]:
-    """Return epoch, sequence and count of a batch that a client might send: most often the next one, or a repeat."""
+    """Return epoch, sequence and count of a random batch: usually the next one, or a retry."""
     epoch = max(known.epoch, 0)
-    # Some are so large that sequences begin again after a few of them.
+    # Some batches are so large that the sequence wraps after a few.
     record_count = random.choice((1, 1, 2, 3, 1 << 28))
     following = (known.batches[-1][1] + 1) % KAFKA_SEQUENCE_COUNT if known.batches else 0
     match random.randrange(10):
@@ -307,7 +307,7 @@ def any_batch(random: Random, known: KafkaPartition) -> tuple[int, int, int]:
 
 
 @pytest.mark.seeds(60)
-def test_the_table_answers_as_a_kafka_broker_does(seed: int) -> None:
+def test_table_matches_kafka_broker_model(seed: int) -> None:
     random = Random(seed)
     table = KafkaProducerTable()
     model = {(who, log): KafkaPartition() for who in (7, 8) for log in (LOG, OTHER_LOG)}

@@ -53,7 +53,7 @@ def create(name: str = "orders", count: int = 3) -> CreateTopic:
 
 
 def replica_with(count: int = 3) -> Replica:
-    """Return a replica at level 2 with a topic of so many partitions."""
+    """Return a replica at level 2 with a topic of the given partition count."""
     replica = Replica()
     replica.apply(RaiseLevel(2))
     replica.apply(create(count=count))
@@ -67,7 +67,7 @@ def write(replica: Replica, partition: int, *records: bytes) -> None:
 
 
 def error_of(replica: Replica, command: Command) -> Any:
-    """Return the error that refuses a command, after it was applied: nothing has changed."""
+    """Apply a command, check that nothing changed, and return the error that refused it."""
     before = replica.machine.partitions()
     names = [each.name for each in before]
     (error,) = replica.apply(command)
@@ -76,7 +76,7 @@ def error_of(replica: Replica, command: Command) -> Any:
     return error
 
 
-def test_every_partition_has_an_id_and_a_log_of_its_own() -> None:
+def test_each_partition_has_own_id_and_log() -> None:
     replica = replica_with(3)
     ids = [topic_id(replica, name) for name in ("orders", "orders:1", "orders:2")]
     assert ids == [3, 3 + SHIFT, 3 + 2 * SHIFT]
@@ -89,7 +89,7 @@ def test_every_partition_has_an_id_and_a_log_of_its_own() -> None:
     ]
 
 
-def test_ids_of_one_entry_go_on_from_command_to_command() -> None:
+def test_ids_continue_across_commands_of_entry() -> None:
     replica = Replica()
     results = replica.apply(create("a", 2), create("b", 1), create("c", 2))
     assert results == [TopicCreated(2), TopicCreated(2 + 2 * SHIFT), TopicCreated(2 + 3 * SHIFT)]
@@ -100,7 +100,7 @@ def test_ids_of_one_entry_go_on_from_command_to_command() -> None:
     assert [topic_id(replica, name) for name in ("a:1", "a:2", "a:3")] == [2 + SHIFT, 3, 3 + SHIFT]
 
 
-def test_a_partition_has_files_from_its_first_append_on() -> None:
+def test_first_append_creates_partition_files() -> None:
     replica = replica_with(1000)
     assert logs_on_disk(replica) == [f"{each:020d}" for each in (1, 3)]
     write(replica, 7, b"x")
@@ -108,7 +108,7 @@ def test_a_partition_has_files_from_its_first_append_on() -> None:
     assert len(logs_on_disk(replica)) == 3
 
 
-def test_partitions_are_added_and_never_taken_away() -> None:
+def test_partition_count_only_grows() -> None:
     replica = replica_with(2)
     assert replica.apply(AddPartitions(3, 4)) == [PartitionsAdded(4)]
     for count in (0, 1, 4):
@@ -125,14 +125,14 @@ def test_partitions_are_added_and_never_taken_away() -> None:
     ]
 
 
-def test_only_a_topic_is_deleted_configured_or_extended_and_not_one_partition() -> None:
+def test_topic_commands_refuse_single_partition() -> None:
     replica = replica_with(2)
     other = topic_id(replica, "orders:1")
     for command in (DeleteTopic(other), ConfigureTopic(other, 1, None), AddPartitions(other, 5)):
         assert isinstance(error_of(replica, command), TopicNotFound)
 
 
-def test_a_name_with_a_partition_in_it_is_no_topic() -> None:
+def test_topic_name_with_partition_is_invalid() -> None:
     replica = replica_with(2)
     assert isinstance(error_of(replica, create("orders:2", 1)), InvalidRequest)
     assert isinstance(error_of(replica, create("orders", 2)), TopicExists)
@@ -149,7 +149,7 @@ def test_the_limit_counts_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     assert replica.apply(AddPartitions(3, 4)) == [PartitionsAdded(4)]
 
 
-def test_retention_belongs_to_the_topic_and_a_trim_to_one_partition() -> None:
+def test_retention_is_per_topic_trim_per_partition() -> None:
     replica = replica_with(2)
     for partition in range(2):
         write(replica, partition, *[b"x"] * 5)
@@ -165,7 +165,7 @@ def test_retention_belongs_to_the_topic_and_a_trim_to_one_partition() -> None:
     assert [each.log.start_offset for each in logs if each] == [0, 3, 0]
 
 
-def test_a_description_has_all_partitions_and_the_size_of_all() -> None:
+def test_description_has_all_partitions_and_size() -> None:
     replica = replica_with(3)
     write(replica, 0, b"a")
     write(replica, 2, b"b", b"c")
@@ -184,7 +184,7 @@ def test_pages_of_descriptions_count_partitions() -> None:
     assert pages == [["a", "b"], ["c", "default"], ["orders"]]
 
 
-def test_the_files_of_all_partitions_go_with_the_topic() -> None:
+def test_delete_removes_files_of_all_partitions() -> None:
     replica = replica_with(3)
     write(replica, 1, b"x")
     replica.checkpoint()
@@ -200,7 +200,7 @@ def test_the_files_of_all_partitions_go_with_the_topic() -> None:
     [["orders:1"], ["orders", "orders:2"], ["orders", "orders"], ["orders", "orders:x"]],
     ids=str,
 )
-def test_a_checkpoint_with_partitions_that_do_not_follow_each_other_is_corrupt(
+def test_partition_gap_in_checkpoint_is_corrupt(
     names: list[str],
 ) -> None:
     image = replica_with(3).capture()
@@ -214,12 +214,12 @@ def _fields(image: Any) -> dict[str, Any]:
     return {name: getattr(image, name) for name in image.__dataclass_fields__}
 
 
-def test_commands_about_partitions_need_a_level_that_the_first_release_lacks() -> None:
+def test_partition_commands_need_level_2() -> None:
     assert need_of(create(count=2)) == need_of(AddPartitions(1, 2)) == PARTITIONS
     assert need_of(create(count=1)).level == 1
 
 
-def test_a_kafka_batch_has_a_size_limit_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kafka_batch_has_own_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     assert KAFKA_BATCH_SIZE_MAX > RECORD_SIZE_MAX, "one record of that size fits a batch"
     monkeypatch.setattr("distlog.state.machine.KAFKA_BATCH_SIZE_MAX", 1000)
     replica = replica_with(1)
@@ -246,10 +246,10 @@ STEPS = st.lists(
 
 @settings(max_examples=60)
 @given(STEPS, st.integers(0, 1 << 32))
-def test_a_node_that_crashed_has_the_same_partitions_with_the_same_bytes(
+def test_crashed_node_has_identical_partitions(
     steps: list[tuple[str, int, int]], seed: int
 ) -> None:
-    """Hold a node that crashes now and then against one that never does."""
+    """Compare a node that sometimes crashes with one that never does."""
     crashing, steady, random = replica_with(2), replica_with(2), Random(seed)
     for step, one, other in steps:
         if step == "checkpoint":
@@ -267,7 +267,7 @@ def test_a_node_that_crashed_has_the_same_partitions_with_the_same_bytes(
     for each in (crashing, steady):
         each.checkpoint()
         each.machine.close()
-    # Marks tell how often a log was synced.
+    # Marks depend on how often a log was synced.
     same = [
         {path: data for path, data in files(each).items() if not path.endswith(MARK_NAME)}
         for each in (crashing, steady)

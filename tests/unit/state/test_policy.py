@@ -1,4 +1,4 @@
-"""The policy as replicated state: what is refused, what a change comes to, and that it survives restarts and checkpoints."""
+"""The replicated policy: refused changes, the effect of changes, and survival of restarts and checkpoints."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def change(*added: Rule, removed: tuple[Rule, ...] = (), may_open: bool = False)
     return ChangePolicy(added, removed, may_open)
 
 
-def test_rules_are_added_and_taken_away_together_and_each_stands_once() -> None:
+def test_changes_are_atomic_and_rules_unique() -> None:
     replica = Replica()
     assert replica.machine.policy == NO_POLICY
     assert replica.apply(change(ROOT, ALICE, ROOT)) == [PolicyChanged(2, 2, 0)]
@@ -32,7 +32,7 @@ def test_rules_are_added_and_taken_away_together_and_each_stands_once() -> None:
     assert replica.apply(change(ROOT, removed=(ALICE,))) == [PolicyChanged(2, 0, 0)]
 
 
-def test_whoever_wants_to_know_is_told_of_each_change_and_of_nothing_else() -> None:
+def test_listener_hears_only_real_changes() -> None:
     replica, told = Replica(), []
     replica.machine.policy_changed = lambda: told.append(replica.machine.policy.rules)
     replica.apply(change(ALICE), DeleteTopic(1))
@@ -61,9 +61,7 @@ def test_whoever_wants_to_know_is_told_of_each_change_and_of_nothing_else() -> N
         (change(*(Permission(f"s{n}", "*", "*") for n in range(1001))), "more than 1000"),
     ],
 )
-def test_a_policy_that_nobody_should_have_is_refused_and_nothing_changes(
-    command: ChangePolicy, problem: str
-) -> None:
+def test_invalid_policy_changes_nothing(command: ChangePolicy, problem: str) -> None:
     replica = Replica()
     refused = replica.machine.check(command)
     assert isinstance(refused, InvalidRequest)
@@ -78,19 +76,19 @@ def test_a_policy_that_nobody_should_have_is_refused_and_nothing_changes(
     ["\u0378", "n\U0001face", "\U0001fae9", "\U000323b0"],
     ids=["no character yet", "since Unicode 15", "since 16", "since 15, far"],
 )
-def test_what_a_name_may_hold_depends_on_no_version_of_python(name: str) -> None:
-    """Two nodes that know different versions of Unicode must not differ about a rule: their policies would part."""
+def test_valid_names_are_python_independent(name: str) -> None:
+    """Nodes with different Unicode versions must agree on a rule, or their policies would diverge."""
     replica = Replica()
     rules = (ROOT, Permission(name, "orders", "produce"), RoleMembership(name, name + "s"))
     assert replica.apply(change(*rules)) == [PolicyChanged(3, 3, 0)]
 
 
-def test_eight_roles_above_each_other_are_fine() -> None:
+def test_eight_nested_roles_are_allowed() -> None:
     chain = [RoleMembership(f"r{n}", f"r{n + 1}") for n in range(8)]
     assert Replica().apply(change(ROOT, *chain)) == [PolicyChanged(9, 9, 0)]
 
 
-def test_the_thousandth_rule_is_the_last_one() -> None:
+def test_rule_count_is_limited_to_1000() -> None:
     replica = Replica()
     many = [Permission(f"s{n}", "*", "*") for n in range(1000)]
     assert replica.apply(change(*many)) == [PolicyChanged(1000, 1000, 0)]
@@ -99,7 +97,7 @@ def test_the_thousandth_rule_is_the_last_one() -> None:
     assert replica.apply(change(ROOT, removed=(many[0],))) == [PolicyChanged(1000, 1, 1)]
 
 
-def test_the_last_rule_goes_only_when_everybody_is_meant_to_do_everything() -> None:
+def test_removing_last_rule_must_be_explicit() -> None:
     replica = Replica()
     replica.apply(change(ROOT))
     (refused,) = replica.apply(change(removed=(ROOT,)))
@@ -122,7 +120,7 @@ def test_a_restart_and_a_checkpoint_keep_the_policy() -> None:
     assert restored.state() == replica.state()
 
 
-def test_a_rule_of_a_kind_that_is_not_known_stops_the_node_in_words() -> None:
+def test_unknown_rule_kind_stops_node() -> None:
     payload = bytearray(encode_entry([change(ROOT)], 0))
     position = payload.index(b"\x01\x04\x00root")
     payload[position] = 3
@@ -131,10 +129,10 @@ def test_a_rule_of_a_kind_that_is_not_known_stops_the_node_in_words() -> None:
 
 
 @given(st.data())
-def test_a_changed_change_raises_nothing_but_the_errors_of_an_entry(data: st.DataObject) -> None:
+def test_mutated_change_raises_only_entry_errors(data: st.DataObject) -> None:
     payload = bytearray(encode_entry([change(ROOT, ALICE, removed=(ROLE,))], 0))
     for _ in range(data.draw(st.integers(1, 4))):
         payload[data.draw(st.integers(17, len(payload) - 1))] = data.draw(st.integers(0, 255))
-    # Anything else that it raises fails the test.
+    # Any other exception fails the test.
     with suppress(EntryUnknown, EntryCorrupt):
         decode_entry(bytes(payload))

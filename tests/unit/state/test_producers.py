@@ -1,4 +1,4 @@
-"""The producer table: exactly once under any retries, bounded, and the same everywhere."""
+"""The producer table is deterministic and bounded, and gives exactly-once writes under any retries."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def opened(producers: ProducerTable, producer_id: int = 7) -> int:
 def write(
     producers: ProducerTable, stamp: ProducerStamp, base_offset: int, topic_id: int = TOPIC
 ) -> Outcome:
-    """Do what `apply` does; return what `check` said, an error as its class."""
+    """Act like `apply`; return the result of `check`, or the class of its error."""
     found = producers.check(stamp, topic_id)
     if found is None:
         producers.record(stamp, topic_id, base_offset)
@@ -51,13 +51,13 @@ def write(
 # --- Sequences ----------------------------------------------------------------------------------
 
 
-def test_a_new_producer_begins_at_epoch_0_and_sequence_0() -> None:
+def test_new_producer_starts_at_epoch_and_sequence_0() -> None:
     producers = table()
     assert producers.open(0, 7) == (7, 0)
     assert write(producers, ProducerStamp(7, 0, 0), 100) is None
 
 
-def test_a_repeat_gives_the_first_offset_for_the_last_16_sequences() -> None:
+def test_retry_of_last_16_sequences_returns_offset() -> None:
     producers = table()
     producer = opened(producers)
     for sequence in range(20):
@@ -68,7 +68,7 @@ def test_a_repeat_gives_the_first_offset_for_the_last_16_sequences() -> None:
     assert repeats == [OutOfSequence] * 4 + [10 * sequence for sequence in range(4, 20)]
 
 
-def test_a_gap_is_refused_with_the_sequence_that_comes_next() -> None:
+def test_gap_error_names_next_sequence() -> None:
     producers = table()
     producer = opened(producers)
     write(producers, ProducerStamp(producer, 0, 0), 0)
@@ -77,7 +77,7 @@ def test_a_gap_is_refused_with_the_sequence_that_comes_next() -> None:
     assert (error.producer_id, error.expected, error.actual) == (producer, 1, 2)
 
 
-def test_each_topic_has_sequences_of_its_own() -> None:
+def test_sequences_are_per_topic() -> None:
     producers = table()
     producer = opened(producers)
     assert write(producers, ProducerStamp(producer, 0, 0), 5, TOPIC) is None
@@ -86,7 +86,7 @@ def test_each_topic_has_sequences_of_its_own() -> None:
     assert write(producers, ProducerStamp(producer, 0, 0), 7, OTHER_TOPIC) == 6
 
 
-def test_a_producer_that_was_never_opened_is_unknown() -> None:
+def test_unopened_producer_is_unknown() -> None:
     producers = table()
     assert write(producers, ProducerStamp(7, 0, 0), 0) is ProducerUnknown
     assert isinstance(producers.check_open(7), ProducerUnknown)
@@ -95,7 +95,7 @@ def test_a_producer_that_was_never_opened_is_unknown() -> None:
 # --- Epochs -------------------------------------------------------------------------------------
 
 
-def test_a_new_epoch_fences_the_older_one_and_begins_at_sequence_0() -> None:
+def test_new_epoch_fences_old_and_resets_sequence() -> None:
     producers = table()
     producer = opened(producers)
     write(producers, ProducerStamp(producer, 0, 0), 0)
@@ -107,7 +107,7 @@ def test_a_new_epoch_fences_the_older_one_and_begins_at_sequence_0() -> None:
     assert write(producers, ProducerStamp(producer, 1, 0), 1) is None
 
 
-def test_a_repeat_from_before_a_new_epoch_is_fenced_and_not_answered() -> None:
+def test_retry_from_old_epoch_is_fenced() -> None:
     producers = table()
     producer = opened(producers)
     write(producers, ProducerStamp(producer, 0, 0), 0)
@@ -115,12 +115,12 @@ def test_a_repeat_from_before_a_new_epoch_is_fenced_and_not_answered() -> None:
     assert write(producers, ProducerStamp(producer, 0, 0), 5) is ProducerFenced
 
 
-def test_an_epoch_that_was_never_given_is_unknown() -> None:
+def test_unissued_epoch_is_unknown() -> None:
     producers = table()
     assert write(producers, ProducerStamp(opened(producers), 1, 0), 0) is ProducerUnknown
 
 
-def test_a_producer_at_the_last_epoch_is_refused_another() -> None:
+def test_last_epoch_cannot_be_raised() -> None:
     row = HEAD.pack(7, 0, EPOCH_MAX, 0)
     producers = ProducerTable.restore({TOPIC}, [row], now_ms=0)
     assert isinstance(producers.check_open(7), Overloaded)
@@ -129,7 +129,7 @@ def test_a_producer_at_the_last_epoch_is_refused_another() -> None:
 # --- Limits -------------------------------------------------------------------------------------
 
 
-def test_the_least_recently_used_producer_goes_when_there_are_too_many() -> None:
+def test_full_table_evicts_least_recent_producer() -> None:
     producers = table(ProducerLimits(producer_count_max=2))
     for producer_id in (5, 6):
         opened(producers, producer_id)
@@ -140,7 +140,7 @@ def test_the_least_recently_used_producer_goes_when_there_are_too_many() -> None
     assert write(producers, ProducerStamp(5, 0, 1), 1) is None
 
 
-def test_opening_a_new_epoch_is_a_use() -> None:
+def test_new_epoch_counts_as_use() -> None:
     producers = table(ProducerLimits(producer_count_max=2))
     for producer_id in (5, 6):
         opened(producers, producer_id)
@@ -150,7 +150,7 @@ def test_opening_a_new_epoch_is_a_use() -> None:
     assert producers.check_open(5) is None
 
 
-def test_an_idle_producer_expires_after_seven_days_of_replicated_time() -> None:
+def test_idle_producer_expires_after_seven_days() -> None:
     producers = table()
     producers.advance(1000)
     producer = opened(producers)
@@ -162,7 +162,7 @@ def test_an_idle_producer_expires_after_seven_days_of_replicated_time() -> None:
     assert isinstance(producers.check_open(producer), ProducerUnknown)
 
 
-def test_an_expired_repeat_is_unknown_and_never_appended_again() -> None:
+def test_expired_retry_is_never_appended() -> None:
     producers = table()
     producer = opened(producers)
     write(producers, ProducerStamp(producer, 0, 0), 0)
@@ -170,14 +170,14 @@ def test_an_expired_repeat_is_unknown_and_never_appended_again() -> None:
     assert write(producers, ProducerStamp(producer, 0, 0), 1) is ProducerUnknown
 
 
-def test_time_never_goes_back_whatever_a_leaders_clock_says() -> None:
+def test_time_is_monotonic_despite_leader_clock() -> None:
     producers = table()
     producers.advance(5000)
     producers.advance(-5000)
     assert producers.now_ms == 5000
 
 
-def test_overdue_producers_leave_the_table_a_few_at_a_time() -> None:
+def test_expired_producers_are_evicted_gradually() -> None:
     producers = table()
     for producer_id in range(1, 41):
         opened(producers, producer_id)
@@ -189,7 +189,7 @@ def test_overdue_producers_leave_the_table_a_few_at_a_time() -> None:
     assert counts == [25, 10, 3, 4]
 
 
-def test_a_producer_of_too_many_topics_is_told_to_slow_down() -> None:
+def test_too_many_topics_is_overloaded() -> None:
     topics = set(range(1, 6))
     producers = ProducerTable(topics, ProducerLimits(topic_count_max=3))
     producer = opened(producers)
@@ -203,7 +203,7 @@ def test_a_producer_of_too_many_topics_is_told_to_slow_down() -> None:
     assert write(producers, ProducerStamp(producer, 0, 1), 77, 3) == 1
 
 
-def test_windows_of_all_producers_together_are_bounded() -> None:
+def test_total_window_count_is_bounded() -> None:
     producers = ProducerTable(
         set(range(1, 10)), ProducerLimits(window_count_max=4, topic_count_max=3)
     )
@@ -217,7 +217,7 @@ def test_windows_of_all_producers_together_are_bounded() -> None:
     assert write(producers, ProducerStamp(6, 0, 1), 1) is None
 
 
-def test_a_new_epoch_gives_its_windows_back() -> None:
+def test_new_epoch_frees_old_windows() -> None:
     producers = ProducerTable({1, 2, 3}, ProducerLimits(window_count_max=3, topic_count_max=3))
     for producer_id in (5, 6):
         opened(producers, producer_id)
@@ -229,7 +229,7 @@ def test_a_new_epoch_gives_its_windows_back() -> None:
     assert len(producers) == 2
 
 
-def test_a_restored_table_knows_how_many_windows_it_has() -> None:
+def test_restored_table_knows_window_count() -> None:
     limits = ProducerLimits(window_count_max=2, topic_count_max=2)
     producers = table(limits)
     for producer_id in (5, 6):
@@ -253,7 +253,7 @@ def test_a_producer_may_write_to_its_limit_of_topics() -> None:
 # --- Rows ---------------------------------------------------------------------------------------
 
 
-def test_the_bytes_of_a_row_are_what_they_always_were() -> None:
+def test_row_bytes_are_stable() -> None:
     producers = table()
     producers.advance(1000)
     opened(producers, 0x20000)
@@ -269,7 +269,7 @@ def test_the_bytes_of_a_row_are_what_they_always_were() -> None:
     assert row_size(row, 0) == len(row)
 
 
-def test_a_capture_does_not_change_with_the_table() -> None:
+def test_capture_is_isolated_from_table() -> None:
     producers = table()
     producer = opened(producers)
     write(producers, ProducerStamp(producer, 0, 0), 0)
@@ -284,9 +284,7 @@ def test_a_capture_does_not_change_with_the_table() -> None:
     st.lists(st.tuples(st.integers(0, 4), st.sampled_from([TOPIC, OTHER_TOPIC])), max_size=60),
     st.integers(0, 60),
 )
-def test_a_restored_table_goes_on_as_the_one_that_was_captured(
-    uses: list[tuple[int, int]], cut: int
-) -> None:
+def test_restored_table_behaves_like_original(uses: list[tuple[int, int]], cut: int) -> None:
     limits = ProducerLimits(producer_count_max=3, window_count_max=4, topic_count_max=2)
     producers = table(limits)
     for number, (producer_id, topic_id) in enumerate(uses):
@@ -313,7 +311,7 @@ def _use(producers: ProducerTable, number: int, producer_id: int, topic_id: int)
 
 
 class ExactlyOnce(RuleBasedStateMachine):
-    """Producers that send, lose answers, and repeat whatever they like, against the simplest model of what they may get."""
+    """Producers send, lose responses and retry at random.  A simple model checks the results."""
 
     @initialize()
     def start(self) -> None:

@@ -1,4 +1,4 @@
-"""What entries mean: the same on every node, the same after a restart, and never an exception."""
+"""Applying entries gives the same result on every node and after a restart, and never raises."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def batches(replica: Replica, name: str = "default") -> list[StoredBatch]:
 # --- Appends with an expected offset --------------------------------------------------------------
 
 
-def test_of_appends_that_expect_the_same_offset_the_first_is_written() -> None:
+def test_first_of_equal_expected_offsets_wins() -> None:
     replica = Replica()
     first, second, third, other = replica.apply(
         append(b"a", b"b", expected=0),
@@ -79,7 +79,7 @@ def test_of_appends_that_expect_the_same_offset_the_first_is_written() -> None:
     assert [batch.next_offset for batch in batches(replica)] == [3]
 
 
-def test_a_repeat_finds_what_it_has_written_whatever_came_behind_it() -> None:
+def test_conditional_retry_returns_first_result() -> None:
     replica = Replica()
     (opened,) = replica.apply(OpenProducer(0))
     assert isinstance(opened, ProducerOpened)
@@ -90,25 +90,25 @@ def test_a_repeat_finds_what_it_has_written_whatever_came_behind_it() -> None:
         AppendResult(1, 1, False),
         AppendResult(0, 1, True),
     ]
-    # One that was refused has taken no sequence.
+    # A refused append uses up no sequence.
     next_stamp = ProducerStamp(opened.producer_id, opened.epoch, 1)
     (refused,) = replica.apply(append(b"c", stamp=next_stamp, expected=1))
     assert isinstance(refused, OffsetMismatch)
     assert replica.apply(append(b"c", stamp=next_stamp, expected=2)) == [AppendResult(2, 1, False)]
 
 
-def test_a_leader_refuses_only_what_can_never_be_right() -> None:
+def test_leader_refuses_only_impossible_offsets() -> None:
     replica = Replica()
     replica.apply(append(b"a"))
     assert isinstance(replica.machine.check(append(b"x", expected=0)), OffsetMismatch)
-    # Others may be on their way.
+    # Other appends may be in flight.
     assert replica.machine.check(append(b"x", expected=5)) is None
 
 
 # --- Topics ---------------------------------------------------------------------------------------
 
 
-def test_a_fresh_state_has_the_default_topic_and_nothing_in_it() -> None:
+def test_fresh_state_has_empty_default_topic() -> None:
     replica = Replica()
     (topic,) = replica.machine.topics()
     assert (topic.topic_id, topic.name, topic.log.next_offset) == (1, "default", 0)
@@ -116,7 +116,7 @@ def test_a_fresh_state_has_the_default_topic_and_nothing_in_it() -> None:
     assert logs_on_disk(replica) == ["00000000000000000001"]
 
 
-def test_a_topics_id_is_the_index_of_the_entry_that_created_it() -> None:
+def test_topic_id_is_index_of_creating_entry() -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     assert replica.apply(CreateTopic("orders", SMALL)) == [TopicCreated(3)]
@@ -125,14 +125,14 @@ def test_a_topics_id_is_the_index_of_the_entry_that_created_it() -> None:
     assert replica.records() == [b"x"]
 
 
-def test_topics_created_by_one_entry_have_ids_of_their_own() -> None:
+def test_topics_of_one_entry_get_distinct_ids() -> None:
     replica = Replica()
     results = replica.apply(CreateTopic("a", SMALL), CreateTopic("b", SMALL))
     assert results == [TopicCreated(2), TopicCreated(2 + (1 << 48))]
     assert logs_on_disk(replica)[1:] == ["00000000000000000002", "00000281474976710658"]
 
 
-def test_a_topic_created_again_under_its_name_is_another_one_and_empty() -> None:
+def test_recreated_topic_is_new_and_empty() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     replica.apply(append(b"old", topic_id=2))
@@ -145,7 +145,7 @@ def test_a_topic_created_again_under_its_name_is_another_one_and_empty() -> None
 
 
 @pytest.mark.parametrize("name", ["a", "A.b_c-9", "x" * 249, "...", "default2"])
-def test_a_legal_topic_name_is_taken(name: str) -> None:
+def test_legal_topic_name_is_accepted(name: str) -> None:
     assert Replica().machine.check(CreateTopic(name, SMALL)) is None
 
 
@@ -169,15 +169,13 @@ def test_illegal_topic_names_are_refused(name: str) -> None:
         (SegmentLimits(4096, (16 << 20) + 1), "segment_record_count_max"),
     ],
 )
-def test_segment_limits_that_no_disk_would_like_are_refused(
-    limits: SegmentLimits, field: str
-) -> None:
+def test_unreasonable_segment_limits_are_refused(limits: SegmentLimits, field: str) -> None:
     (refused,) = Replica().apply(CreateTopic("orders", limits))
     assert isinstance(refused, InvalidRequest)
     assert refused.field == field
 
 
-def test_a_name_that_is_taken_is_refused() -> None:
+def test_duplicate_topic_name_is_refused() -> None:
     (refused,) = Replica().apply(CreateTopic("default", SMALL))
     assert isinstance(refused, TopicExists)
 
@@ -198,12 +196,12 @@ def test_the_default_topic_always_exists() -> None:
 @pytest.mark.parametrize(
     "command", [append(b"x", topic_id=9), TrimTopic(9, 0), DeleteTopic(9), ConfigureTopic(9, 1, 1)]
 )
-def test_a_topic_that_does_not_exist_is_refused(command: Command) -> None:
+def test_unknown_topic_is_refused(command: Command) -> None:
     (refused,) = Replica().apply(command)
     assert isinstance(refused, TopicNotFound)
 
 
-# --- What is kept ---------------------------------------------------------------------------------
+# --- Retention ------------------------------------------------------------------------------------
 
 
 def retention_of(replica: Replica, name: str = "default") -> Retention:
@@ -212,14 +210,14 @@ def retention_of(replica: Replica, name: str = "default") -> Retention:
     return topic.retention
 
 
-def test_a_topic_keeps_everything_unless_it_is_told_otherwise() -> None:
+def test_topic_keeps_everything_by_default() -> None:
     replica = Replica()
     replica.apply(CreateTopic("some", SMALL), CreateTopic("few", SMALL, Retention(100, 200)))
     assert retention_of(replica) == retention_of(replica, "some") == KEEP_ALL
     assert retention_of(replica, "few") == Retention(100, 200)
 
 
-def test_a_configuration_changes_what_it_names_and_leaves_the_rest() -> None:
+def test_configure_changes_only_given_fields() -> None:
     replica = Replica()
     configured = [
         replica.apply(ConfigureTopic(1, size, age_ms))
@@ -229,7 +227,7 @@ def test_a_configuration_changes_what_it_names_and_leaves_the_rest() -> None:
     assert configured == [[TopicConfigured(Retention(*each))] for each in expected]
 
 
-def test_a_configuration_outlives_a_checkpoint_and_a_restart() -> None:
+def test_retention_survives_checkpoint_and_restart() -> None:
     replica = Replica()
     replica.apply(CreateTopic("few", SMALL, Retention(100, 200)), ConfigureTopic(1, 5, None))
     replica.checkpoint()
@@ -240,7 +238,7 @@ def test_a_configuration_outlives_a_checkpoint_and_a_restart() -> None:
         assert restarted.state() == replica.state()
 
 
-def test_a_configuration_cuts_nothing_by_itself() -> None:
+def test_configure_trims_nothing() -> None:
     replica = Replica()
     replica.apply(append(b"x"), ConfigureTopic(1, 1, 1), append(b"y"))
     assert replica.records() == [b"x", b"y"]
@@ -256,7 +254,7 @@ def test_a_configuration_cuts_nothing_by_itself() -> None:
         (CreateTopic("few", SMALL, Retention(age_ms=1 << 63)), "retention_age_ms"),
     ],
 )
-def test_a_retention_that_means_nothing_is_refused(command: Command, field: str) -> None:
+def test_invalid_retention_is_refused(command: Command, field: str) -> None:
     replica = Replica()
     (refused,) = replica.apply(command)
     assert isinstance(refused, InvalidRequest)
@@ -267,7 +265,7 @@ def test_a_retention_that_means_nothing_is_refused(command: Command, field: str)
 # --- Trim -----------------------------------------------------------------------------------------
 
 
-def test_a_trim_moves_the_start_and_never_back() -> None:
+def test_trim_only_moves_start_forward() -> None:
     replica = Replica()
     replica.apply(append(b"a", b"b", b"c"))
     assert replica.apply(TrimTopic(1, 2)) == [TopicTrimmed(2)]
@@ -283,7 +281,7 @@ def test_a_trim_beyond_the_end_is_refused() -> None:
     assert (refused.offset, refused.start_offset, refused.high_watermark) == (1, 0, 0)
 
 
-def test_a_trim_sees_what_its_own_entry_appended_before_it() -> None:
+def test_trim_sees_earlier_appends_of_its_entry() -> None:
     replica = Replica()
     results = replica.apply(append(b"a", b"b"), TrimTopic(1, 2), append(b"c"))
     assert results[1] == TopicTrimmed(2)
@@ -293,7 +291,7 @@ def test_a_trim_sees_what_its_own_entry_appended_before_it() -> None:
 # --- Appends and batches --------------------------------------------------------------------------
 
 
-def test_appends_of_one_entry_to_one_topic_become_one_batch() -> None:
+def test_appends_to_one_topic_merge_into_one_batch() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     results = replica.apply(
@@ -316,7 +314,7 @@ def test_a_batch_holds_records_of_one_kind() -> None:
     assert found == [(0, 1), (1, 2)]
 
 
-def test_a_joined_batch_is_never_larger_than_its_limit() -> None:
+def test_merged_batch_obeys_size_limit() -> None:
     replica = Replica()
     half = append(bytes(BATCH_SIZE_MAX // 2 - 8))
     replica.apply(half, half, half, append(b"x"))
@@ -324,13 +322,13 @@ def test_a_joined_batch_is_never_larger_than_its_limit() -> None:
     assert batches(replica)[0].frames.__len__() == BATCH_SIZE_MAX
 
 
-def test_any_other_command_ends_the_batch_before_it() -> None:
+def test_other_command_ends_batch() -> None:
     replica = Replica()
     replica.apply(append(b"a"), OpenProducer(0), append(b"b"))
     assert [batch.record_count for batch in batches(replica)] == [1, 1]
 
 
-def test_refused_and_repeated_appends_leave_no_gap_in_their_batch() -> None:
+def test_refused_and_retried_appends_leave_no_gap() -> None:
     replica = Replica()
     (opened,) = replica.apply(OpenProducer(0))
     assert isinstance(opened, ProducerOpened)
@@ -346,14 +344,14 @@ def test_refused_and_repeated_appends_leave_no_gap_in_their_batch() -> None:
     assert len(batches(replica)) == 1
 
 
-def test_a_timestamp_never_goes_back_within_a_topic() -> None:
+def test_timestamps_never_decrease_in_topic() -> None:
     replica = Replica()
     for timestamp_ms in (50, 20, -7, 60):
         replica.apply(append(b"x"), timestamp_ms=timestamp_ms)
     assert [batch.timestamp_ms for batch in batches(replica)] == [50, 50, 50, 60]
 
 
-def test_a_record_of_the_largest_size_fits_and_one_byte_more_does_not() -> None:
+def test_record_size_limit_is_exact() -> None:
     replica = Replica()
     assert replica.machine.check(append(bytes(RECORD_SIZE_MAX))) is None
     refused = replica.machine.check(append(b"", bytes(RECORD_SIZE_MAX + 1)))
@@ -363,7 +361,7 @@ def test_a_record_of_the_largest_size_fits_and_one_byte_more_does_not() -> None:
     assert replica.machine.check(many) is None
 
 
-def test_unknown_attributes_are_refused_before_they_are_proposed() -> None:
+def test_unknown_attributes_are_not_proposed() -> None:
     block = Block.from_records([b"x"], attributes=4)
     assert isinstance(Replica().machine.check(Append(1, block)), InvalidRequest)
 
@@ -371,7 +369,7 @@ def test_unknown_attributes_are_refused_before_they_are_proposed() -> None:
 # --- Producers ------------------------------------------------------------------------------------
 
 
-def test_a_new_producers_id_is_made_of_the_entry_and_its_place_in_it() -> None:
+def test_producer_id_derives_from_entry_and_place() -> None:
     replica = Replica()
     results = replica.apply(OpenProducer(0), append(b"x"), OpenProducer(0))
     assert results[0] == ProducerOpened(2 << 16, 0)
@@ -379,7 +377,7 @@ def test_a_new_producers_id_is_made_of_the_entry_and_its_place_in_it() -> None:
     assert replica.apply(OpenProducer(2 << 16)) == [ProducerOpened(2 << 16, 1)]
 
 
-def test_a_repeat_in_a_later_entry_gets_the_first_offset_and_writes_nothing() -> None:
+def test_retry_in_later_entry_returns_first_offset() -> None:
     replica = Replica()
     replica.apply(OpenProducer(0))
     command = append(b"a", b"b", stamp=ProducerStamp(2 << 16, 0, 0))
@@ -389,14 +387,14 @@ def test_a_repeat_in_a_later_entry_gets_the_first_offset_and_writes_nothing() ->
     assert replica.records() == [b"x", b"a", b"b"]
 
 
-def test_a_producer_that_is_not_known_appends_nothing() -> None:
+def test_unknown_producer_appends_nothing() -> None:
     replica = Replica()
     (refused,) = replica.apply(append(b"a", stamp=ProducerStamp(99, 0, 0)))
     assert isinstance(refused, ProducerUnknown)
     assert replica.records() == []
 
 
-def test_a_producer_expires_by_the_time_of_the_entries_also_across_a_restart() -> None:
+def test_producer_expires_by_entry_time() -> None:
     day_ms = 24 * 3600 * 1000
     replica = Replica()
     replica.apply(OpenProducer(0), timestamp_ms=day_ms)
@@ -405,7 +403,7 @@ def test_a_producer_expires_by_the_time_of_the_entries_also_across_a_restart() -
     assert replica.machine.check(command) is None
     replica.apply(append(b"x"), timestamp_ms=8 * day_ms + 1)
     replica.checkpoint()
-    # The clock of a leader that is behind does not bring it back.
+    # A leader whose clock is behind does not revive the producer.
     (refused,) = replica.after_kill().apply(command, timestamp_ms=0)
     assert isinstance(refused, ProducerUnknown)
 
@@ -421,19 +419,19 @@ def kafka(sequence: int, *records: bytes, topic_id: int = 1) -> Append:
     return append(*records, topic_id=topic_id, stamp=stamp)
 
 
-def test_a_kafka_producer_is_nothing_but_an_id_until_it_writes() -> None:
+def test_kafka_producer_is_stateless_until_write() -> None:
     replica = Replica()
     assert replica.apply(OpenProducer(KAFKA_ID, is_kafka=True)) == [ProducerOpened(KAFKA_ID, 0)]
     assert replica.capture().producer_rows == []
 
 
-def test_an_id_that_is_no_number_of_kafkas_is_refused() -> None:
+def test_id_outside_kafka_range_is_refused() -> None:
     (refused,) = Replica().apply(OpenProducer(1 << 63, is_kafka=True))
     assert isinstance(refused, InvalidRequest)
 
 
 @pytest.mark.parametrize("with_checkpoint", [False, True])
-def test_a_repeat_by_a_kafka_producer_is_known_after_a_crash(with_checkpoint: bool) -> None:
+def test_kafka_retry_is_recognized_after_crash(with_checkpoint: bool) -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     assert replica.apply(kafka(0, b"a", b"b"), kafka(2, b"c")) == [
@@ -450,7 +448,7 @@ def test_a_repeat_by_a_kafka_producer_is_known_after_a_crash(with_checkpoint: bo
     assert replica.records() == [b"x", b"a", b"b", b"c"]
 
 
-def test_batches_of_many_kafka_producers_in_one_entry_become_one_batch() -> None:
+def test_batches_of_kafka_producers_are_merged() -> None:
     block = Block.from_kafka(kafka_batch([b"x", b"y"]))
     stamps = [ProducerStamp(KAFKA_ID + each, 0, 0, is_kafka=True) for each in range(100)]
     replica = Replica()
@@ -461,7 +459,7 @@ def test_batches_of_many_kafka_producers_in_one_entry_become_one_batch() -> None
     assert len(list(stored.records())) == 100
 
 
-def test_a_topic_that_was_created_again_knows_nothing_of_a_kafka_producer() -> None:
+def test_recreated_topic_forgets_kafka_producer() -> None:
     replica = Replica()
     replica.apply(CreateTopic("a", SMALL))
     replica.apply(kafka(0, b"x", topic_id=2))
@@ -471,10 +469,10 @@ def test_a_topic_that_was_created_again_knows_nothing_of_a_kafka_producer() -> N
     assert replica.apply(kafka(0, b"y", topic_id=4)) == [AppendResult(0, 1, False)]
 
 
-# --- Entries that are none of ours ----------------------------------------------------------------
+# --- No-ops and invalid entries -------------------------------------------------------------------
 
 
-def test_a_no_op_changes_nothing_but_what_was_applied_last() -> None:
+def test_no_op_only_advances_last_applied() -> None:
     replica = Replica()
     assert replica.machine.apply_payload(2, 5, b"\x01") == []
     assert (replica.machine.last_applied_index, replica.machine.last_applied_term) == (2, 5)
@@ -489,9 +487,7 @@ def test_a_no_op_changes_nothing_but_what_was_applied_last() -> None:
         (encode_entry([append(b"a"), append(b"b")], 0)[:-1], EntryCorrupt),
     ],
 )
-def test_an_entry_that_cannot_be_read_is_not_applied_in_part(
-    payload: bytes, error: type[DistlogError]
-) -> None:
+def test_unreadable_entry_is_not_partly_applied(payload: bytes, error: type[DistlogError]) -> None:
     replica = Replica()
     with pytest.raises(error):
         replica.machine.apply_payload(2, 1, payload)
@@ -514,7 +510,7 @@ def _call(entry: JournalEntry) -> tuple[int, int, bytes]:
     return entry.raft_index, entry.term, entry.payload
 
 
-# --- The same everywhere --------------------------------------------------------------------------
+# --- Determinism ----------------------------------------------------------------------------------
 
 TOPIC_IDS = st.sampled_from([0, 1, 2, 3, 4, 5, 2 + (1 << 48), (1 << 64) - 1])
 PRODUCER_IDS = st.sampled_from([0, 2 << 16, 3 << 16, 3 << 16 | 1, (1 << 64) - 1])
@@ -552,7 +548,7 @@ def applied(entries: Entries) -> Replica:
 
 @settings(max_examples=60)
 @given(ENTRIES)
-def test_nodes_that_applied_the_same_entries_have_the_same_bytes(entries: Entries) -> None:
+def test_same_entries_give_same_bytes(entries: Entries) -> None:
     some, other = applied(entries), applied(entries)
     assert some.state() == other.state()
     assert files(some) == files(other)
@@ -560,7 +556,7 @@ def test_nodes_that_applied_the_same_entries_have_the_same_bytes(entries: Entrie
 
 @settings(max_examples=60)
 @given(ENTRIES)
-def test_an_entry_means_the_same_whether_it_was_encoded_or_not(entries: Entries) -> None:
+def test_encoding_does_not_change_effect(entries: Entries) -> None:
     encoded = Replica()
     direct = StateMachine.open(SimulatedDisk(), TOPICS, None, journal_first_index=0)
     for commands, timestamp_ms in entries:
@@ -572,7 +568,7 @@ def test_an_entry_means_the_same_whether_it_was_encoded_or_not(entries: Entries)
 
 @settings(max_examples=60)
 @given(ENTRIES, st.sets(st.integers(0, 9), max_size=3), st.sets(st.integers(0, 9)), st.integers())
-def test_a_node_that_restarts_has_the_state_of_one_that_never_did(
+def test_restart_does_not_change_state(
     entries: Entries, checkpoints: set[int], restarts: set[int], seed: int
 ) -> None:
     replica = Replica()

@@ -1,4 +1,4 @@
-"""Which files there are: a checkpoint decides what may go, and what a restart removes or cuts back."""
+"""The state machine's files: a checkpoint decides which may be deleted, and what a restart removes or truncates."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.states import CHECKPOINT, TOPICS, Replica, files, logs_on_dis
 SMALL = SegmentLimits(4096, 16)
 
 
-def test_where_a_checkpoint_falls_does_not_show_in_the_files() -> None:
+def test_checkpoint_timing_does_not_affect_files() -> None:
     steady, checkpointed = Replica(), Replica()
     for number in range(40):
         for replica in (steady, checkpointed):
@@ -33,7 +33,7 @@ def test_where_a_checkpoint_falls_does_not_show_in_the_files() -> None:
             assert files(checkpointed)[name] == data
 
 
-def test_a_deleted_topic_keeps_its_files_until_a_checkpoint_without_it_is_durable() -> None:
+def test_deleted_files_stay_until_checkpoint() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     replica.apply(append(b"x", topic_id=2))
@@ -49,7 +49,7 @@ def test_a_deleted_topic_keeps_its_files_until_a_checkpoint_without_it_is_durabl
     assert logs_on_disk(replica) == ["00000000000000000001"]
 
 
-def test_a_topic_deleted_after_the_capture_keeps_its_files() -> None:
+def test_topic_deleted_after_capture_keeps_files() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     image = replica.capture()
@@ -60,7 +60,7 @@ def test_a_topic_deleted_after_the_capture_keeps_its_files() -> None:
     assert len(logs_on_disk(replica)) == 1
 
 
-def test_trimmed_segments_go_after_a_checkpoint_and_not_while_they_are_read() -> None:
+def test_trimmed_segments_await_checkpoint_and_reads() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     for _ in range(6):
@@ -78,7 +78,7 @@ def test_trimmed_segments_go_after_a_checkpoint_and_not_while_they_are_read() ->
     assert topic.log.describe()[0].base_offset == 3
 
 
-def test_a_deleted_topic_goes_when_its_last_reader_has_finished() -> None:
+def test_deleted_topic_waits_for_last_reader() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     for _ in range(3):
@@ -94,7 +94,7 @@ def test_a_deleted_topic_goes_when_its_last_reader_has_finished() -> None:
     assert len(logs_on_disk(replica)) == 1
 
 
-def test_a_log_that_no_checkpoint_knows_is_removed_and_applied_again() -> None:
+def test_log_outside_checkpoint_is_rebuilt() -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     replica.checkpoint()
@@ -102,19 +102,19 @@ def test_a_log_that_no_checkpoint_knows_is_removed_and_applied_again() -> None:
     restarted = replica.after_kill()
     assert restarted.state() == replica.state()
     assert restarted.records() == [b"x", b"y"]
-    # The creation was never committed: only this node had seen it, and that is over.
+    # The creation was never committed: only this node had seen it.
     forgotten = Replica(replica.after_kill().disk, replica.journal[:2])
     assert logs_on_disk(forgotten) == ["00000000000000000001"]
     assert forgotten.records() == [b"x"]
 
 
-def test_what_else_lies_among_the_logs_is_left_alone() -> None:
+def test_foreign_files_among_logs_are_kept() -> None:
     replica = Replica()
     replica.disk.open(f"{TOPICS}/notes", create=True).close()
     assert logs_on_disk(replica.after_kill()) == ["00000000000000000001", "notes"]
 
 
-def test_a_journal_that_begins_late_without_a_checkpoint_costs_no_file() -> None:
+def test_late_journal_without_checkpoint_keeps_files() -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     assert isinstance(replica.disk, SimulatedDisk)
@@ -124,7 +124,7 @@ def test_a_journal_that_begins_late_without_a_checkpoint_costs_no_file() -> None
     assert disk.list_directory(TOPICS) == ["00000000000000000001"]
 
 
-def test_logs_that_outlived_checkpoint_and_journal_are_not_removed() -> None:
+def test_logs_without_checkpoint_and_journal_stay() -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     replica.checkpoint()
@@ -136,16 +136,16 @@ def test_logs_that_outlived_checkpoint_and_journal_are_not_removed() -> None:
     assert disk.list_directory(TOPICS) == ["00000000000000000001"]
 
 
-def test_an_interrupted_first_start_is_begun_again() -> None:
+def test_interrupted_first_start_is_repeated() -> None:
     replica = Replica()
-    # Applied before this node's own journal had it, and gone with the process: the leader sends it again.
+    # The entry was applied before this node's journal had it, and is lost with the process.  The leader resends it.
     replica.apply(append(b"x"))
     assert isinstance(replica.disk, SimulatedDisk)
     machine = StateMachine.open(replica.disk.kill(), TOPICS, None, journal_first_index=0)
     assert [topic.log.next_offset for topic in machine.topics()] == [0]
 
 
-def test_a_checkpoint_syncs_only_what_changed_since_the_last_one() -> None:
+def test_checkpoint_syncs_only_changed_logs() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL), CreateTopic("bills", SMALL))
     assert len(replica.checkpoint().syncs) == 3 + 1, (
@@ -157,7 +157,7 @@ def test_a_checkpoint_syncs_only_what_changed_since_the_last_one() -> None:
     assert len(replica.checkpoint().syncs) == 0
 
 
-def test_what_changed_while_a_checkpoint_was_written_is_synced_by_the_next_one() -> None:
+def test_next_checkpoint_syncs_concurrent_changes() -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     image = replica.capture()
@@ -168,7 +168,7 @@ def test_what_changed_while_a_checkpoint_was_written_is_synced_by_the_next_one()
     assert len(replica.checkpoint().syncs) == 1
 
 
-def test_what_a_given_up_checkpoint_would_have_synced_the_next_one_syncs() -> None:
+def test_next_checkpoint_covers_abandoned_one() -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     replica.capture()
@@ -177,7 +177,7 @@ def test_what_a_given_up_checkpoint_would_have_synced_the_next_one_syncs() -> No
     assert replica.after_crash(Random(3)).records() == [b"x", b"y"]
 
 
-def test_the_state_differs_between_nodes_only_in_what_the_journal_of_each_has_synced() -> None:
+def test_nodes_differ_only_in_journal_progress() -> None:
     some, other = Replica(), Replica()
     for replica in (some, other):
         replica.apply(append(b"x"), OpenProducer(0))
@@ -186,7 +186,7 @@ def test_the_state_differs_between_nodes_only_in_what_the_journal_of_each_has_sy
     assert encode_checkpoint(first)[2:] == encode_checkpoint(second)[2:]
 
 
-def test_a_topic_is_in_entry_checkpoint_and_directory_by_the_same_id() -> None:
+def test_topic_has_one_id_everywhere() -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     replica.apply(CreateTopic("orders", SMALL))

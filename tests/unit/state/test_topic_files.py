@@ -1,4 +1,4 @@
-"""What topics do to files, and when: nothing on the event loop waits for the disk, and a checkpoint makes up for it."""
+"""File operations of topics: the event loop never waits for the disk, and checkpoints do the syncing."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RECORD = Block.from_records([b"x" * 1_000])
 
 
 def operations_of(disk: SimulatedDisk, action: Callable[[], object]) -> list[str]:
-    """Return the operations on the disk that `action` does, without paths."""
+    """Return the disk operations of `action`, without paths."""
     found: list[str] = []
     disk.hook = lambda operation, path: found.append(operation)
     action()
@@ -46,13 +46,13 @@ def test_creating_and_deleting_topics_syncs_nothing() -> None:
     assert not [each for each in operations if each.startswith("sync") or each == "remove"]
 
 
-def test_a_topic_is_durable_with_the_checkpoint_that_first_has_it() -> None:
+def test_topic_is_durable_with_first_checkpoint() -> None:
     for seed in range(30):
         replica, disk = replica_on_a_disk()
         replica.apply(CreateTopic("orders", SMALL))
         replica.apply(CreateTopic("bills", SMALL), Append(2, RECORD))
         replica.checkpoint()
-        # Not in a checkpoint: whatever a power cut leaves of it, the journal brings it again.
+        # This topic is in no checkpoint.  After a power cut, the journal recreates it.
         replica.apply(CreateTopic("late", SMALL))
         again = Replica(disk.crash(Random(seed)), replica.journal)
         names = [topic.name for topic in again.machine.topics()]
@@ -61,7 +61,7 @@ def test_a_topic_is_durable_with_the_checkpoint_that_first_has_it() -> None:
         assert again.records("late") == []
 
 
-def test_files_of_a_deleted_topic_go_by_what_checkpointed_returns_and_are_not_synced() -> None:
+def test_deleted_files_are_removed_without_sync() -> None:
     replica, disk = replica_on_a_disk()
     replica.apply(CreateTopic("orders", SMALL))
     replica.apply(*[Append(2, RECORD)] * 3)
@@ -77,7 +77,7 @@ def test_files_of_a_deleted_topic_go_by_what_checkpointed_returns_and_are_not_sy
     assert operations_of(disk, unlinks[0]) == ["remove"] * 5, "three files, the mark, the directory"
 
 
-def test_trimmed_segments_go_when_the_last_reader_has_gone_though_nothing_has_changed() -> None:
+def test_last_reader_releases_trimmed_segments() -> None:
     replica, disk = replica_on_a_disk()
     for _ in range(10):
         replica.apply(CreateTopic("orders", SMALL))
@@ -95,7 +95,7 @@ def test_trimmed_segments_go_when_the_last_reader_has_gone_though_nothing_has_ch
     assert len(topic.log.describe()) <= 2
 
 
-def test_more_topics_than_may_have_files_open_are_written_to_and_a_checkpoint_is_due() -> None:
+def test_too_many_open_topics_make_checkpoint_due() -> None:
     disk = SimulatedDisk()
     disk.open_max = lambda: 60  # type: ignore[method-assign]
     disk.make_directory("topics")
@@ -119,7 +119,7 @@ def test_more_topics_than_may_have_files_open_are_written_to_and_a_checkpoint_is
     assert [topic.log.next_offset for topic in survivor.by_id.values()] == [2] * 30
 
 
-def test_what_is_appended_after_the_capture_may_be_synced_with_it() -> None:
+def test_appends_after_capture_may_be_synced() -> None:
     replica, disk = replica_on_a_disk()
     replica.apply(Append(1, RECORD))
     image = replica.capture()
@@ -136,7 +136,7 @@ def test_what_is_appended_after_the_capture_may_be_synced_with_it() -> None:
         assert only.records() == [b"x" * 1_000]
 
 
-def test_a_clean_stop_syncs_nothing_that_the_last_checkpoint_has_and_opens_no_idle_topic() -> None:
+def test_clean_stop_skips_synced_and_idle_topics() -> None:
     replica, disk = replica_on_a_disk()
     for _ in range(20):
         replica.apply(CreateTopic(f"t{len(replica.journal)}", SMALL))
@@ -153,7 +153,7 @@ def test_a_clean_stop_syncs_nothing_that_the_last_checkpoint_has_and_opens_no_id
     assert len(operations) <= 10 * len(written)
 
 
-def test_a_stop_gives_back_the_space_of_a_limited_number_of_topics(
+def test_stop_frees_space_of_limited_topic_count(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("distlog.state.topics.GIVING_BACK_MAX", 2)
@@ -170,7 +170,7 @@ def test_a_stop_gives_back_the_space_of_a_limited_number_of_topics(
         assert again.records(topic.name) == [b"x" * 1_000] * 2
 
 
-def test_a_state_that_was_closed_leaves_the_files_alone_that_took_its_place() -> None:
+def test_closed_state_leaves_replacement_files() -> None:
     replica, disk = replica_on_a_disk()
     replica.apply(Append(1, Block.from_records([b"x" * 1000])))
     replica.machine.close()

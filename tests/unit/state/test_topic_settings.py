@@ -1,4 +1,4 @@
-"""Settings of a topic change together, outlive restarts, and have every node end its segments at the same records."""
+"""Topic settings change atomically and survive restarts, and all nodes roll segments at the same records."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def segment_count(replica: Replica) -> int:
     return len(topic.log.describe())
 
 
-def test_a_change_changes_what_it_names_in_all_partitions() -> None:
+def test_change_applies_to_all_partitions() -> None:
     replica = Replica()
     settings = TopicSettings(
         5000, 2, ExplicitConfigs.RETENTION_MS | ExplicitConfigs.MAX_MESSAGE_BYTES
@@ -70,9 +70,9 @@ def test_a_change_changes_what_it_names_in_all_partitions() -> None:
         assert configuration_of(replica, name) == expected
 
 
-def test_settings_outlive_a_checkpoint_and_a_restart() -> None:
+def test_settings_survive_checkpoint_and_restart() -> None:
     replica = Replica()
-    # The leader sees to that.
+    # A real leader raises the level itself.
     replica.apply(RaiseLevel(3))
     replica.apply(SetTopicSettings(1, SettingsChange(record_size_max=5000, min_insync_replicas=2)))
     replica.checkpoint()
@@ -88,7 +88,7 @@ def test_settings_outlive_a_checkpoint_and_a_restart() -> None:
 
 
 @pytest.mark.parametrize("is_checkpointed", [False, True])
-def test_segments_end_at_the_new_size_also_after_a_restart(is_checkpointed: bool) -> None:
+def test_new_segment_size_survives_restart(is_checkpointed: bool) -> None:
     replica = Replica()
     for _ in range(4):
         replica.apply(append(RECORD))
@@ -97,7 +97,7 @@ def test_segments_end_at_the_new_size_also_after_a_restart(is_checkpointed: bool
         replica.apply(SetTopicSettings(1, SettingsChange(segment_size_max=size)))
         if is_checkpointed:
             replica.checkpoint()
-        # The segment that is there is full already, or has more room than before.
+        # The current segment is already full, or has more room than before.
         for _ in range(3):
             replica.apply(append(RECORD))
         assert segment_count(replica) == expected
@@ -118,13 +118,13 @@ def test_segments_end_at_the_new_size_also_after_a_restart(is_checkpointed: bool
         ),
     ],
 )
-def test_what_no_topic_can_have_is_refused(command: Command, problem: str) -> None:
+def test_invalid_settings_are_refused(command: Command, problem: str) -> None:
     (refused,) = Replica().apply(command)
     assert isinstance(refused, InvalidRequest)
     assert problem in str(refused)
 
 
-def test_a_topic_that_is_not_there_has_no_settings() -> None:
+def test_unknown_topic_has_no_settings() -> None:
     (refused,) = Replica().apply(SetTopicSettings(9, SettingsChange(retention_size=1)))
     assert isinstance(refused, TopicNotFound)
 

@@ -1,4 +1,4 @@
-"""What every backend of discovery does, and what one of them cannot: the same stories for all of them."""
+"""The conformance suite: the same scenarios for every discovery backend, within each one's capabilities."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Story = Callable[[World], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class Backend:
-    """A backend and how a story about it is run."""
+    """A backend, and the function that runs a scenario on it."""
 
     name: str
     run: Callable[[Story], None]
@@ -48,7 +48,7 @@ BACKENDS = {
 @pytest.fixture(params=[*BACKENDS, pytest.param("serf", marks=needs_serf)])
 def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Backend:
     found = BACKENDS.get(request.param)
-    # The world of the last one is made of processes and files, and of real time.
+    # The Serf world uses real processes, files and time.
     return found or Backend("serf", lambda story: on_real_time(tmp_path, story))
 
 
@@ -58,7 +58,7 @@ def status(discovery: Discovery, node_id: str) -> Liveness | None:
 
 
 def statuses_of(discovery: Discovery, node_id: str) -> list[Liveness | None]:
-    """Return a list to which each status that a node gets from now on is added, by looking when a change is told."""
+    """Return a list that collects a node's status at each change notification."""
     seen = [status(discovery, node_id)]
 
     def look() -> None:
@@ -93,7 +93,7 @@ def test_a_node_sees_itself_at_once(backend: Backend) -> None:
     backend.run(story)
 
 
-def test_a_node_that_starts_is_seen_by_the_others_and_they_are_told(backend: Backend) -> None:
+def test_new_node_is_seen_and_notified(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, _ = await started(world, "n1", "n2")
         seen = statuses_of(n1, "n3")
@@ -111,7 +111,7 @@ def test_a_node_that_starts_is_seen_by_the_others_and_they_are_told(backend: Bac
     backend.run(story)
 
 
-def test_what_a_node_announces_is_seen_by_the_others_and_is_no_change_of_status(
+def test_announcement_spreads_without_status_change(
     backend: Backend,
 ) -> None:
     async def story(world: World) -> None:
@@ -139,7 +139,7 @@ def test_what_a_node_announces_is_seen_by_the_others_and_is_no_change_of_status(
     backend.run(story)
 
 
-def test_a_node_that_is_killed_is_failed_and_never_left(backend: Backend) -> None:
+def test_killed_node_is_failed_never_left(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, n2, _ = await started(world, "n1", "n2", "n3")
         seen, since = statuses_of(n1, "n3"), n1.members()["n3"].since
@@ -158,7 +158,7 @@ def test_a_node_that_is_killed_is_failed_and_never_left(backend: Backend) -> Non
     backend.run(story)
 
 
-def test_a_node_that_comes_back_is_alive_in_a_greater_run(backend: Backend) -> None:
+def test_returning_node_is_alive_in_later_run(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, n2 = await started(world, "n1", "n2")
         run, own_run = n1.members()["n2"].run, n2.members()["n2"].run
@@ -175,7 +175,7 @@ def test_a_node_that_comes_back_is_alive_in_a_greater_run(backend: Backend) -> N
     backend.run(story)
 
 
-def test_a_restart_before_anybody_misses_the_node_shows_as_another_run(backend: Backend) -> None:
+def test_quick_restart_shows_as_new_run(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, _ = await started(world, "n1", "n2")
         run, seen = n1.members()["n2"].run, statuses_of(n1, "n2")
@@ -189,7 +189,7 @@ def test_a_restart_before_anybody_misses_the_node_shows_as_another_run(backend: 
     backend.run(story)
 
 
-def test_a_node_that_leaves_has_left_and_may_come_again(backend: Backend) -> None:
+def test_node_can_leave_and_return(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, n2, n3 = await started(world, "n1", "n2", "n3")
         seen = statuses_of(n1, "n3")
@@ -210,7 +210,7 @@ def test_a_node_that_leaves_has_left_and_may_come_again(backend: Backend) -> Non
     backend.run(story)
 
 
-def test_a_failed_node_can_be_forgotten_and_an_alive_one_cannot(backend: Backend) -> None:
+def test_only_failed_node_can_be_forgotten(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, n2, _ = await started(world, "n1", "n2", "n3")
         n1.forget("n2")
@@ -237,7 +237,7 @@ def test_a_failed_node_can_be_forgotten_and_an_alive_one_cannot(backend: Backend
     backend.run(story)
 
 
-def test_the_view_ages_while_its_source_is_away_and_nobody_leaves_by_that(
+def test_source_outage_ages_view_and_nobody_leaves(
     backend: Backend,
 ) -> None:
     async def story(world: World) -> None:
@@ -259,7 +259,7 @@ def test_the_view_ages_while_its_source_is_away_and_nobody_leaves_by_that(
     backend.run(story)
 
 
-def test_a_backend_that_is_closed_tells_nothing_more(backend: Backend) -> None:
+def test_closed_backend_stops_notifying(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, n2 = await started(world, "n1", "n2")
         changes = []
@@ -274,7 +274,7 @@ def test_a_backend_that_is_closed_tells_nothing_more(backend: Backend) -> None:
     backend.run(story)
 
 
-def test_two_nodes_with_one_id_are_an_error_that_names_both(backend: Backend) -> None:
+def test_duplicate_id_error_names_both_nodes(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, n2, _ = await started(world, "n1", "n2", "n3")
         twin = await world.start_twin("n2")

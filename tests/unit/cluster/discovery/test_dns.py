@@ -1,4 +1,4 @@
-"""A name that stands for the nodes: what its server and the addresses may do wrong."""
+"""DNS discovery, with failures of the name server and of the addresses."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Names:
 
     def __init__(self) -> None:
         self.hosts: list[str] = ["n1"]
-        # Host -> the node that answers there; who is not here does not.
+        # Host -> the node that answers there.  Other hosts do not answer.
         self.nodes: dict[str, tuple[NodeDescription, int]] = {}
         self.problem: OSError | None = None
         self.delay_s = 0.001
@@ -60,7 +60,7 @@ class Names:
         return self.nodes[host]
 
     def put(self, *node_ids: str) -> None:
-        """Let the name stand for these nodes, each at an address of its own, and let them answer."""
+        """Point the name at these nodes, each with its own address, and let them answer."""
         self.hosts = list(node_ids)
         self.nodes = {node_id: (description_of(node_id), 7) for node_id in node_ids}
 
@@ -69,7 +69,7 @@ Story = Callable[[Names, DnsDiscovery], Awaitable[None]]
 
 
 def told(story: Story, settings: DnsSettings = SETTINGS) -> None:
-    """Tell a story about n1, on virtual time, from before its start."""
+    """Run a scenario about n1 on virtual time, beginning before its start."""
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
@@ -102,7 +102,7 @@ def alive(backend: DnsDiscovery) -> list[str]:
 SAID = "DNS discovery has a problem: check the name in --discovery, and that it resolves here name=distlog.example"
 
 
-def test_a_name_server_that_is_away_changes_nothing_but_the_age(
+def test_name_server_outage_only_ages_view(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(names: Names, backend: DnsDiscovery) -> None:
@@ -128,7 +128,7 @@ def test_a_name_server_that_is_away_changes_nothing_but_the_age(
     ]
 
 
-def test_a_name_server_that_never_answers_is_given_up_and_asked_again() -> None:
+def test_silent_name_server_times_out_and_retries() -> None:
     async def story(names: Names, backend: DnsDiscovery) -> None:
         names.delay_s = 1e6
         await backend.start()
@@ -141,7 +141,7 @@ def test_a_name_server_that_never_answers_is_given_up_and_asked_again() -> None:
 
 
 @pytest.mark.parametrize("hosts", [[], ["n2", "n3"]])
-def test_addresses_that_are_none_or_all_silent_say_nothing(hosts: list[str]) -> None:
+def test_empty_or_all_silent_result_changes_nothing(hosts: list[str]) -> None:
     async def story(names: Names, backend: DnsDiscovery) -> None:
         names.put("n1", "n2", "n3")
         await backend.start()
@@ -154,7 +154,7 @@ def test_addresses_that_are_none_or_all_silent_say_nothing(hosts: list[str]) -> 
     told(story)
 
 
-def test_who_is_not_found_any_more_or_does_not_answer_is_failed() -> None:
+def test_unlisted_or_silent_node_is_failed() -> None:
     async def story(names: Names, backend: DnsDiscovery) -> None:
         names.put("n1", "n2", "n3")
         await backend.start()
@@ -191,7 +191,7 @@ def test_a_node_at_a_new_address_is_seen_there() -> None:
     told(story)
 
 
-def test_the_name_is_resolved_every_ten_seconds_and_so_many_addresses_are_asked(
+def test_resolves_every_ten_seconds_with_limit(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(names: Names, backend: DnsDiscovery) -> None:
@@ -209,7 +209,7 @@ def test_the_name_is_resolved_every_ten_seconds_and_so_many_addresses_are_asked(
     assert "the name has 100 addresses: only the first 64 are asked" in caplog.text
 
 
-def test_the_system_resolves_names_and_says_what_is_none() -> None:
+def test_system_resolver_resolves_or_fails() -> None:
     async def resolved() -> None:
         assert await resolve("127.0.0.1") == ["127.0.0.1"]
         assert await resolve("::1") == ["::1"]
@@ -235,7 +235,7 @@ def test_one_node_at_two_addresses_is_one_node() -> None:
     told(story)
 
 
-def test_two_nodes_with_one_id_are_said_until_one_of_them_is_gone() -> None:
+def test_duplicate_id_is_reported_until_one_goes() -> None:
     async def story(names: Names, backend: DnsDiscovery) -> None:
         names.put("n1", "n2")
         names.hosts.append("twin")

@@ -1,4 +1,4 @@
-"""Gossip by itself: what bytes may come, in what order, and how long each thing takes."""
+"""Gossip on its own: invalid bytes, message order, and timing."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def changed(field: int, value: object) -> bytes:
         changed(6, b"\xff\xfe"),
     ],
 )
-def test_a_message_that_is_none_is_refused_and_changes_nothing(payload: bytes) -> None:
+def test_invalid_message_changes_nothing(payload: bytes) -> None:
     mine = table()
     before = mine.sightings(0.0)
     with pytest.raises(MalformedGossip):
@@ -118,7 +118,7 @@ def test_a_message_that_is_none_is_refused_and_changes_nothing(payload: bytes) -
 
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=300), st.integers(0, 400), st.integers(0, 255))
-def test_no_bytes_do_anything_but_be_taken_or_refused(noise: bytes, at: int, value: int) -> None:
+def test_random_bytes_are_accepted_or_refused(noise: bytes, at: int, value: int) -> None:
     mutated = bytearray(rows(row("n2"), row("n3"), wants_answer=True))
     mutated[at % len(mutated)] = value
     for payload in (noise, bytes(mutated)):
@@ -130,7 +130,7 @@ def test_no_bytes_do_anything_but_be_taken_or_refused(noise: bytes, at: int, val
         mine.message(0.0, wants_answer=True)
 
 
-def test_a_message_of_a_later_version_may_have_more_at_the_end_of_a_row() -> None:
+def test_later_version_may_extend_rows() -> None:
     longer = [*msgspec.structs.astuple(row()), "more", 1]
     mine = table()
     mine.receive(msgspec.msgpack.encode([False, [longer]]), 0.0)
@@ -145,7 +145,7 @@ def test_a_message_of_a_later_version_may_have_more_at_the_end_of_a_row() -> Non
         replace(description_of("n1"), directory_id="d" * 65),
     ],
 )
-def test_a_node_says_nothing_of_itself_that_the_others_would_refuse(
+def test_own_row_is_always_acceptable(
     unreadable: NodeDescription,
 ) -> None:
     with pytest.raises(
@@ -174,10 +174,8 @@ SOME_ROWS = st.builds(
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(SOME_ROWS, max_size=12), st.randoms(use_true_random=False))
-def test_rows_that_are_lost_repeated_and_mixed_up_come_to_the_same(
-    told: list[GossipRow], random: Random
-) -> None:
-    """Whoever has heard each row at least once knows the same."""
+def test_rows_converge_despite_loss_and_reordering(told: list[GossipRow], random: Random) -> None:
+    """Any table that has received each row at least once has the same state."""
     in_order, mixed = table(), table()
     for each in told:
         in_order.receive(rows(each), 0.0)
@@ -190,10 +188,8 @@ def test_rows_that_are_lost_repeated_and_mixed_up_come_to_the_same(
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.lists(SOME_ROWS, max_size=6), min_size=2, max_size=4), st.integers(0, 1 << 32))
-def test_tables_that_exchange_what_they_have_agree_whatever_is_lost(
-    told: list[list[GossipRow]], seed: int
-) -> None:
-    """Pushes and answers of which many are lost or come twice; then one round of which nothing is."""
+def test_exchanging_tables_converge_despite_loss(told: list[list[GossipRow]], seed: int) -> None:
+    """Many pushes and replies are lost or duplicated.  Then one round runs without faults."""
     random = Random(seed)
     tables = [table(f"t{number}") for number in range(len(told))]
     for mine, these in zip(tables, told, strict=True):
@@ -218,7 +214,7 @@ def test_tables_that_exchange_what_they_have_agree_whatever_is_lost(
     assert all(mine.sightings(0.0) == tables[0].sightings(0.0) for mine in tables)
 
 
-def test_an_answer_has_only_what_the_other_does_not_know() -> None:
+def test_reply_has_only_rows_that_peer_lacks() -> None:
     one, other = table("t1"), table("t2")
     answer = other.receive(one.message(0.0, wants_answer=True), 0.0)
     assert answer is not None
@@ -230,12 +226,12 @@ def test_an_answer_has_only_what_the_other_does_not_know() -> None:
 # --- Time ------------------------------------------------------------------------------------------
 
 
-def test_a_node_is_failed_when_its_heartbeat_stands_still_for_five_seconds() -> None:
+def test_stalled_heartbeat_fails_node_in_five_s() -> None:
     mine = table()
     mine.receive(rows(row(heartbeat=1)), 0.0)
     for now in range(1, 6):
         mine.beat(float(now))
-        # The same heartbeat again, from somebody who has it no newer.
+        # Another peer relays the same heartbeat.
         mine.receive(rows(row(heartbeat=1)), float(now))
     assert seen(mine, "n2", 5.0) is Liveness.ALIVE
     assert seen(mine, "n2", 5.1) is Liveness.FAILED
@@ -243,13 +239,13 @@ def test_a_node_is_failed_when_its_heartbeat_stands_still_for_five_seconds() -> 
     assert seen(mine, "n2", 5.2) is Liveness.ALIVE
 
 
-def test_a_row_that_comes_by_others_is_as_old_as_it_was_there() -> None:
+def test_relayed_row_keeps_its_age() -> None:
     mine = table()
     mine.receive(rows(row(age_ms=6_000)), 0.0)
     assert seen(mine, "n2", 0.0) is Liveness.FAILED
 
 
-def test_a_node_that_was_held_up_does_not_blame_the_others() -> None:
+def test_paused_node_does_not_blame_others() -> None:
     mine = table()
     mine.receive(rows(row(heartbeat=1)), 0.0)
     mine.beat(1.0)
@@ -260,7 +256,7 @@ def test_a_node_that_was_held_up_does_not_blame_the_others() -> None:
     assert seen(mine, "n2", 67.0) is Liveness.FAILED
 
 
-def test_a_node_that_is_gone_for_a_day_is_forgotten_and_not_brought_back_by_others() -> None:
+def test_node_gone_for_a_day_stays_forgotten() -> None:
     mine, other = table("t1"), table("t2")
     for each in (mine, other):
         each.receive(rows(row()), 0.0)
@@ -280,7 +276,7 @@ def test_a_node_that_is_gone_for_a_day_is_forgotten_and_not_brought_back_by_othe
     assert seen(mine, "n2", now) is None
 
 
-def test_more_nodes_than_there_is_room_for_are_left_out_and_counted() -> None:
+def test_excess_nodes_are_dropped_and_counted() -> None:
     mine = table()
     for number in range(ROW_COUNT_MAX + 10):
         mine.receive(rows(row(f"n{number}")), 0.0)
@@ -289,7 +285,7 @@ def test_more_nodes_than_there_is_room_for_are_left_out_and_counted() -> None:
     decode_rows(mine.message(0.0, wants_answer=True))
 
 
-def test_a_node_that_is_alive_gets_the_room_of_the_one_that_is_gone_for_longest() -> None:
+def test_alive_node_evicts_longest_gone() -> None:
     mine = table()
     for number in range(ROW_COUNT_MAX - 1):
         mine.receive(rows(row(f"old{number}", age_ms=60_000 - number)), 0.0)
@@ -305,7 +301,7 @@ def test_a_node_that_is_alive_gets_the_room_of_the_one_that_is_gone_for_longest(
 # --- Runs ------------------------------------------------------------------------------------------
 
 
-def test_a_restart_with_a_clock_that_went_back_outdoes_the_run_that_the_others_remember() -> None:
+def test_restart_with_earlier_clock_supersedes_run() -> None:
     mine, other = table("n2", run=100), table("t1")
     other.receive(rows(row("n2", run=5_000, heartbeat=77)), 0.0)
     answer = other.receive(mine.message(0.0, wants_answer=True), 0.0)
@@ -317,7 +313,7 @@ def test_a_restart_with_a_clock_that_went_back_outdoes_the_run_that_the_others_r
     assert not mine.conflicts
 
 
-def test_a_node_that_was_declared_gone_by_mistake_says_that_it_is_there() -> None:
+def test_node_refutes_being_declared_gone() -> None:
     mine, other = table("n2", run=3), table("t1")
     other.receive(mine.message(0.0, wants_answer=True), 0.0)
     other.beat(1.0)
@@ -330,7 +326,7 @@ def test_a_node_that_was_declared_gone_by_mistake_says_that_it_is_there() -> Non
     assert seen(other, "n2", 8.0) is Liveness.ALIVE
 
 
-def test_a_node_that_moves_once_is_not_taken_for_two() -> None:
+def test_moved_node_is_not_a_duplicate() -> None:
     mine = table("t1")
     for run, place in ((1, "here"), (2, "there"), (3, "here")):
         made = own_row(description_of("n2", place), run, 0, ALIVE)
@@ -349,7 +345,7 @@ async def full_view(world: GossipWorld, count: int) -> list[GossipDiscovery]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_nobody_fails_while_a_third_of_the_messages_is_lost(seed: int) -> None:
+def test_losing_a_third_of_messages_fails_nobody(seed: int) -> None:
     async def story(world: GossipWorld) -> None:
         nodes = await full_view(world, 5)
         told: list[tuple[str, Liveness]] = []
@@ -377,7 +373,7 @@ def test_nobody_fails_while_a_third_of_the_messages_is_lost(seed: int) -> None:
     on_virtual_time(lambda: GossipWorld(seed), story)
 
 
-def test_what_is_new_is_everywhere_at_once_and_a_killed_node_is_missed_in_five_seconds() -> None:
+def test_news_spreads_at_once_and_kill_in_five_s() -> None:
     async def story(world: GossipWorld) -> None:
         nodes = await full_view(world, 5)
         started = world.loop.time()
@@ -410,7 +406,7 @@ def test_an_idle_cluster_costs_a_few_kilobytes_a_second(count: int, limit: int) 
     on_virtual_time(GossipWorld, story)
 
 
-def test_a_node_that_flaps_is_seen_flapping_and_nothing_else_changes() -> None:
+def test_flapping_node_affects_no_others() -> None:
     async def story(world: GossipWorld) -> None:
         n1, _, _ = await full_view(world, 3)
         before = n1.members()["n2"]
@@ -434,12 +430,12 @@ def test_a_node_that_flaps_is_seen_flapping_and_nothing_else_changes() -> None:
     on_virtual_time(GossipWorld, story)
 
 
-def test_a_sighting_is_what_the_row_says() -> None:
+def test_sighting_matches_row() -> None:
     mine = table("me", run=7)
     assert mine.sightings(0.0) == {"me": Sighting(description_of("me"), Liveness.ALIVE, 7)}
 
 
-def test_a_table_can_be_read_while_nobody_was_ever_heard() -> None:
+def test_table_without_peers_can_be_read() -> None:
     mine = table()
     mine.beat(100.0)
     assert mine.age_s(100.0) == 0.0

@@ -1,4 +1,4 @@
-"""Empty nodes agree once on whom the cluster begins with, whatever is late, lost, said twice, crashes or is wiped."""
+"""Empty nodes agree once on the initial voters, despite late, lost and duplicate messages, crashes and wiped disks."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def those(names: str, *, agreed: bool = False) -> FormationProposal:
 # --- Step by step -----------------------------------------------------------------------------------
 
 
-def test_a_node_proposes_the_smallest_names_of_those_that_it_has_heard() -> None:
+def test_node_proposes_smallest_known_names() -> None:
     node = agreement("c")
     tell("e", node, NOTHING)
     assert node.proposal == NOTHING
@@ -40,7 +40,7 @@ def test_a_node_proposes_the_smallest_names_of_those_that_it_has_heard() -> None
     assert node.proposal == those("acd")
 
 
-def test_it_agrees_when_all_propose_the_same_and_forms_when_all_have_agreed() -> None:
+def test_forms_after_all_propose_and_agree() -> None:
     node = agreement("a")
     tell("b", node, those("abc"))
     tell("c", node, NOTHING)
@@ -53,7 +53,7 @@ def test_it_agrees_when_all_propose_the_same_and_forms_when_all_have_agreed() ->
     assert node.outcome() == those("abc").voters
 
 
-def test_who_is_not_among_the_smallest_waits_for_them() -> None:
+def test_node_outside_smallest_set_waits() -> None:
     node = agreement("d")
     for each in "abc":
         tell(each, node, those("abc", agreed=True))
@@ -69,13 +69,13 @@ def agreed_on_bcd() -> Agreement:
     return node
 
 
-def test_who_has_agreed_stays_with_it_although_it_hears_a_smaller_name() -> None:
+def test_agreement_holds_despite_smaller_name() -> None:
     node = agreed_on_bcd()
     tell("a", node, NOTHING)
     assert node.proposal == those("bcd", agreed=True)
 
 
-def test_it_takes_that_back_only_when_one_of_them_never_will_agree() -> None:
+def test_agreement_is_revoked_only_if_hopeless() -> None:
     node = agreed_on_bcd()
     tell("a", node, those("abc"))
     assert node.proposal.is_agreed, "a is none of them"
@@ -83,7 +83,7 @@ def test_it_takes_that_back_only_when_one_of_them_never_will_agree() -> None:
     assert node.proposal == those("abc")
 
 
-def test_the_proposal_of_a_wiped_namesake_takes_nothing_back() -> None:
+def test_wiped_namesake_revokes_nothing() -> None:
     node = agreed_on_bcd()
     node.hear("b", "b-2", those("abc"))
     assert node.proposal == those("bcd", agreed=True)
@@ -91,7 +91,7 @@ def test_the_proposal_of_a_wiped_namesake_takes_nothing_back() -> None:
     assert "b with data directory b-1" in node.missing()
 
 
-def test_after_a_restart_a_node_proposes_nothing_greater_and_keeps_what_it_has_agreed_to() -> None:
+def test_restart_keeps_proposal_bound_and_agreement() -> None:
     restarted = agreement("d", proposal=those("bcd"))
     for each in "efg":
         tell(each, restarted, NOTHING)
@@ -101,7 +101,7 @@ def test_after_a_restart_a_node_proposes_nothing_greater_and_keeps_what_it_has_a
     assert kept.proposal == those("bcd", agreed=True)
 
 
-def test_nobody_agrees_before_it_has_asked_around() -> None:
+def test_no_agreement_before_probing_peers() -> None:
     node = Agreement("a", "a-1", 2, NOTHING, lambda _proposal: None)
     tell("b", node, those("ab"))
     assert node.proposal == those("ab")
@@ -111,7 +111,7 @@ def test_nobody_agrees_before_it_has_asked_around() -> None:
     assert not node.looked_around()
 
 
-def test_who_has_found_a_cluster_agrees_to_none_beside_it() -> None:
+def test_found_cluster_prevents_agreement() -> None:
     node = agreement("a")
     node.found("f00")
     for each in "bc":
@@ -120,7 +120,7 @@ def test_who_has_found_a_cluster_agrees_to_none_beside_it() -> None:
     assert node.missing() == "cluster f00 to add this node"
 
 
-def test_what_all_have_agreed_to_is_formed_although_one_has_found_a_cluster_since() -> None:
+def test_full_agreement_forms_despite_found_cluster() -> None:
     node = agreed_on_bcd()
     node.found("f00")
     for each in "bc":
@@ -128,7 +128,7 @@ def test_what_all_have_agreed_to_is_formed_although_one_has_found_a_cluster_sinc
     assert node.outcome() == those("bcd").voters
 
 
-def test_however_many_nodes_greet_it_keeps_what_it_needs() -> None:
+def test_many_hellos_use_bounded_memory() -> None:
     node = agreement("b")
     for number in range(1000):
         tell(f"c{number:03}", node, NOTHING)
@@ -138,7 +138,7 @@ def test_however_many_nodes_greet_it_keeps_what_it_needs() -> None:
     assert list(node.proposal.voters) == ["a", "b", "c000"]
 
 
-def test_nothing_is_said_that_could_not_be_written_down() -> None:
+def test_unpersisted_proposal_is_not_sent() -> None:
     def full(_proposal: FormationProposal) -> None:
         raise StorageFull(path="node.json")
 
@@ -148,17 +148,17 @@ def test_nothing_is_said_that_could_not_be_written_down() -> None:
     assert node.proposal == NOTHING
 
 
-# --- All of them ------------------------------------------------------------------------------------
+# --- Random schedules -----------------------------------------------------------------------------
 
 
 @dataclass
 class Process:
-    """One node: what its disk has, and the run that lives."""
+    """One node: its disk state and its running process."""
 
     name: str
     directories: int = 1
     stored: FormationProposal = NOTHING
-    # What it belongs to, for good.
+    # The voters of the cluster that it has permanently joined.
     formed: Mapping[str, str] | None = None
     run: Agreement | None = None
 
@@ -169,7 +169,7 @@ class Process:
 
 @dataclass
 class Hello:
-    """What a node says, on its way."""
+    """A node's message in flight."""
 
     speaker: str
     directory_id: str
@@ -179,7 +179,7 @@ class Hello:
 
 @dataclass
 class Nodes:
-    """Nodes that are started alike, and a network that delays, loses, repeats and reorders."""
+    """Identically configured nodes, and a network that delays, loses, duplicates and reorders."""
 
     seed: int
     expect: int
@@ -188,7 +188,7 @@ class Nodes:
     may_wipe: bool = True
     processes: dict[str, Process] = field(default_factory=dict)
     on_the_way: list[tuple[str, Hello]] = field(default_factory=list)
-    # Every set that anybody formed.
+    # Every voter set that any node formed.
     formed: list[Mapping[str, str]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -237,7 +237,7 @@ class Nodes:
             self.formed.append(dict(outcome))
 
     def disturb(self, steps: int) -> None:
-        """Let anything happen."""
+        """Inject a random event."""
         random = self.random
         parts = {name: random.randrange(2) for name in self.names}
         is_parted = random.random() < 0.5
@@ -262,7 +262,7 @@ class Nodes:
                     self.deliver(place, again=chance < 0.6)
 
     def heal(self) -> None:
-        """Let everybody run, and say all that there is to say."""
+        """Start all nodes and deliver all messages."""
         for name, process in self.processes.items():
             if process.run is None:
                 self.start(name)
@@ -286,7 +286,7 @@ class Nodes:
 
 def nodes(seed: int, *, is_durable: bool = True, may_wipe: bool = True) -> Nodes:
     random = Random(seed)
-    # Fewer than twice as many nodes: two halves that hear nothing of each other form two clusters, and nobody can tell.
+    # Use fewer than twice the expected nodes.  Otherwise two isolated halves form two clusters, which no node can detect.
     expect = random.choice((3, 3, 4, 5))
     names = "abcdefg"[: expect + random.randrange(3)]
     made = Nodes(seed, expect, names, is_durable, may_wipe)
@@ -298,7 +298,7 @@ def nodes(seed: int, *, is_durable: bool = True, may_wipe: bool = True) -> Nodes
 
 
 @pytest.mark.parametrize("first", range(0, 800, 200))
-def test_two_sets_that_share_a_node_are_never_both_formed(first: int) -> None:
+def test_overlapping_sets_never_both_form(first: int) -> None:
     for seed in range(first, first + 200):
         made = nodes(seed)
         made.heal()
@@ -306,7 +306,7 @@ def test_two_sets_that_share_a_node_are_never_both_formed(first: int) -> None:
 
 
 @pytest.mark.parametrize("first", range(0, 800, 200))
-def test_when_everybody_is_heard_the_cluster_is_formed_and_only_once(first: int) -> None:
+def test_healed_network_forms_exactly_one_cluster(first: int) -> None:
     for seed in range(first, first + 200):
         made = nodes(seed, may_wipe=False)
         made.heal()
@@ -317,7 +317,7 @@ def test_when_everybody_is_heard_the_cluster_is_formed_and_only_once(first: int)
 
 
 def forgotten_in_between(*, is_durable: bool) -> Nodes:
-    """Let e form what c, d and e agree to; before the others hear of it c is started again, and hears a and b alone."""
+    """Let e form the cluster that c, d and e agreed on.  Before the others learn of it, c restarts and hears only a and b."""
     made = Nodes(0, 3, "abcde", is_durable)
 
     def talk(names: str) -> None:
@@ -344,6 +344,6 @@ def forgotten_in_between(*, is_durable: bool) -> Nodes:
     return made
 
 
-def test_who_is_started_again_in_between_has_not_forgotten_what_it_agreed_to() -> None:
+def test_restarted_node_remembers_agreement() -> None:
     assert not forgotten_in_between(is_durable=True).clashes()
     assert forgotten_in_between(is_durable=False).clashes(), "the story would show nothing"

@@ -1,4 +1,4 @@
-"""How much a voter applies in one step, before others have their turn."""
+"""How much a voter applies in one step before it yields."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.voters import Voters
 
 
 def applied_in_one_step(part: float, size: int = 1, count: int = 100) -> int:
-    """Return how many of `count` entries a leader applies in a step, where each takes a part of the time that a step may take."""
+    """Return how many of `count` entries a leader applies in one step, if each takes a fraction of the step's time budget."""
     cluster = Voters("a")
     cluster.elect("a")
     cluster.tick("a")
@@ -28,10 +28,10 @@ def applied_in_one_step(part: float, size: int = 1, count: int = 100) -> int:
 
 
 @pytest.mark.parametrize(("part", "count"), [(0.3, 4), (2.0, 1), (0.0, 100)])
-def test_a_step_applies_no_more_entries_when_its_time_is_over(part: float, count: int) -> None:
+def test_step_stops_applying_at_time_limit(part: float, count: int) -> None:
     assert applied_in_one_step(part) == count
 
 
-def test_a_step_applies_entries_of_some_size_and_at_least_one() -> None:
+def test_step_applies_up_to_size_but_at_least_one() -> None:
     assert applied_in_one_step(0.0, APPLY_SIZE_MAX // 4, count=5) == 3
     assert applied_in_one_step(0.0, APPLY_SIZE_MAX // 2 - 10, count=5) == 2

@@ -1,4 +1,4 @@
-"""When a learner may vote, by what one leader knows of it."""
+"""When a leader considers a learner caught up."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def watched(rule: CaughtUp, now: float, **changes: Any) -> bool:
     return rule.watch("d", now=now, **{**CLOSE, **changes})
 
 
-def test_a_learner_that_was_close_for_a_while_may_vote() -> None:
+def test_learner_close_for_a_while_may_vote() -> None:
     rule = CaughtUp()
     assert not watched(rule, 10.0)
     assert not watched(rule, 10.0 + STEADY_S / 2)
@@ -37,7 +37,7 @@ def test_a_learner_that_was_close_for_a_while_may_vote() -> None:
     ],
     ids=["too far behind", "has told nothing", "lacks what every voter has", "silent"],
 )
-def test_whatever_is_missing_for_a_moment_begins_the_while_anew(changes: dict[str, Any]) -> None:
+def test_any_lapse_restarts_timer(changes: dict[str, Any]) -> None:
     rule = CaughtUp()
     watched(rule, 10.0)
     assert not watched(rule, 10.0 + STEADY_S, **changes)
@@ -45,7 +45,7 @@ def test_whatever_is_missing_for_a_moment_begins_the_while_anew(changes: dict[st
     assert watched(rule, 10.1 + 2 * STEADY_S)
 
 
-def test_a_learner_that_was_away_or_of_another_term_begins_anew() -> None:
+def test_absence_or_new_term_restarts_timer() -> None:
     for forget in (lambda rule: rule.drop("d"), lambda rule: rule.clear()):
         rule = CaughtUp()
         watched(rule, 10.0)

@@ -1,4 +1,4 @@
-"""Durability OS: entries are promised when they are written, terms and votes when they are synced."""
+"""With durability OS, entries are acknowledged once written, but terms and votes only once synced."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ def after_kill(disk: SimulatedDisk) -> Journal:
 
 
 def after_power_cut(disk: SimulatedDisk) -> Journal:
-    """Open what is left where nothing survives that was not synced."""
+    """Open the journal after losing all unsynced writes."""
     return Journal.open(disk.crash_keeping([]), DIRECTORY)
 
 
-def test_an_entry_is_promisable_when_it_is_written_and_durable_when_that_is_synced() -> None:
+def test_entry_is_acknowledgeable_before_durable() -> None:
     disk = SimulatedDisk()
     journal = open_journal(disk)
     journal.append(b"late", 2, 1)
@@ -46,7 +46,7 @@ def test_an_entry_is_promisable_when_it_is_written_and_durable_when_that_is_sync
     assert journal.begin_flush() is None
 
 
-def test_a_vote_is_promisable_when_it_is_synced_with_everything_before_it() -> None:
+def test_vote_waits_for_sync_of_all_before_it() -> None:
     disk = SimulatedDisk()
     journal = open_journal(disk)
     journal.append(b"before", 2, 1)
@@ -62,7 +62,7 @@ def test_a_vote_is_promisable_when_it_is_synced_with_everything_before_it() -> N
     assert not journal.must_sync
 
 
-def test_a_vote_that_comes_while_entries_are_being_written_does_not_leave_with_them() -> None:
+def test_vote_during_write_waits_for_own_sync() -> None:
     journal = open_journal(SimulatedDisk())
     journal.append(b"entry", 2, 1)
     ticket = journal.begin_sync()
@@ -73,7 +73,7 @@ def test_a_vote_that_comes_while_entries_are_being_written_does_not_leave_with_t
     assert journal.durable_sequence < journal.acknowledgeable_sequence < journal.vote_sequence
 
 
-def test_a_file_is_synced_to_its_end_before_the_next_one_begins() -> None:
+def test_file_is_synced_before_next_begins() -> None:
     operations: list[tuple[str, str]] = []
     disk = SimulatedDisk()
     journal = open_journal(disk, file_size_max=200)
@@ -90,7 +90,7 @@ def test_a_file_is_synced_to_its_end_before_the_next_one_begins() -> None:
     assert journal.durable_index == 3
 
 
-def test_an_operation_says_only_what_was_synced_when_it_was_written() -> None:
+def test_operation_claims_only_synced_sequence() -> None:
     disk = SimulatedDisk()
     journal = open_journal(disk)
     for raft_index in range(2, 6):
@@ -102,7 +102,7 @@ def test_an_operation_says_only_what_was_synced_when_it_was_written() -> None:
     assert said == [0, 0, 2, 2, 4, 4]
 
 
-def test_a_truncation_lowers_what_a_flush_under_way_makes_durable() -> None:
+def test_truncation_limits_flush_in_progress() -> None:
     journal = open_journal(SimulatedDisk())
     for raft_index in (2, 3):
         journal.append(b"old", raft_index, 1)
@@ -121,7 +121,7 @@ def test_a_truncation_lowers_what_a_flush_under_way_makes_durable() -> None:
     assert journal.durable_index == 3
 
 
-def test_two_syncs_are_never_under_way() -> None:
+def test_syncs_never_overlap() -> None:
     journal = open_journal(SimulatedDisk())
     journal.append(b"entry", 2, 1)
     sync(journal)
@@ -133,7 +133,7 @@ def test_two_syncs_are_never_under_way() -> None:
         journal.begin_sync()
 
 
-def test_no_file_goes_before_what_lets_it_go_is_durable() -> None:
+def test_file_removal_waits_for_durability() -> None:
     journal = open_journal(SimulatedDisk(), file_size_max=1000)
     for raft_index in range(2, 20):
         journal.append(bytes(100), raft_index, 1)
@@ -158,7 +158,7 @@ def elected() -> Voters:
     return cluster
 
 
-def test_a_follower_acknowledges_what_it_has_written() -> None:
+def test_follower_acknowledges_written_entries() -> None:
     cluster = elected()
     cluster.lose("a")
     cluster.propose("a", b"entry")
@@ -171,14 +171,14 @@ def test_a_follower_acknowledges_what_it_has_written() -> None:
 
 
 def claimed(cluster: Voters) -> int:
-    """Return up to which entry b's answers on their way claim to have a's log."""
+    """Return the last index of a's log that b's replies in flight acknowledge."""
     replies = cluster.decoded(cluster.queues["b", "a"])
     return max(
         (reply.next_index - 1 for reply in replies if isinstance(reply, AppendReply)), default=0
     )
 
 
-def test_a_leader_counts_what_it_has_written() -> None:
+def test_leader_counts_own_written_entries() -> None:
     cluster = elected()
     cluster.propose("a", b"entry")
     cluster.tick("a")
@@ -193,7 +193,7 @@ def test_a_leader_counts_what_it_has_written() -> None:
     assert cluster["a"].journal.durable_index < cluster["a"].journal.last_index
 
 
-def test_a_voter_that_is_alone_acknowledges_what_it_has_written() -> None:
+def test_sole_voter_acknowledges_written_entries() -> None:
     cluster = Voters("a", durability=Durability.OS)
     cluster.elect("a")
     cluster.tick("a", "a")
@@ -204,7 +204,7 @@ def test_a_voter_that_is_alone_acknowledges_what_it_has_written() -> None:
     assert cluster["a"].journal.durable_index < cluster["a"].journal.last_index
 
 
-def test_a_vote_leaves_only_when_no_power_cut_can_take_it() -> None:
+def test_vote_is_sent_only_when_durable() -> None:
     cluster = elected()
     cluster.propose("a", b"entry")
     cluster.tick("a")
@@ -215,7 +215,7 @@ def test_a_vote_leaves_only_when_no_power_cut_can_take_it() -> None:
     cluster.depose("a")
     cluster.lose("a")
     cluster.clock.now += 3 * ELECTION_S
-    # It asks whether it would win, and then for the vote.
+    # The candidate runs the pre-vote, and then requests the vote.
     cluster["c"].raft.tick()
     cluster.exchange("c", "b")
     cluster["c"].raft.tick()
@@ -234,5 +234,5 @@ def test_a_vote_leaves_only_when_no_power_cut_can_take_it() -> None:
 
 
 def sent(cluster: Voters, sender: str, receiver: str, kind: type[Message]) -> bool:
-    """Tell whether a message of a kind is on its way."""
+    """Tell whether a message of this kind is in flight."""
     return any(isinstance(each, kind) for each in cluster.decoded(cluster.queues[sender, receiver]))

@@ -29,9 +29,9 @@ def led_by_a(rules: Any = complete_rules, names: str = "abc") -> Voters:
 
 
 def run(cluster: Voters, seconds: float, *names: str, cut_off: str = "") -> float:
-    """Let time pass in small steps, `names` act and talk, and nobody hear `cut_off`; stop at a new leader.
+    """Advance time in small steps until there is a new leader; return how long it took.
 
-    Returns how long it took.
+    `names` tick and exchange messages.  Messages from `cut_off` are lost.
     """
     leaders = [name for name in cluster.names if cluster[name].raft.is_leader]
     passed = 0.0
@@ -71,18 +71,18 @@ def a_voter_that_was_cut_off_and_comes_back(rules: Any) -> tuple[Voters, int]:
     return cluster, term
 
 
-def test_a_voter_that_was_cut_off_comes_back_without_disturbing_the_leader() -> None:
+def test_returning_voter_does_not_disturb_leader() -> None:
     cluster, term = a_voter_that_was_cut_off_and_comes_back(complete_rules)
     assert cluster["a"].raft.is_leader
     assert terms(cluster) == {term}
 
 
-def test_without_the_pre_vote_the_leader_is_deposed_by_whoever_comes_back() -> None:
+def test_without_pre_vote_returner_deposes_leader() -> None:
     cluster, term = a_voter_that_was_cut_off_and_comes_back(without("pre_vote"))
     assert min(terms(cluster)) > term
 
 
-def test_a_voter_that_hears_nothing_but_is_heard_does_not_disturb_the_leader() -> None:
+def test_deaf_voter_does_not_disturb_leader() -> None:
     cluster = led_by_a()
     term = cluster["a"].raft.term
     for _ in range(400):
@@ -98,7 +98,7 @@ def test_a_voter_that_hears_nothing_but_is_heard_does_not_disturb_the_leader() -
 # --- A leader that is gone ------------------------------------------------------------------------
 
 
-def test_when_the_connections_to_the_leader_break_another_one_leads_at_once() -> None:
+def test_disconnected_leader_is_replaced_at_once() -> None:
     cluster = led_by_a()
     for follower in "bc":
         cluster[follower].raft.peer_disconnected("a")
@@ -106,13 +106,13 @@ def test_when_the_connections_to_the_leader_break_another_one_leads_at_once() ->
     assert cluster["b"].raft.is_leader or cluster["c"].raft.is_leader
 
 
-def test_a_leader_that_falls_silent_is_replaced_after_the_election_time_out() -> None:
+def test_silent_leader_is_replaced_after_timeout() -> None:
     cluster = led_by_a()
     passed = run(cluster, 10.0, "b", "c")
     assert 0.6 <= passed < 0.6 + ELECTION_S
 
 
-def test_one_voter_that_lost_its_connection_waits_while_the_others_hear_the_leader() -> None:
+def test_lone_disconnected_voter_waits() -> None:
     cluster = led_by_a()
     term = cluster["a"].raft.term
     cluster["b"].raft.peer_disconnected("a")
@@ -128,7 +128,7 @@ def test_one_voter_that_lost_its_connection_waits_while_the_others_hear_the_lead
     assert cluster["c"].raft.leader_id == "a"
 
 
-def test_of_two_that_ask_at_the_same_moment_one_goes_on() -> None:
+def test_one_of_two_simultaneous_pre_votes_wins() -> None:
     cluster = led_by_a()
     for follower in "bc":
         cluster[follower].raft.peer_disconnected("a")
@@ -146,7 +146,7 @@ def test_of_two_that_ask_at_the_same_moment_one_goes_on() -> None:
     assert cluster["b"].raft.is_leader
 
 
-def test_a_voter_that_lacks_entries_is_not_elected_and_the_one_that_has_them_is() -> None:
+def test_only_up_to_date_voter_is_elected() -> None:
     cluster = led_by_a()
     cluster.propose("a", b"acknowledged")
     cluster.settle("a", "b", rounds=2)
@@ -160,7 +160,7 @@ def test_a_voter_that_lacks_entries_is_not_elected_and_the_one_that_has_them_is(
     assert cluster["b"].raft.term == term + 1, "the other one did not even campaign"
 
 
-def test_a_leader_that_is_heard_again_ends_the_question() -> None:
+def test_hearing_leader_cancels_pre_vote() -> None:
     cluster = led_by_a()
     cluster["b"].raft.peer_disconnected("a")
     cluster["c"].raft.peer_disconnected("a")
@@ -176,9 +176,7 @@ def test_a_leader_that_is_heard_again_ends_the_question() -> None:
     assert cluster["b"].raft.term == term
 
 
-def test_a_voter_that_has_just_started_does_not_help_to_depose_a_leader_it_may_have_followed() -> (
-    None
-):
+def test_restarted_voter_does_not_depose_leader() -> None:
     cluster = led_by_a()
     cluster.restart("c", cluster["c"].disk.kill())
     cluster["b"].raft.peer_disconnected("a")
@@ -190,7 +188,7 @@ def test_a_voter_that_has_just_started_does_not_help_to_depose_a_leader_it_may_h
     assert sent(cluster, "c", "b", PreVoteReply)
 
 
-def test_a_leader_answers_no_question_about_its_successor() -> None:
+def test_leader_grants_no_pre_vote() -> None:
     cluster = led_by_a()
     cluster.clock.now += 0.61
     cluster["a"].raft.receive("b", PreVoteRequest(cluster["a"].raft.term, 1, 1 << 40, 1 << 40))
@@ -203,7 +201,7 @@ def test_a_leader_answers_no_question_about_its_successor() -> None:
 @pytest.mark.parametrize(
     "old", [AppendEntries(1, 1, 1, 1, 0, 1), VoteRequest(1, 1, 0), PreVoteRequest(1, 1, 1, 0)]
 )
-def test_who_sends_in_an_older_term_is_told_the_newer_one(old: Any) -> None:
+def test_stale_sender_learns_newer_term(old: Any) -> None:
     cluster = led_by_a()
     cluster.elect("b", "c")
     cluster.lose("a", "b", "c")
@@ -212,7 +210,7 @@ def test_who_sends_in_an_older_term_is_told_the_newer_one(old: Any) -> None:
     assert sent(cluster, "c", "a", TermNotice) == [TermNotice(cluster["c"].raft.term)]
 
 
-def test_a_leader_that_learns_of_a_newer_term_follows_and_votes_for_nobody() -> None:
+def test_newer_term_demotes_leader_without_vote() -> None:
     cluster = led_by_a()
     raft = cluster["a"].raft
     raft.receive("c", TermNotice(raft.term + 5))
@@ -239,7 +237,7 @@ def test_a_voter_in_a_newer_term_does_not_stay_deaf() -> None:
 # --- A leader without a majority ------------------------------------------------------------------
 
 
-def test_a_leader_without_answers_steps_down_within_two_election_time_outs() -> None:
+def test_unanswered_leader_quits_in_two_timeouts() -> None:
     cluster = led_by_a()
     raft = cluster["a"].raft
     passed = 0.0
@@ -253,16 +251,16 @@ def test_a_leader_without_answers_steps_down_within_two_election_time_outs() -> 
     assert raft.leader_id is None
 
 
-def test_a_leader_with_the_answers_of_a_majority_stays() -> None:
+def test_leader_with_majority_stays() -> None:
     cluster = led_by_a()
     run(cluster, 10 * ELECTION_S, "a", "b", cut_off="c")
     assert cluster["a"].raft.is_leader
 
 
-# --- The rule by itself ---------------------------------------------------------------------------
+# --- The pre-vote rule alone ----------------------------------------------------------------------
 
 
-def test_a_round_is_won_by_a_majority_that_counts_each_voter_once() -> None:
+def test_pre_vote_counts_each_voter_once() -> None:
     voters = frozenset("bcde")
     pre_vote = PreVote()
     number = pre_vote.begin(term=4)
@@ -277,7 +275,7 @@ def test_a_round_is_won_by_a_majority_that_counts_each_voter_once() -> None:
     assert not pre_vote.is_won(4, voters)
 
 
-def test_an_answer_to_an_older_round_does_not_count() -> None:
+def test_reply_to_older_round_is_ignored() -> None:
     pre_vote = PreVote()
     old = pre_vote.begin(term=4)
     pre_vote.begin(term=4)
@@ -298,7 +296,7 @@ def test_an_answer_to_an_older_round_does_not_count() -> None:
         ((4, 7, 3), True, False),
     ],
 )
-def test_who_would_get_the_vote(
+def test_pre_vote_grant_conditions(
     request_of: tuple[int, int, int], hears_leader: bool, is_granted: bool
 ) -> None:
     term, last_index, last_term = request_of

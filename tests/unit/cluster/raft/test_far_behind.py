@@ -1,4 +1,4 @@
-"""Voters that lack what their leader's journal has forgotten: they are told so, stay quiet, and get entries again when they have it."""
+"""A voter that needs entries which the leader has compacted is notified, stays quiet, and gets entries again after a snapshot."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def a_voter_that_lacks_what_the_leader_has_forgotten() -> Voters:
     return cluster
 
 
-def test_a_voter_that_is_too_far_behind_is_told_so_and_stays_quiet() -> None:
+def test_far_behind_voter_is_notified_and_quiet() -> None:
     cluster = a_voter_that_lacks_what_the_leader_has_forgotten()
     needed: list[int] = []
     cluster["c"].raft.checkpoint_needed = needed.append
@@ -40,7 +40,7 @@ def test_a_voter_that_is_too_far_behind_is_told_so_and_stays_quiet() -> None:
     assert cluster["c"].raft.leader_id == "a"
 
 
-def test_the_notice_of_another_leader_or_an_older_term_counts_for_nothing() -> None:
+def test_notice_of_other_leader_or_term_is_ignored() -> None:
     cluster = a_voter_that_lacks_what_the_leader_has_forgotten()
     needed: list[int] = []
     cluster["c"].raft.checkpoint_needed = needed.append
@@ -55,14 +55,14 @@ def test_the_notice_of_another_leader_or_an_older_term_counts_for_nothing() -> N
     assert needed == [30]
 
 
-def test_a_voter_that_has_what_it_lacked_gets_entries_again() -> None:
+def test_replication_resumes_after_snapshot() -> None:
     cluster = a_voter_that_lacks_what_the_leader_has_forgotten()
     for _ in range(10):
         cluster.tick("a")
         cluster.deliver("a", "c")
         cluster.deliver("c", "a")
     assert cluster["a"].raft.stranded == {"c"}
-    # Its journal begins anew at the leader's checkpoint, as after a copy.
+    # Its journal restarts at the leader's checkpoint, as after a snapshot install.
     applied = cluster["a"].raft.last_applied
     journal = cluster["c"].journal
     journal.truncate_from(journal.first_index)
@@ -79,8 +79,8 @@ def test_a_voter_that_has_what_it_lacked_gets_entries_again() -> None:
     assert cluster["c"].journal.last_index == cluster["a"].journal.last_index
 
 
-def test_a_voter_is_told_the_first_entry_that_the_leader_goes_on_keeping() -> None:
-    """What every voter has may be forgotten as soon as the copy that is asked for has a checkpoint written."""
+def test_notice_names_first_entry_leader_will_keep() -> None:
+    """The requested snapshot causes a checkpoint, after which the leader may compact the entries that every voter has."""
     cluster = a_voter_that_lacks_what_the_leader_has_forgotten()
     needed: list[int] = []
     cluster["c"].raft.checkpoint_needed = needed.append

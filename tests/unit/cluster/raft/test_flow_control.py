@@ -1,4 +1,4 @@
-"""Overload is answered at once and costs no memory; a slow voter slows nobody, and a paused one catches up without a storm."""
+"""Overload is refused at once and costs no memory.  A slow voter delays no other, and a paused one catches up without excess traffic."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ RESERVE_SIZE = 32 << 20
 
 
 class _Meter(asyncio.Protocol):
-    """Passes on what arrives at a node, and counts it."""
+    """Forwards and counts the traffic that arrives at a node."""
 
     def __init__(self, inner: asyncio.Protocol, counts: Counter[str]) -> None:
         self._inner = inner
@@ -48,7 +48,7 @@ class _Meter(asyncio.Protocol):
 
 
 class MeteredHost:
-    """A host of the simulated network that counts what arrives there."""
+    """A simulated host that counts its incoming traffic."""
 
     def __init__(self, host: Any, counts: Counter[str]) -> None:
         self._host = host
@@ -72,7 +72,7 @@ def block(size: int = RECORD_SIZE) -> Block:
 
 
 def on_its_way(place: Place, others: list[Place]) -> int:
-    """Return the bytes that wait for other nodes in the queues of this one."""
+    """Return the bytes in this node's send queues."""
     return sum(int(place.node.peers.waiting_size(each.name)) for each in others)
 
 
@@ -80,7 +80,7 @@ def on_its_way(place: Place, others: list[Place]) -> int:
 
 
 def test_overload_is_refused_at_once_and_nothing_grows() -> None:
-    """Followers that do not answer, and a client that does not care: round after round the same memory."""
+    """Followers do not answer and the client keeps sending.  Memory stays the same in every round."""
     limit = 1 << 20
 
     async def main() -> list[int]:
@@ -88,7 +88,7 @@ def test_overload_is_refused_at_once_and_nothing_grows() -> None:
         await cluster.start()
         leader, followers = cluster.leader, cluster.followers
         for place in cluster.places.values():
-            # What is kept of the journal in memory has a limit of its own: let it be there soon.
+            # The journal's cache has its own limit.  Lower it, so that the test reaches it early.
             place.replica.journal._cache_size_max = 1 << 20
         sizes = []
         for _ in range(6):
@@ -124,7 +124,7 @@ def test_overload_is_refused_at_once_and_nothing_grows() -> None:
 
 
 def memory_beside_the_disks() -> int:
-    """Return the bytes in use, without what the simulated disks hold."""
+    """Return the bytes in use, excluding the simulated disks."""
     gc.collect()
     disks = [
         tracemalloc.Filter(False, each.__file__) for each in (simulated_disk, simulated_medium)
@@ -133,7 +133,7 @@ def memory_beside_the_disks() -> int:
     return sum(each.size for each in snapshot.statistics("filename"))
 
 
-def test_many_small_records_are_limited_by_their_number() -> None:
+def test_small_records_are_limited_by_count() -> None:
     async def main() -> None:
         cluster = NodeCluster()
         await cluster.start()
@@ -161,7 +161,7 @@ def forget(done: asyncio.Future[Any]) -> None:
 
 
 def median_of_appends(slowness: float, count: int = 300) -> float:
-    """Return the median time of an append, one at a time, while one follower's disk is so much slower."""
+    """Return the median latency of sequential appends while one follower's disk is slowed down."""
 
     async def main() -> float:
         cluster = NodeCluster()
@@ -180,13 +180,13 @@ def median_of_appends(slowness: float, count: int = 300) -> float:
     return median
 
 
-def test_a_follower_with_a_disk_a_hundred_times_slower_slows_nobody() -> None:
+def test_slow_follower_does_not_delay_appends() -> None:
     even, slow = median_of_appends(1), median_of_appends(100)
     assert slow < 1.5 * even, f"{1000 * slow:.2f} ms with it, {1000 * even:.2f} ms without"
 
 
-def test_a_slow_follower_slows_no_stream_either() -> None:
-    """Much in flight at a time: the window of the slow one is full, and the others go on."""
+def test_slow_follower_does_not_delay_streams() -> None:
+    """With much data in flight, the slow follower's window fills and the others continue."""
 
     def duration(slowness: float) -> float:
         async def main() -> float:
@@ -213,7 +213,7 @@ def test_a_slow_follower_slows_no_stream_either() -> None:
 
 
 @pytest.mark.parametrize("pause_s", [3, 20], ids=["connection kept", "connection lost"])
-def test_a_paused_follower_catches_up_without_a_storm(pause_s: int) -> None:
+def test_paused_follower_catches_up_without_flood(pause_s: int) -> None:
     arrived: dict[str, Counter[str]] = {}
 
     def host(network: SimulatedNetwork, name: str) -> Network:
@@ -221,7 +221,7 @@ def test_a_paused_follower_catches_up_without_a_storm(pause_s: int) -> None:
         return MeteredHost(network.host(name), arrived[name])
 
     async def main() -> None:
-        # As in a node that runs, a message is small beside the reserve: otherwise it would be taken in parts.
+        # As on a real node, the reserve is much larger than a message.  Otherwise messages would be accepted in parts.
         cluster = NodeCluster(host=host, reserve_size=RESERVE_SIZE)
         await cluster.start()
         await cluster.append(100)
@@ -244,7 +244,7 @@ def test_a_paused_follower_catches_up_without_a_storm(pause_s: int) -> None:
         took_s = cluster.loop.time() - began_at
         counts = arrived[paused.name]
         assert counts["bytes"] <= 1.2 * lacks, f"{counts['bytes']} bytes for {lacks}"
-        # Entries, and the heartbeats and news of the time it took and of the time that it was away.
+        # Allow for the entries, and for heartbeats and notices during the catch-up and the pause.
         allowed = 1.2 * (end - before) + 100 * took_s + 25 * pause_s + 50
         assert counts["frames"] <= allowed, f"{counts['frames']} frames for {end - before} entries"
         assert cluster.leader is leader, "nobody lost the leadership over it"
@@ -253,7 +253,7 @@ def test_a_paused_follower_catches_up_without_a_storm(pause_s: int) -> None:
     on_virtual_time(main)
 
 
-def test_what_waits_for_a_peer_that_reads_nothing_is_bounded() -> None:
+def test_queue_for_stalled_peer_is_bounded() -> None:
     async def main() -> None:
         cluster = NodeCluster(in_flight_size_max=256 << 10)
         await cluster.start()
@@ -273,7 +273,7 @@ def test_what_waits_for_a_peer_that_reads_nothing_is_bounded() -> None:
     on_virtual_time(main)
 
 
-def test_overload_ends_when_there_is_room_again() -> None:
+def test_overload_ends_when_queue_drains() -> None:
     async def main() -> None:
         limit = 1 << 20
         cluster = NodeCluster(replicated_log=ReplicatedLogSettings(proposals_size_max=limit))
@@ -289,7 +289,7 @@ def test_overload_ends_when_there_is_room_again() -> None:
     on_virtual_time(main)
 
 
-def test_a_step_takes_a_part_of_what_has_arrived(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_step_takes_only_part_of_inbox(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_module, "INBOX_SIZE_PER_STEP", 100)
 
     async def main() -> None:

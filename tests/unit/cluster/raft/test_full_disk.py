@@ -1,4 +1,4 @@
-"""A voter whose disk is full takes no entries and says so; everything else goes on, and it catches up when there is space."""
+"""A voter with a full disk accepts no entries and reports that.  The cluster continues, and the voter catches up when it has space."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from distlog.cluster.raft.messages import AppendEntries, AppendReply
 from tests.support.voters import Voter, Voters
 
 RESERVE_SIZE = 1 << 20
-# The zeros stand where an entry has the number of its commands.
+# The zeros take the place of an entry's command count.
 LARGE = [bytes(8) + bytes([number]) * 50_000 for number in range(20)]
 
 
 def fill_disk(voter: Voter) -> None:
-    """Fill the disk, as another program would, and let writes use up what they may."""
+    """Fill the disk as another program would, and let writes use up their share of the reserve."""
     voter.disk.capacity = voter.disk.used
     assert voter.reserve.give_up(RESERVE_SIZE // 2)
 
@@ -50,7 +50,7 @@ def test_a_full_follower_answers_without_acknowledging() -> None:
     assert cluster["a"].raft.matched["b"] == before
 
 
-def test_the_majority_goes_on_without_a_full_follower() -> None:
+def test_majority_continues_without_full_follower() -> None:
     cluster = led_by_a()
     fill_disk(cluster["b"])
     for number in range(10):
@@ -61,7 +61,7 @@ def test_the_majority_goes_on_without_a_full_follower() -> None:
     assert cluster["b"].raft.leader_id == "a", "heartbeats keep it from campaigning"
 
 
-def test_a_full_follower_is_not_sent_entries_again_and_again() -> None:
+def test_entries_are_not_resent_to_full_follower() -> None:
     cluster = led_by_a()
     fill_disk(cluster["b"])
     cluster.propose("a", b"second")
@@ -78,7 +78,7 @@ def test_a_full_follower_is_not_sent_entries_again_and_again() -> None:
     assert sent == 0
 
 
-def test_a_follower_catches_up_when_there_is_space_again() -> None:
+def test_follower_catches_up_when_space_returns() -> None:
     cluster = led_by_a()
     fill_disk(cluster["b"])
     commands = [b"%d" % number for number in range(10)]
@@ -90,8 +90,8 @@ def test_a_follower_catches_up_when_there_is_space_again() -> None:
     assert cluster["b"].applied == cluster["a"].applied
 
 
-def test_more_than_the_reserve_pays_for_is_taken_in_parts() -> None:
-    """The entries are not committed yet, so their space stays promised; the leader goes on from where the part ends."""
+def test_entries_beyond_reserve_are_taken_in_parts() -> None:
+    """The entries are not committed yet, so their space stays reserved.  The leader continues after the accepted part."""
     cluster = led_by_a()
     cluster.lose("b", "c")
     cluster.propose("a", *LARGE)
@@ -107,7 +107,7 @@ def test_more_than_the_reserve_pays_for_is_taken_in_parts() -> None:
     assert [command for _, command in cluster["c"].applied][1:] == LARGE
 
 
-def test_a_part_that_was_taken_is_acknowledged_only_as_far_as_it_goes() -> None:
+def test_only_accepted_part_is_acknowledged() -> None:
     cluster = led_by_a()
     cluster.lose("b", "c")
     cluster.propose("a", *LARGE)
@@ -117,7 +117,7 @@ def test_a_part_that_was_taken_is_acknowledged_only_as_far_as_it_goes() -> None:
     assert claimed == cluster["b"].journal.last_index
 
 
-def test_entries_beyond_what_is_left_of_the_reserve_wait_to_be_applied() -> None:
+def test_apply_waits_when_reserve_is_too_small() -> None:
     cluster = led_by_a()
     cluster.propose("a", *LARGE[:4])
     cluster.tick("a")
@@ -136,7 +136,7 @@ def test_entries_beyond_what_is_left_of_the_reserve_wait_to_be_applied() -> None
     assert b.applied == cluster["a"].applied
 
 
-def test_what_was_proposed_before_is_taken_while_half_of_the_reserve_is_left() -> None:
+def test_earlier_proposals_may_use_half_of_reserve() -> None:
     cluster = led_by_a()
     b = cluster["b"]
     b.disk.capacity = b.disk.used
@@ -165,8 +165,8 @@ def test_full_voters_still_vote_and_one_may_lead() -> None:
     assert [command for _, command in cluster["b"].applied] == [b"first"]
 
 
-def test_a_new_leader_is_not_refused_what_its_first_entry_lies_behind() -> None:
-    """Nothing that is in the journals is known to be committed, so nothing can be applied to make room."""
+def test_new_leaders_backlog_is_not_refused() -> None:
+    """No journal entry is known to be committed, so nothing can be applied to make room."""
     cluster = led_by_a()
     cluster.propose("a", *LARGE[:8])
     cluster.tick("a")

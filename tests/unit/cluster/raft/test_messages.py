@@ -1,4 +1,4 @@
-"""Consensus messages: what is sent arrives equal, and nothing else is taken."""
+"""Consensus messages round-trip, and invalid ones are refused."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ ALL = [
 
 
 @pytest.mark.parametrize("message", ALL, ids=lambda message: type(message).__name__)
-def test_a_message_arrives_as_it_was_sent(message: messages.Message) -> None:
+def test_message_round_trips(message: messages.Message) -> None:
     assert messages.decode(messages.encode(message), "n2") == message
 
 
@@ -71,7 +71,7 @@ LARGE = bytes(range(256)) * (messages.PART_SIZE_MIN // 256)
     ],
     ids=["none", "small", "large", "both", "many"],
 )
-def test_large_entries_travel_as_they_are(entries: list[messages.EntryTuple]) -> None:
+def test_large_entries_are_sent_without_copy(entries: list[messages.EntryTuple]) -> None:
     traces = [(raft_index, bytes(25)) for _, raft_index, _ in entries[:TRACE_COUNT_MAX]]
     message = AppendEntries(1 << 50, 7, 5, 4, 2, 1, entries, traces)
     parts = messages.encode_in_parts(message)
@@ -80,7 +80,7 @@ def test_large_entries_travel_as_they_are(entries: list[messages.EntryTuple]) ->
         assert any(part is payload for part in parts)
 
 
-def test_a_message_without_large_entries_is_one_part() -> None:
+def test_small_message_is_one_part() -> None:
     for message in ALL:
         assert messages.encode_in_parts(message) == (messages.encode(message),)
 
@@ -90,7 +90,7 @@ def test_a_message_without_large_entries_is_one_part() -> None:
     [b"", b"\x00", b"garbage", pickle.dumps({"type": "append_entries"}), b"\x92\x63\x01"],
     ids=["empty", "zero", "words", "pickle", "unknown tag"],
 )
-def test_anything_else_is_refused_with_the_sender_named(payload: bytes) -> None:
+def test_invalid_message_error_names_sender(payload: bytes) -> None:
     with pytest.raises(PeerRefused, match="n2"):
         messages.decode(payload, "n2")
 
@@ -100,7 +100,7 @@ def test_anything_else_is_refused_with_the_sender_named(payload: bytes) -> None:
     [[(b"x", 6, 3)], [(b"x", 5, 3), (b"x", 7, 3)], [(b"x", 5, 1)], [(b"", 5, 3)], [(b"x", 5, 4)]],
     ids=["gap before", "gap inside", "falling term", "empty", "newer than the sender's term"],
 )
-def test_entries_that_do_not_follow_each_other_are_refused(
+def test_non_consecutive_entries_are_refused(
     entries: list[messages.EntryTuple],
 ) -> None:
     payload = messages.encode(AppendEntries(3, 7, 5, 4, 2, 1, entries))
@@ -135,14 +135,14 @@ def test_entries_that_do_not_follow_each_other_are_refused(
         ),
     ],
 )
-def test_traces_that_are_none_or_of_entries_that_are_not_there_are_refused(traces: object) -> None:
+def test_invalid_traces_are_refused(traces: object) -> None:
     entries = [(b"x", 5, 3), (b"x", 6, 3)]
     payload = msgspec.msgpack.encode([1, 3, 7, 5, 4, 2, 1, entries, traces])
     with pytest.raises(PeerRefused):
         messages.decode(payload, "n2")
 
 
-def test_a_build_that_knows_no_traces_is_understood_and_understands_what_it_is_sent() -> None:
+def test_builds_without_traces_interoperate() -> None:
     class Older(msgspec.Struct, array_like=True, tag=1):
         sender_term: int
         number: int
@@ -160,7 +160,7 @@ def test_a_build_that_knows_no_traces_is_understood_and_understands_what_it_is_s
     assert msgspec.msgpack.decode(messages.encode(newer), type=Older) == older
 
 
-def test_mutated_messages_are_refused_or_are_messages() -> None:
+def test_mutated_message_parses_or_is_refused() -> None:
     random = Random(1)
     originals = [messages.encode(message) for message in ALL]
     refused = 0
@@ -176,7 +176,7 @@ def test_mutated_messages_are_refused_or_are_messages() -> None:
 
 
 @pytest.mark.parametrize("kind", typing.get_args(messages.Message), ids=lambda kind: kind.__name__)
-def test_a_message_is_documented_with_its_tag_and_its_fields(kind: type[msgspec.Struct]) -> None:
+def test_message_tags_and_fields_are_documented(kind: type[msgspec.Struct]) -> None:
     text = DOCUMENT.read_text("utf-8")
     rows = [line for line in text.splitlines() if f"| {kind.__name__} |" in line]
     assert [row.split(" | ")[0] for row in rows] == [f"| {kind.__struct_config__.tag}"]

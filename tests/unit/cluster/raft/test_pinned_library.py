@@ -25,8 +25,8 @@ def test_the_installed_library_is_the_pinned_one() -> None:
     check_library(VERSION, installed)
 
 
-def test_everything_that_runs_in_a_node_is_pinned() -> None:
-    """Beside them only what concerns sockets and files is loaded."""
+def test_all_runtime_modules_are_pinned() -> None:
+    """The only other loaded modules deal with sockets and files."""
     loaded = {name.removeprefix("pysyncobj.") for name in sys.modules if "pysyncobj." in name}
     not_run = {
         "atomic_replace", "encryptor", "pipe_notifier", "tcp_connection", "tcp_server", "utility",
@@ -36,7 +36,7 @@ def test_everything_that_runs_in_a_node_is_pinned() -> None:
 
 
 @pytest.mark.parametrize("changed", SHA256)
-def test_a_changed_file_is_refused_with_what_to_install(changed: str) -> None:
+def test_changed_file_is_refused_with_install_hint(changed: str) -> None:
     def read(name: str) -> bytes:
         return installed(name) + (b"\n" if name == changed else b"")
 
@@ -46,12 +46,12 @@ def test_a_changed_file_is_refused_with_what_to_install(changed: str) -> None:
     assert "pysyncobj==0.3.17" in str(refused.value)
 
 
-def test_another_version_is_refused_without_a_look_at_its_files() -> None:
+def test_other_version_is_refused_without_reading() -> None:
     with pytest.raises(LibraryUnsuitable, match=r"version 0\.3\.18 is installed"):
         check_library("0.3.18", lambda _name: pytest.fail("no file is looked at"))
 
 
-def test_a_source_that_cannot_be_read_is_refused() -> None:
+def test_unreadable_source_is_refused() -> None:
     def read(_name: str) -> bytes:
         raise FileNotFoundError("syncobj.py")
 
@@ -59,8 +59,8 @@ def test_a_source_that_cannot_be_read_is_refused() -> None:
         check_library(VERSION, read)
 
 
-def test_the_library_is_looked_at_when_it_is_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the module that loads it, so that nothing can use it before."""
+def test_library_is_verified_on_import(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The importing module runs the check, so nothing can use the library earlier."""
     source = importlib.util.find_spec(adapter.__name__)
     assert source is not None
     assert source.loader is not None
@@ -70,8 +70,8 @@ def test_the_library_is_looked_at_when_it_is_loaded(monkeypatch: pytest.MonkeyPa
         source.loader.exec_module(importlib.util.module_from_spec(source))
 
 
-def test_looking_costs_no_time_worth_mentioning() -> None:
-    """Files that were read a moment ago, as they are after an import."""
+def test_verification_is_fast() -> None:
+    """The files are cached, as they are after an import."""
     spent = []
     for _ in range(5):
         began_at = perf_counter()

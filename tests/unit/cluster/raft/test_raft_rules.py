@@ -1,4 +1,4 @@
-"""Each rule around pysyncobj: the schedule that breaks the library alone must be harmless, and break it again without the rule."""
+"""For each rule around pysyncobj, the schedule that breaks the bare library is harmless with the rule, and harmful without it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.voters import Voters, directory_of
 COMMANDS = [b"c%d" % number for number in range(6)]
 
 
-def test_three_voters_elect_replicate_and_apply_the_same() -> None:
+def test_three_voters_apply_same_entries() -> None:
     cluster = Voters()
     cluster.elect("a", "b", "c")
     cluster.propose("a", *COMMANDS)
@@ -28,7 +28,7 @@ def test_three_voters_elect_replicate_and_apply_the_same() -> None:
     assert cluster["a"].applied == cluster["b"].applied == cluster["c"].applied
 
 
-# --- V1: what is not durable is not promised ----------------------------------------------------
+# --- V1: only durable state is acknowledged -------------------------------------------------------
 
 
 def a_leader_whose_fsync_is_slow(rules: Any) -> Voters:
@@ -46,7 +46,7 @@ def a_leader_whose_fsync_is_slow(rules: Any) -> Voters:
     return cluster
 
 
-def test_v01_a_leader_does_not_count_itself_before_its_own_fsync() -> None:
+def test_v01_leader_counts_itself_after_fsync() -> None:
     cluster = a_leader_whose_fsync_is_slow(complete_rules)
     assert cluster.acknowledged() == []
     cluster["a"].sync()
@@ -54,7 +54,7 @@ def test_v01_a_leader_does_not_count_itself_before_its_own_fsync() -> None:
     assert cluster.acknowledged() == [b"z"]
 
 
-def test_v01_without_the_commit_gate_the_leader_acknowledges_too_early() -> None:
+def test_v01_without_commit_gate_leader_acks_early() -> None:
     cluster = a_leader_whose_fsync_is_slow(without("commit_gate"))
     assert cluster.acknowledged() == [b"z"]
     assert cluster["a"].journal.durable_index < cluster["a"].journal.last_index
@@ -74,7 +74,7 @@ def a_follower_whose_fsync_is_slow(rules: Any) -> Voters:
 
 
 def highest_claim(cluster: Voters) -> int:
-    """Return up to which entry b's answers on their way claim to have a's log."""
+    """Return the last index of a's log that b's replies in flight acknowledge."""
     replies = [messages.decode(payload, "b") for payload in cluster.queues["b", "a"]]
     return max(
         (reply.next_index - 1 for reply in replies if isinstance(reply, AppendReply)), default=0
@@ -88,12 +88,12 @@ def test_v01_a_follower_answers_only_after_its_fsync() -> None:
     assert highest_claim(cluster) == cluster["b"].journal.last_index
 
 
-def test_v01_without_the_persistence_gate_a_follower_promises_what_it_can_lose() -> None:
+def test_v01_without_gate_follower_acks_unsynced() -> None:
     cluster = a_follower_whose_fsync_is_slow(without("persistence_gate"))
     assert highest_claim(cluster) > cluster["b"].journal.durable_index
 
 
-def test_v01_a_vote_leaves_only_after_its_fsync() -> None:
+def test_v01_vote_is_sent_after_fsync() -> None:
     cluster = Voters(sync_at_once=False)
     cluster.clock.now += 2
     cluster["a"].raft.tick()
@@ -147,7 +147,7 @@ def a_follower_that_is_sent_old_entries_again(rules: Any) -> tuple[Voters, int]:
     return cluster, last_index
 
 
-def test_v02_entries_that_are_sent_again_delete_nothing_and_prove_only_themselves() -> None:
+def test_v02_resent_entries_delete_nothing() -> None:
     cluster, last_index = a_follower_that_is_sent_old_entries_again(complete_rules)
     assert cluster["b"].journal.last_index == last_index
     before = dict(cluster["a"].raft.matched)
@@ -155,12 +155,12 @@ def test_v02_entries_that_are_sent_again_delete_nothing_and_prove_only_themselve
     assert cluster["a"].raft.matched == before
 
 
-def test_v02_without_the_append_filter_acknowledged_entries_are_deleted() -> None:
+def test_v02_without_filter_acked_entries_vanish() -> None:
     cluster, last_index = a_follower_that_is_sent_old_entries_again(without("append_filter"))
     assert cluster["b"].journal.last_index < last_index
 
 
-def test_v02_a_real_conflict_deletes_from_the_first_entry_that_differs() -> None:
+def test_v02_conflict_truncates_at_first_mismatch() -> None:
     cluster = Voters()
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")
@@ -177,7 +177,7 @@ def test_v02_a_real_conflict_deletes_from_the_first_entry_that_differs() -> None
     assert cluster["a"].applied == cluster["b"].applied
 
 
-def test_v02_a_leader_that_disagrees_about_an_applied_entry_stops_the_node() -> None:
+def test_v02_conflict_with_applied_entry_is_fatal() -> None:
     cluster = Voters()
     cluster.elect("a", "b", "c")
     cluster.propose("a", *COMMANDS)
@@ -213,19 +213,19 @@ def a_leader_that_gets_an_old_acknowledgement(rules: Any) -> Voters:
     return cluster
 
 
-def test_v04_an_acknowledgement_of_an_older_term_does_not_count() -> None:
+def test_v04_ack_of_older_term_is_ignored() -> None:
     assert a_leader_that_gets_an_old_acknowledgement(complete_rules).acknowledged() == []
 
 
-def test_v04_without_the_filter_an_old_acknowledgement_commits() -> None:
+def test_v04_without_filter_old_ack_commits() -> None:
     cluster = a_leader_that_gets_an_old_acknowledgement(without("acknowledgements"))
     assert cluster.acknowledged() == [b"x"]
 
 
-# --- V6: a checkpoint newer than the journal's beginning never empties it ------------------------
+# --- V6: a checkpoint newer than the journal's start never empties it -----------------------------
 
 
-def test_v06_a_restart_from_a_checkpoint_keeps_every_entry_of_the_journal() -> None:
+def test_v06_restart_from_checkpoint_keeps_journal() -> None:
     cluster = Voters()
     cluster.elect("a", "b", "c")
     cluster.propose("a", *COMMANDS)
@@ -241,7 +241,7 @@ def test_v06_a_restart_from_a_checkpoint_keeps_every_entry_of_the_journal() -> N
     assert [index for index, _ in restarted.applied] == list(range(6, last_index + 1))
 
 
-def test_v06_a_checkpoint_that_the_journal_does_not_hold_is_refused() -> None:
+def test_v06_checkpoint_outside_journal_is_refused() -> None:
     cluster = Voters()
     cluster.elect("a", "b", "c")
     cluster.propose("a", *COMMANDS)
@@ -265,7 +265,7 @@ def a_follower_with_a_conflicting_tail_and_a_pipelining_leader(rules: Any) -> Vo
     cluster.tick("a")
     cluster.lose("a")
     cluster.elect("b", "c")
-    # More than fits into one message, so that several are on their way at once.
+    # More than fits into one message, so that several are in flight at once.
     cluster.propose("b", *[bytes([65 + number]) * 900_000 for number in range(8)])
     cluster.settle("b", "c")
     cluster.lose("a")
@@ -274,7 +274,7 @@ def a_follower_with_a_conflicting_tail_and_a_pipelining_leader(rules: Any) -> Vo
     return cluster
 
 
-def test_v08_a_follower_with_a_conflicting_last_entry_catches_up() -> None:
+def test_v08_conflicting_follower_catches_up() -> None:
     cluster = a_follower_with_a_conflicting_tail_and_a_pipelining_leader(complete_rules)
     cluster.settle("b", "a", rounds=9)
     assert cluster["a"].applied == cluster["b"].applied
@@ -294,14 +294,14 @@ def a_candidate_that_gets_a_vote_twice(rules: Any) -> Voters:
     return cluster
 
 
-def test_v11_a_vote_that_arrives_twice_counts_once() -> None:
+def test_v11_duplicate_vote_counts_once() -> None:
     cluster = a_candidate_that_gets_a_vote_twice(complete_rules)
     assert not cluster["a"].raft.is_leader
     cluster["a"].raft.receive("c", VoteReply(cluster["a"].raft.term))
     assert cluster["a"].raft.is_leader
 
 
-def test_v11_without_the_vote_filter_one_vote_elects_twice() -> None:
+def test_v11_without_filter_one_vote_elects_twice() -> None:
     cluster = a_candidate_that_gets_a_vote_twice(without("vote_filter"))
     assert cluster["a"].raft.is_leader
 
@@ -309,7 +309,7 @@ def test_v11_without_the_vote_filter_one_vote_elects_twice() -> None:
 # --- Flow ----------------------------------------------------------------------------------------
 
 
-def test_a_lagging_follower_gets_its_backlog_in_windows_and_catches_up() -> None:
+def test_lagging_follower_catches_up_in_windows() -> None:
     cluster = Voters(in_flight_size_max=2 << 20)
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")
@@ -330,7 +330,7 @@ def test_a_lagging_follower_gets_its_backlog_in_windows_and_catches_up() -> None
     assert in_flight_max < 5 << 20, "the window bounds what is on its way"
 
 
-def test_every_voter_learns_below_which_entry_nobody_needs_the_journal() -> None:
+def test_all_voters_learn_safe_compaction_index() -> None:
     cluster = Voters()
     cluster.elect("a", "b", "c")
     cluster.propose("a", *COMMANDS)
@@ -345,11 +345,11 @@ def test_every_voter_learns_below_which_entry_nobody_needs_the_journal() -> None
 # --- Elections ------------------------------------------------------------------------------------
 
 
-def test_a_follower_that_was_held_up_itself_does_not_campaign_at_once() -> None:
+def test_paused_follower_delays_its_campaign() -> None:
     cluster = Voters(step_time_max_s=0.1)
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")
-    # The whole machine stood still for a minute: nobody could send anything.
+    # The whole machine paused for a minute, so no node could send anything.
     cluster.clock.now += 60
     cluster["b"].raft.tick()
     assert not cluster.queues["b", "c"]
@@ -359,7 +359,7 @@ def test_a_follower_that_was_held_up_itself_does_not_campaign_at_once() -> None:
     assert cluster.queues["b", "c"], "but silence while it runs is silence of the leader"
 
 
-def test_a_leader_that_was_held_up_is_in_touch_again_with_the_first_answers() -> None:
+def test_paused_leader_recovers_with_first_replies() -> None:
     cluster = Voters(step_time_max_s=0.1)
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")
@@ -372,8 +372,8 @@ def test_a_leader_that_was_held_up_is_in_touch_again_with_the_first_answers() ->
     assert not cluster["a"].raft.is_in_touch, "nobody has answered for half a second"
 
 
-def test_a_voter_is_not_called_far_behind_for_a_guess_that_goes_too_far_back() -> None:
-    """Its last term began long before the leader's journal does, and all have restarted since."""
+def test_low_guess_does_not_mark_voter_far_behind() -> None:
+    """The voter's last term began long before the start of the leader's journal, and all nodes have restarted since."""
     cluster = Voters(journal_file_size_max=2000)
     cluster.elect("a", "b", "c")
     for number in range(40):
@@ -400,8 +400,8 @@ def test_a_voter_is_not_called_far_behind_for_a_guess_that_goes_too_far_back() -
     assert cluster["a"].journal.last_index == cluster["b"].journal.last_index
 
 
-def test_a_paused_voter_goes_on_behind_what_it_has_confirmed_since_it_was_set_back() -> None:
-    """What it has confirmed its leader may have forgotten: to go on before that would strand it for ever."""
+def test_rewound_voter_resumes_after_its_match() -> None:
+    """The leader may have compacted the entries that the voter confirmed.  Resuming before them would strand it forever."""
     cluster = Voters(in_flight_size_max=1, journal_file_size_max=2000)
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")
@@ -414,7 +414,7 @@ def test_a_paused_voter_goes_on_behind_what_it_has_confirmed_since_it_was_set_ba
         cluster.propose("a", b"tail")
         cluster.tick("a")
     cluster.deliver("a", "c")
-    # A refusal of something old is before the acknowledgements in the queue.
+    # A stale rejection precedes the acknowledgements in the queue.
     refusal = AppendReply(leader.term, leader.sent_count, 3, success=False, reset=True)
     leader.receive("c", refusal)
     cluster.exchange("a", "b")

@@ -1,4 +1,4 @@
-"""The read index: nobody waits for ever, and nobody is answered without a majority."""
+"""Read index: every read ends, and none succeeds without a majority."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.voters import Voters
 
 
 class Readers:
-    """The read indexes of the voters of a cluster, which talk when a test lets them."""
+    """The read indexes of a cluster's voters.  They exchange messages when the test allows it."""
 
     def __init__(self, cluster: Voters) -> None:
         self.sent: list[tuple[str, str, Message]] = []
@@ -38,7 +38,7 @@ def led_by_a() -> tuple[Voters, Readers]:
     return cluster, Readers(cluster)
 
 
-def test_a_leader_answers_when_a_majority_has_confirmed_its_term() -> None:
+def test_leader_read_needs_majority_in_its_term() -> None:
     async def story() -> None:
         cluster, readers = led_by_a()
         read = asyncio.ensure_future(readers.by_name["a"].wait())
@@ -50,7 +50,7 @@ def test_a_leader_answers_when_a_majority_has_confirmed_its_term() -> None:
     asyncio.run(story())
 
 
-def test_a_follower_asks_the_leader_and_waits_until_it_has_applied_as_much() -> None:
+def test_follower_read_waits_for_leaders_index() -> None:
     async def story() -> None:
         cluster, readers = led_by_a()
         cluster.propose("a", b"x")
@@ -69,12 +69,12 @@ def test_a_follower_asks_the_leader_and_waits_until_it_has_applied_as_much() -> 
     asyncio.run(story())
 
 
-def test_a_question_that_was_lost_is_asked_again() -> None:
+def test_lost_request_is_retried() -> None:
     async def story() -> None:
         _, readers = led_by_a()
         read = asyncio.ensure_future(readers.by_name["a"].wait())
         await asyncio.sleep(0)
-        # Answered by nobody: the connections broke, or the voters did not know the term yet.
+        # No replies: the connections broke, or the voters did not know the term yet.
         readers.sent.clear()
         readers.by_name["a"].ask_again()
         readers.exchange()
@@ -83,7 +83,7 @@ def test_a_question_that_was_lost_is_asked_again() -> None:
     asyncio.run(story())
 
 
-def test_who_waits_is_told_when_the_node_stops() -> None:
+def test_stop_fails_waiting_reads() -> None:
     async def story() -> None:
         _, readers = led_by_a()
         reads = [asyncio.ensure_future(readers.by_name[name].wait()) for name in "aab"]
@@ -97,7 +97,7 @@ def test_who_waits_is_told_when_the_node_stops() -> None:
     asyncio.run(story())
 
 
-def test_without_a_leader_nobody_can_tell() -> None:
+def test_read_fails_without_leader() -> None:
     async def story() -> None:
         readers = Readers(Voters())
         with pytest.raises(NoLeader):

@@ -1,4 +1,4 @@
-"""What entries cost before they are applied: never less than they take, and bounded by the reserve."""
+"""The estimated disk cost of unapplied entries is never too low, and the reserve bounds it."""
 
 from __future__ import annotations
 
@@ -84,8 +84,8 @@ def appends(topic_id: int, records: list[bytes], count: int = 1) -> list[Command
     ],
     ids=["empty", "many empty", "small", "large", "several batches", "topics", "rolls"],
 )
-def test_an_entry_never_takes_more_than_it_was_said_to_cost(commands: list[Command]) -> None:
-    """On a full disk, where each file takes what it needs and no comfortable step."""
+def test_cost_estimate_is_upper_bound(commands: list[Command]) -> None:
+    """The disk is full, so each file grows only by what it needs."""
     disk = SimulatedDisk()
     machine = StateMachine.open(disk, "/topics", None, journal_first_index=0)
     machine.apply_payload(2, 1, encode_entry([CreateTopic("small", SMALL)], 1000))
@@ -109,10 +109,10 @@ def test_an_entry_never_takes_more_than_it_was_said_to_cost(commands: list[Comma
     ],
     ids=["attributes", "other commands", "three topics"],
 )
-def test_what_a_leader_packs_costs_no_more_although_each_command_becomes_a_segment(
+def test_estimate_holds_with_segment_per_command(
     between: Callable[[int], Command],
 ) -> None:
-    """Of three topics with the smallest segments: a batch for each command, because it cannot be joined with the one before."""
+    """Three topics have the smallest segments.  Each command becomes its own batch, because it cannot join the previous one."""
     disk = SimulatedDisk()
     machine = StateMachine.open(disk, "/topics", None, journal_first_index=0)
     for index in (2, 3, 4):
@@ -131,7 +131,7 @@ def test_what_a_leader_packs_costs_no_more_although_each_command_becomes_a_segme
 
 
 async def packed(machine: StateMachine, commands: list[Command]) -> list[bytes]:
-    """Return the entries that a leader with much space makes of commands that wait together."""
+    """Return the entries that a leader with ample space builds from queued commands."""
     space, _ = space_of(1 << 40)
     proposals = Proposals(
         machine,
@@ -146,18 +146,18 @@ async def packed(machine: StateMachine, commands: list[Command]) -> list[bytes]:
     return [payload for payload, _ in proposals.take_entries()]
 
 
-def test_the_largest_entry_costs_less_than_the_smallest_reserve_that_can_be_configured() -> None:
+def test_largest_entry_fits_smallest_reserve() -> None:
     assert commands_cost(8 << 20, 1 << 16, 10_000) < 48 << 20
 
 
-def test_a_header_that_promises_more_commands_than_it_has_bytes_costs_what_it_can_hold() -> None:
+def test_inflated_command_count_is_capped_by_size() -> None:
     payload = bytearray(encode_entry(appends(1, [b"x"]), 0))
     payload[5:9] = b"\xff\xff\xff\xff"
     assert entry_cost(bytes(payload), 1) < 1 << 20
     assert entry_cost(NO_OP, 10_000) < 16 << 10
 
 
-def test_only_so_many_entries_are_admitted_as_the_reserve_pays_for() -> None:
+def test_reserve_limits_admitted_entries() -> None:
     payload = encode_entry(appends(1, [bytes(1000)]), 0)
     cost = entry_cost(payload, 1)
     space, _ = space_of(3 * cost)
@@ -173,9 +173,7 @@ def test_only_so_many_entries_are_admitted_as_the_reserve_pays_for() -> None:
     assert (space.promised, space.is_crowded) == (0, False)
 
 
-def test_an_entry_that_alone_costs_more_than_the_reserve_is_taken_when_nothing_else_is_promised() -> (
-    None
-):
+def test_oversized_entry_is_admitted_alone() -> None:
     payload = encode_entry(appends(1, [bytes(100_000)]), 0)
     space, _ = space_of(1000)
     assert space.admissible([payload, payload]) == 1
@@ -183,7 +181,7 @@ def test_an_entry_that_alone_costs_more_than_the_reserve_is_taken_when_nothing_e
     assert space.admissible([payload]) == 0
 
 
-def test_entries_of_older_terms_are_taken_whatever_they_cost_while_the_reserve_is_whole() -> None:
+def test_full_reserve_admits_all_of_older_terms() -> None:
     payload = encode_entry(appends(1, [bytes(1000)]), 0)
     space, reserve = space_of(2 * entry_cost(payload, 1))
     space.taken(1, payload)
@@ -194,7 +192,7 @@ def test_entries_of_older_terms_are_taken_whatever_they_cost_while_the_reserve_i
     assert space.admissible([payload] * 5, older_count=3) == 0
 
 
-def test_a_full_node_takes_what_was_proposed_before_while_half_of_the_reserve_is_left() -> None:
+def test_earlier_proposals_may_use_half_of_reserve() -> None:
     payload = encode_entry(appends(1, [b"x"]), 0)
     space, reserve = space_of(1 << 20)
     reserve.held -= 1
@@ -212,7 +210,7 @@ def test_a_full_node_takes_what_was_proposed_before_while_half_of_the_reserve_is
     assert space.admissible([payload]) == 1
 
 
-def test_what_is_left_of_the_reserve_pays_for_the_entries_that_may_be_applied() -> None:
+def test_remaining_reserve_limits_applying() -> None:
     payload = encode_entry(appends(1, [b"x"]), 0)
     cost = entry_cost(payload, 1)
     space, reserve = space_of(10 * cost)
@@ -228,6 +226,6 @@ def test_what_is_left_of_the_reserve_pays_for_the_entries_that_may_be_applied() 
     assert space.applicable(5) == 5
 
 
-def test_a_cost_does_not_grow_without_end_with_the_topics() -> None:
+def test_cost_is_bounded_for_many_topics() -> None:
     many = commands_cost(1 << 20, 1 << 16, 10_000)
     assert many == commands_cost(1 << 20, 1 << 16, ENTRY_TOPIC_COUNT_MAX)

@@ -1,4 +1,4 @@
-"""Leadership transfer: the target has everything before it campaigns, and who asked is told how it ended."""
+"""Leadership transfer: the target catches up before it campaigns, and the caller learns the result."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from distlog.cluster.raft.transfer import LeadershipTransfer
 from distlog.errors import LeadershipNotTransferred
 from tests.support.voters import HEARTBEAT_S, Voters
 
-# Of a story in which each voter lets a heartbeat pass several times.
+# Long enough for several heartbeats of each voter.
 TIMEOUT_S = 20 * HEARTBEAT_S
 
 
 class HandOver:
-    """Three voters led by `a`, and the transfer of its group."""
+    """Three voters led by `a`, and its leadership transfer."""
 
     def __init__(self) -> None:
         self.cluster = Voters()
@@ -31,7 +31,7 @@ class HandOver:
 
     @property
     def timeouts_sent(self) -> list[str]:
-        """Return who is on the way to be told to campaign."""
+        """Return the voters for which a request to campaign is in flight."""
         told = []
         for (_, receiver), queue in self.cluster.queues.items():
             if any(isinstance(message, TimeoutNow) for message in self.cluster.decoded(queue)):
@@ -50,7 +50,7 @@ def story(body: Callable[[HandOver], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-def test_the_target_leads_as_soon_as_it_has_everything() -> None:
+def test_target_leads_once_caught_up() -> None:
     async def body(hand_over: HandOver) -> None:
         cluster = hand_over.cluster
         cluster.propose("a", b"last")
@@ -72,7 +72,7 @@ def test_the_target_leads_as_soon_as_it_has_everything() -> None:
     story(body)
 
 
-def test_without_a_target_the_voter_that_has_most_and_may_lead_is_chosen() -> None:
+def test_default_target_is_best_eligible_voter() -> None:
     async def body(hand_over: HandOver) -> None:
         cluster = hand_over.cluster
         cluster.propose("a", b"x")
@@ -90,7 +90,7 @@ def test_without_a_target_the_voter_that_has_most_and_may_lead_is_chosen() -> No
     story(body_avoiding)
 
 
-def test_a_target_that_cannot_catch_up_in_time_leaves_leadership_where_it_was() -> None:
+def test_lagging_target_times_out() -> None:
     async def body(hand_over: HandOver) -> None:
         cluster = hand_over.cluster
         cluster.propose("a", b"x")
@@ -107,7 +107,7 @@ def test_a_target_that_cannot_catch_up_in_time_leaves_leadership_where_it_was() 
     story(body)
 
 
-def test_a_target_that_is_told_and_does_nothing_leaves_leadership_where_it_was() -> None:
+def test_unresponsive_target_times_out() -> None:
     async def body(hand_over: HandOver) -> None:
         future = hand_over.transfer.begin("c", ())
         hand_over.transfer.progressed()
@@ -122,7 +122,7 @@ def test_a_target_that_is_told_and_does_nothing_leaves_leadership_where_it_was()
     story(body)
 
 
-def test_a_target_whose_connection_is_lost_is_given_up_at_once() -> None:
+def test_disconnected_target_fails_at_once() -> None:
     async def body(hand_over: HandOver) -> None:
         hand_over.cluster.propose("a", b"x")
         future = hand_over.transfer.begin("c", ())
@@ -142,7 +142,7 @@ def test_a_target_whose_connection_is_lost_is_given_up_at_once() -> None:
         (None, ("b", "c"), "no other voter"),
     ],
 )
-def test_nobody_to_hand_over_to_is_said_at_once(
+def test_no_candidate_fails_at_once(
     target: str | None, avoid: tuple[str, ...], problem: str
 ) -> None:
     async def body(hand_over: HandOver) -> None:
@@ -153,7 +153,7 @@ def test_nobody_to_hand_over_to_is_said_at_once(
     story(body)
 
 
-def test_a_second_request_joins_the_first_or_is_refused() -> None:
+def test_second_request_joins_first_or_is_refused() -> None:
     async def body(hand_over: HandOver) -> None:
         first = hand_over.transfer.begin("c", ())
         second = hand_over.transfer.begin(None, ())
@@ -167,7 +167,7 @@ def test_a_second_request_joins_the_first_or_is_refused() -> None:
     story(body)
 
 
-def test_only_the_leader_of_the_term_can_make_a_voter_campaign() -> None:
+def test_only_current_leader_can_trigger_campaign() -> None:
     cluster = Voters()
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")
@@ -182,9 +182,7 @@ def test_only_the_leader_of_the_term_can_make_a_voter_campaign() -> None:
     assert raft.term == term + 1
 
 
-def test_of_voters_that_have_what_is_committed_the_one_that_was_there_for_longest_is_chosen() -> (
-    None
-):
+def test_longest_connected_current_voter_is_chosen() -> None:
     cluster = Voters()
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")

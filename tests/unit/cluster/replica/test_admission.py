@@ -1,4 +1,4 @@
-"""What a leader may propose while other proposals are in flight."""
+"""Admission of proposals while others are in flight."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Proposal:
 
 
 class Leader:
-    """A replica that proposes, and decides when what it proposed is applied."""
+    """A replica that proposes commands and controls when they are applied."""
 
     def __init__(self) -> None:
         self.replica = Replica()
@@ -94,7 +94,7 @@ def leader() -> Leader:
 def kafka_batch(
     opened: ProducerOpened, sequence: int, *records: bytes, epoch: int = 0, topic_id: int = 1
 ) -> Append:
-    """Return a batch of a Kafka producer; one record if none is named."""
+    """Return a Kafka producer's batch, with one record by default."""
     stamp = ProducerStamp(opened.producer_id, epoch, sequence, is_kafka=True)
     return append(*records or (b"x",), topic_id=topic_id, stamp=stamp)
 
@@ -109,7 +109,7 @@ def stamped(
 # --- Without a producer ---------------------------------------------------------------------------
 
 
-def test_an_append_without_a_producer_is_admitted_every_time(leader: Leader) -> None:
+def test_append_without_producer_is_always_admitted(leader: Leader) -> None:
     command = append(b"x")
     assert [type(leader.propose(command)) for _ in range(3)] == [Proposal] * 3
     assert [result.base_offset for result in leader.apply()] == [0, 1, 2]  # type: ignore[union-attr]
@@ -127,7 +127,7 @@ def test_an_append_without_a_producer_is_admitted_every_time(leader: Leader) -> 
         pytest.param(OpenProducer(7), ProducerUnknown, id="open an unknown producer"),
     ],
 )
-def test_what_apply_would_refuse_is_not_proposed(
+def test_invalid_command_is_not_proposed(
     leader: Leader, command: Command, error: type[DistlogError]
 ) -> None:
     assert isinstance(leader.propose(command), error)
@@ -137,14 +137,14 @@ def test_what_apply_would_refuse_is_not_proposed(
 # --- Sequences in flight --------------------------------------------------------------------------
 
 
-def test_sequences_may_follow_each_other_before_the_first_is_applied(leader: Leader) -> None:
+def test_sequences_can_be_pipelined(leader: Leader) -> None:
     producer = leader.open()
     for sequence in range(3):
         assert isinstance(leader.propose(stamped(producer, sequence)), Proposal)
     assert [result.base_offset for result in leader.apply()] == [0, 1, 2]  # type: ignore[union-attr]
 
 
-def test_a_repeat_of_a_sequence_in_flight_waits_for_the_same_outcome(leader: Leader) -> None:
+def test_retry_in_flight_shares_outcome(leader: Leader) -> None:
     producer = leader.open()
     first = leader.propose(stamped(producer, 0))
     leader.propose(stamped(producer, 1))
@@ -152,18 +152,18 @@ def test_a_repeat_of_a_sequence_in_flight_waits_for_the_same_outcome(leader: Lea
     assert len(leader.in_flight) == 2
 
 
-def test_a_repeat_of_an_applied_sequence_gets_the_first_answer_at_once(leader: Leader) -> None:
+def test_retry_of_applied_sequence_returns_at_once(leader: Leader) -> None:
     producer = leader.open()
     leader.propose(append(b"a", b"b"))
     leader.propose(stamped(producer, 0))
     leader.apply()
     assert leader.propose(stamped(producer, 0)) == AppendResult(2, 1, duplicate=True)
-    # Also while a later one is in flight.
+    # This holds while a later sequence is in flight, too.
     leader.propose(stamped(producer, 1))
     assert leader.propose(stamped(producer, 0)) == AppendResult(2, 1, duplicate=True)
 
 
-def test_a_gap_after_what_is_in_flight_is_refused(leader: Leader) -> None:
+def test_gap_after_in_flight_sequence_is_refused(leader: Leader) -> None:
     producer = leader.open()
     leader.propose(stamped(producer, 0))
     refused = leader.propose(stamped(producer, 2))
@@ -171,7 +171,7 @@ def test_a_gap_after_what_is_in_flight_is_refused(leader: Leader) -> None:
     assert (refused.expected, refused.actual) == (1, 2)
 
 
-def test_producers_and_topics_do_not_disturb_each_other(leader: Leader) -> None:
+def test_producers_and_topics_are_independent(leader: Leader) -> None:
     leader.propose(CreateTopic("orders", SegmentLimits()))
     leader.apply()
     orders = topic_id(leader.replica, "orders")
@@ -182,7 +182,7 @@ def test_producers_and_topics_do_not_disturb_each_other(leader: Leader) -> None:
     assert leader.admission.in_flight_count == 4
 
 
-def test_no_more_are_in_flight_than_the_table_remembers(leader: Leader) -> None:
+def test_in_flight_count_fits_dedup_window(leader: Leader) -> None:
     producer = leader.open()
     for sequence in range(WINDOW_SEQUENCE_COUNT):
         assert isinstance(leader.propose(stamped(producer, sequence)), Proposal)
@@ -191,7 +191,7 @@ def test_no_more_are_in_flight_than_the_table_remembers(leader: Leader) -> None:
     assert isinstance(leader.propose(stamped(producer, WINDOW_SEQUENCE_COUNT)), Proposal)
 
 
-def test_a_sequence_that_was_never_proposed_may_be_sent_again_before_those_after_it(
+def test_unproposed_sequence_can_be_resent(
     leader: Leader,
 ) -> None:
     producer = leader.open()
@@ -206,7 +206,7 @@ def test_a_sequence_that_was_never_proposed_may_be_sent_again_before_those_after
     assert isinstance(leader.propose(stamped(producer, 1)), Proposal)
 
 
-def test_after_a_sequence_is_sent_again_the_next_one_may_follow_it(leader: Leader) -> None:
+def test_next_sequence_can_follow_resent_one(leader: Leader) -> None:
     producer = leader.open()
     for sequence in range(3):
         leader.propose(stamped(producer, sequence))
@@ -214,7 +214,7 @@ def test_after_a_sequence_is_sent_again_the_next_one_may_follow_it(leader: Leade
     leader.admission.settle(dropped.command)
     leader.propose(stamped(producer, 0, b"again"))
     again = leader.in_flight[-1]
-    # What followed the hole is refused before the sequence that fills it is applied.
+    # The sequence after the gap is refused before the one that fills it is applied.
     leader.in_flight = [doomed]
     leader.apply()
     assert isinstance(leader.propose(stamped(producer, 1, b"again")), Proposal)
@@ -226,7 +226,7 @@ def test_after_a_sequence_is_sent_again_the_next_one_may_follow_it(leader: Leade
     ]
 
 
-def test_nothing_is_kept_of_what_was_settled(leader: Leader) -> None:
+def test_settled_proposals_leave_no_state(leader: Leader) -> None:
     producer = leader.open()
     for sequence in range(40):
         leader.propose(stamped(producer, sequence))
@@ -237,7 +237,7 @@ def test_nothing_is_kept_of_what_was_settled(leader: Leader) -> None:
 # --- Kafka producers ------------------------------------------------------------------------------
 
 
-def test_batches_of_a_kafka_producer_may_follow_each_other_by_their_records(leader: Leader) -> None:
+def test_kafka_batches_pipeline_by_record_count(leader: Leader) -> None:
     producer = leader.open_kafka()
     assert isinstance(leader.propose(kafka_batch(producer, 0, b"a", b"b", b"c")), Proposal)
     assert isinstance(leader.propose(kafka_batch(producer, 1)), OutOfSequence)
@@ -245,7 +245,7 @@ def test_batches_of_a_kafka_producer_may_follow_each_other_by_their_records(lead
     assert leader.apply() == [AppendResult(0, 3, False), AppendResult(3, 1, False)]
 
 
-def test_a_repeat_of_a_kafka_batch_in_flight_waits_for_the_same_outcome(leader: Leader) -> None:
+def test_kafka_retry_in_flight_shares_outcome(leader: Leader) -> None:
     producer = leader.open_kafka()
     first = leader.propose(kafka_batch(producer, 0, b"a", b"b"))
     leader.propose(kafka_batch(producer, 2))
@@ -254,7 +254,7 @@ def test_a_repeat_of_a_kafka_batch_in_flight_waits_for_the_same_outcome(leader: 
     assert len(leader.in_flight) == 2
 
 
-def test_a_kafka_producer_has_no_more_in_flight_than_its_window_remembers(leader: Leader) -> None:
+def test_kafka_in_flight_count_fits_dedup_window(leader: Leader) -> None:
     producer = leader.open_kafka()
     for sequence in range(BATCH_COUNT):
         assert isinstance(leader.propose(kafka_batch(producer, sequence)), Proposal)
@@ -263,7 +263,7 @@ def test_a_kafka_producer_has_no_more_in_flight_than_its_window_remembers(leader
     assert isinstance(leader.propose(kafka_batch(producer, BATCH_COUNT)), Proposal)
 
 
-def test_a_kafka_producer_may_begin_its_next_epoch_while_the_last_one_is_in_flight(
+def test_kafka_epoch_can_rise_while_in_flight(
     leader: Leader,
 ) -> None:
     producer = leader.open_kafka()
@@ -275,7 +275,7 @@ def test_a_kafka_producer_may_begin_its_next_epoch_while_the_last_one_is_in_flig
     assert isinstance(fenced, ProducerFenced)
 
 
-def test_producers_of_both_kinds_do_not_use_each_others_ids(leader: Leader) -> None:
+def test_native_and_kafka_ids_are_separate(leader: Leader) -> None:
     own, of_kafka = leader.open(), leader.open_kafka()
     assert isinstance(leader.propose(kafka_batch(own, 0)), ProducerUnknown)
     assert isinstance(leader.propose(stamped(of_kafka, 0)), ProducerUnknown)
@@ -283,10 +283,10 @@ def test_producers_of_both_kinds_do_not_use_each_others_ids(leader: Leader) -> N
     assert leader.in_flight == []
 
 
-# --- What changes while it is in flight -----------------------------------------------------------
+# --- State changes in flight ----------------------------------------------------------------------
 
 
-def test_an_epoch_opened_in_flight_fences_what_follows_it(leader: Leader) -> None:
+def test_epoch_in_flight_fences_later_appends(leader: Leader) -> None:
     producer = leader.open()
     leader.propose(stamped(producer, 0))
     leader.propose(OpenProducer(producer.producer_id))
@@ -298,7 +298,7 @@ def test_an_epoch_opened_in_flight_fences_what_follows_it(leader: Leader) -> Non
     assert isinstance(leader.propose(stamped(ProducerOpened(producer.producer_id, 1), 0)), Proposal)
 
 
-def test_the_new_epoch_may_write_while_the_old_one_is_still_settling(leader: Leader) -> None:
+def test_new_epoch_writes_while_old_one_settles(leader: Leader) -> None:
     producer = leader.open()
     leader.propose(OpenProducer(producer.producer_id))
     leader.propose(stamped(producer, 0))
@@ -313,7 +313,7 @@ def test_the_new_epoch_may_write_while_the_old_one_is_still_settling(leader: Lea
     assert appended == AppendResult(0, 1, False)
 
 
-def test_two_openings_of_one_producer_leave_only_the_second_one_usable(leader: Leader) -> None:
+def test_second_open_fences_first(leader: Leader) -> None:
     producer = leader.open()
     leader.propose(OpenProducer(producer.producer_id))
     leader.propose(OpenProducer(producer.producer_id))
@@ -324,7 +324,7 @@ def test_two_openings_of_one_producer_leave_only_the_second_one_usable(leader: L
     )
 
 
-def test_an_append_to_a_topic_whose_deletion_is_in_flight_is_refused_when_applied(
+def test_append_after_pending_delete_is_refused(
     leader: Leader,
 ) -> None:
     leader.propose(CreateTopic("orders", SegmentLimits()))
@@ -337,7 +337,7 @@ def test_an_append_to_a_topic_whose_deletion_is_in_flight_is_refused_when_applie
         assert refused.topic == "orders", "its id means nothing to anybody"
 
 
-def test_the_second_of_two_equal_creations_in_flight_is_refused_when_applied(
+def test_duplicate_create_in_flight_is_refused(
     leader: Leader,
 ) -> None:
     for _ in range(2):
@@ -347,7 +347,7 @@ def test_the_second_of_two_equal_creations_in_flight_is_refused_when_applied(
     assert isinstance(refused, TopicExists)
 
 
-def test_what_was_in_flight_is_forgotten_when_leadership_is_lost(leader: Leader) -> None:
+def test_losing_leadership_clears_in_flight_state(leader: Leader) -> None:
     producer = leader.open()
     leader.propose(stamped(producer, 0))
     leader.propose(stamped(producer, 1))
@@ -359,13 +359,13 @@ def test_what_was_in_flight_is_forgotten_when_leadership_is_lost(leader: Leader)
     assert isinstance(leader.propose(stamped(producer, 1)), Proposal)
 
 
-# --- Any order of everything ----------------------------------------------------------------------
+# --- Random schedules -----------------------------------------------------------------------------
 
 
 class Retries(RuleBasedStateMachine):
-    """Two producers that pipeline and repeat, a leader that applies, drops and forgets: nothing is there twice.
+    """Two producers pipeline and retry, while the leader applies, drops and forgets proposals.  No record is duplicated.
 
-    The second one speaks Kafka.
+    The second one is a Kafka producer.
     """
 
     @initialize()
@@ -373,7 +373,7 @@ class Retries(RuleBasedStateMachine):
         self.leader = Leader()
         self.producers = [self.leader.open(), self.leader.open_kafka()]
         self.sent = [0, 0]
-        # (producer, sequence) -> every offset that was ever answered.
+        # (producer, sequence) -> every offset that was ever returned.
         self.answers: dict[tuple[int, int], set[int]] = {}
 
     @rule(who=st.integers(0, 1), back=st.integers(0, 18))
@@ -388,7 +388,7 @@ class Retries(RuleBasedStateMachine):
             self.answered(outcome, record)
         assert not isinstance(outcome, ProducerUnknown) or (who and sequence)
         if isinstance(outcome, OutOfSequence):
-            # Only what is too old to remember, or what follows a hole that a lost proposal has left.
+            # Only a sequence outside the window is refused, or one after a gap that a lost proposal left.
             assert sequence != outcome.expected
 
     @precondition(lambda self: self.leader.in_flight)

@@ -1,4 +1,4 @@
-"""When a leader raises the cluster's level, and what it refuses instead."""
+"""When a leader raises the cluster level, and when it refuses the command instead."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Leader:
         return [self.proposals.submit(command) for command in commands]
 
     def taken(self) -> list[list[type[Command]]]:
-        """Take a step; return the kinds of commands in each entry that is proposed, and let all of them wait for their outcome."""
+        """Take a step and leave the proposed entries in flight; return the kinds of commands in each."""
         entries = [decode_entry(payload) for payload, _ in self.proposals.take_entries()]
         return [[type(command) for command in entry.commands] for entry in entries]
 
@@ -89,13 +89,13 @@ def error_of(future: asyncio.Future[Any]) -> BaseException | None:
         *("a subject with a blank", "a role with a blank"),
     ],
 )
-def test_what_the_first_release_does_not_know_needs_level_2(command: Command) -> None:
+def test_commands_after_first_release_need_level_2(command: Command) -> None:
     need = need_of(command)
     assert need.level == 2
     assert need.feature
 
 
-def test_a_rule_for_a_consumer_group_needs_level_3() -> None:
+def test_consumer_group_rule_needs_level_3() -> None:
     change = ChangePolicy((Permission("Jane Doe", "group:workers", "consume"),), ())
     assert need_of(change).level == 3
 
@@ -107,12 +107,12 @@ def test_a_rule_for_a_consumer_group_needs_level_3() -> None:
         append(b"x", stamp=ProducerStamp(1, 0, 0)),
         OpenProducer(0),
         TrimTopic(1, 0),
-        # Taking away what cannot be there is no mistake for any version.
+        # Removing a rule that cannot exist is harmless on every version.
         ChangePolicy((Permission("jane", "*", "*"),), (Permission("Jane Doe", "*", "*"),)),
     ],
     ids=lambda command: type(command).__name__,
 )
-def test_what_the_first_release_knows_needs_level_1(command: Command) -> None:
+def test_first_release_commands_need_level_1(command: Command) -> None:
     assert need_of(command).level == 1
 
 
@@ -120,11 +120,11 @@ def test_an_expected_offset_needs_level_3() -> None:
     assert need_of(append(b"x", expected=0)).level == 3
 
 
-def test_the_level_is_raised_once_and_in_an_entry_before_all_that_waits() -> None:
+def test_level_is_raised_once_in_earlier_entry() -> None:
     def body(leader: Leader) -> None:
         leader.submit(append(b"x"), new(), append(b"y"), new())
         assert leader.taken() == [[RaiseLevel], [Append] * 4]
-        # Not applied yet, and not to be proposed again.
+        # The new level is not applied yet, and must not be proposed again.
         assert (leader.machine.level, leader.level.reached) == (1, 2)
         leader.submit(new(), append(bytes(300 << 10)))
         assert leader.taken() == [[Append, Append]]
@@ -132,7 +132,7 @@ def test_the_level_is_raised_once_and_in_an_entry_before_all_that_waits() -> Non
     story(body)
 
 
-def test_a_member_that_does_not_know_the_level_is_named_at_once() -> None:
+def test_outdated_member_is_named_at_once() -> None:
     def body(leader: Leader) -> None:
         leader.other_knows = 1
         with pytest.raises(UpgradeNeeded) as refused:
@@ -144,7 +144,7 @@ def test_a_member_that_does_not_know_the_level_is_named_at_once() -> None:
     story(body)
 
 
-def test_a_member_that_comes_while_commands_wait_keeps_the_level_from_rising() -> None:
+def test_member_joining_meanwhile_blocks_raise() -> None:
     def body(leader: Leader) -> None:
         plain, refused, also_plain = leader.submit(append(b"x"), new(), append(b"y"))
         leader.other_knows = 1
@@ -160,7 +160,7 @@ def test_a_member_that_comes_while_commands_wait_keeps_the_level_from_rising() -
     story(body)
 
 
-def test_a_full_disk_refuses_what_needs_the_level_and_the_level_stays() -> None:
+def test_full_disk_refuses_command_and_keeps_level() -> None:
     def body(leader: Leader) -> None:
         refused, _ = leader.submit(new(), TrimTopic(1, 0))
         leader.disk.capacity = leader.disk.used
@@ -172,7 +172,7 @@ def test_a_full_disk_refuses_what_needs_the_level_and_the_level_stays() -> None:
     story(body)
 
 
-def test_a_leader_that_is_deposed_forgets_that_it_has_raised_the_level() -> None:
+def test_deposed_leader_forgets_pending_raise() -> None:
     def body(leader: Leader) -> None:
         (lost,) = leader.submit(new())
         assert leader.taken() == [[RaiseLevel], [Append]]

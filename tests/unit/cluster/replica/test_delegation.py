@@ -1,4 +1,4 @@
-"""A follower has the leader create topics and open Kafka producers, and passes on what the leader says."""
+"""A follower asks the leader to create topics and open Kafka producers, and relays the result."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def in_cluster(story: Callable[[NodeCluster], Awaitable[None]]) -> None:
     on_virtual_time(run)
 
 
-def test_every_node_has_topics_created_and_producers_opened() -> None:
+def test_any_node_creates_topics_and_producers() -> None:
     async def story(cluster: NodeCluster) -> None:
         producer_ids = set()
         for place in cluster.places.values():
             await place.log.create_topic_by_leader(f"topic-of-{place.name}")
-            # Acknowledged, and so there for whoever asks for proof.
+            # The change is acknowledged, so a linearizable read sees it.
             await place.log.confirm()
             assert place.log.partition_count(f"topic-of-{place.name}") == 1
             producer_ids.add(await place.log.open_producer_by_leader())
@@ -35,7 +35,7 @@ def test_every_node_has_topics_created_and_producers_opened() -> None:
     in_cluster(story)
 
 
-def test_what_the_leader_refuses_is_refused_in_its_words() -> None:
+def test_leader_error_is_relayed() -> None:
     async def story(cluster: NodeCluster) -> None:
         follower = cluster.followers[0].log
         await follower.create_topic_by_leader("orders")
@@ -47,7 +47,7 @@ def test_what_the_leader_refuses_is_refused_in_its_words() -> None:
     in_cluster(story)
 
 
-def test_a_follower_that_hears_no_leader_has_nobody_to_ask() -> None:
+def test_delegation_fails_without_leader() -> None:
     async def story(cluster: NodeCluster) -> None:
         follower = cluster.followers[0]
         others = [each for each in cluster.places if each != follower.name]
@@ -61,7 +61,7 @@ def test_a_follower_that_hears_no_leader_has_nobody_to_ask() -> None:
     in_cluster(story)
 
 
-def test_when_the_leader_is_lost_nobody_knows_what_became_of_it() -> None:
+def test_lost_leader_means_unknown_outcome() -> None:
     async def story(cluster: NodeCluster) -> None:
         leader, follower = cluster.leader, cluster.followers[0]
         others = [each for each in cluster.places if each != leader.name]
@@ -80,7 +80,7 @@ def test_when_the_leader_is_lost_nobody_knows_what_became_of_it() -> None:
     in_cluster(story)
 
 
-def test_a_leader_that_does_not_say_where_kafka_clients_reach_it_is_not_asked() -> None:
+def test_leader_without_kafka_address_is_not_asked() -> None:
     async def story(cluster: NodeCluster) -> None:
         follower = cluster.followers[0].log
         follower.kafka_address_of = lambda _: ""

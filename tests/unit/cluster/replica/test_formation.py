@@ -1,4 +1,4 @@
-"""Forming a cluster of a fixed set: once, with everybody, and never with a directory that is not the one it was."""
+"""A fixed set of nodes forms a cluster once, with all of them, and never with a replaced data directory."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ def fresh(node_id: str, directory_id: str) -> Formation:
 FORMED = Configuration.form({"n1": "d1", "n2": "d2", "n3": "d3"})
 
 
-def test_a_cluster_forms_only_when_every_voter_was_heard() -> None:
+def test_cluster_forms_only_with_all_voters() -> None:
     formation = fresh("n1", "d1")
     assert formation.hear(hello("n2", "d2")) is None
     assert formation.missing() == ["n3"]
     assert formation.hear(hello("n3", "d3")) == FORMED
 
 
-def test_every_node_forms_the_same_configuration_whatever_the_order() -> None:
+def test_hello_order_does_not_change_configuration() -> None:
     formation = fresh("n3", "d3")
     formation.hear(hello("n1", "d1"))
     assert formation.hear(hello("n2", "d2")) == FORMED
@@ -52,42 +52,42 @@ def test_a_fixed_set_of_three_does_not_form_alone() -> None:
     assert fresh("n1", "d1").known() is None
 
 
-def test_a_node_that_missed_the_forming_adopts_the_configuration_that_names_its_directory() -> None:
+def test_late_node_adopts_matching_configuration() -> None:
     formation = fresh("n3", "d3")
     greeting = hello("n1", "d1", FORMED)
     assert formation.judge(greeting) is None
     assert formation.hear(greeting) == FORMED
 
 
-def test_a_configuration_that_is_not_what_its_cluster_id_says_is_not_adopted() -> None:
+def test_configuration_must_match_cluster_id() -> None:
     forged = Configuration("0" * 16, FORMED.voters)
     assert fresh("n3", "d3").hear(hello("n1", "d1", forged)) is None
 
 
-def test_a_wiped_node_learns_that_the_cluster_knows_it_with_another_directory() -> None:
+def test_wiped_node_learns_of_its_old_directory() -> None:
     refused = fresh("n2", "new").judge(hello("n1", "d1", FORMED))
     assert refused is not None
     assert "another data directory" in str(refused)
 
 
-def test_a_formed_node_refuses_a_wiped_one_and_says_how_to_come_back() -> None:
+def test_wiped_node_is_refused_with_remedy() -> None:
     refused = Formation("n1", "d1", NAMES, FORMED).judge(hello("n2", "new"))
     assert refused is not None
     assert "replace" in str(refused)
     assert "cannot vote" in str(refused)
 
 
-def test_a_wiped_node_and_one_that_never_met_it_form_nothing_without_the_third() -> None:
+def test_wiped_and_late_node_cannot_form_alone() -> None:
     wiped, late = fresh("n2", "new"), fresh("n3", "d3")
     assert wiped.hear(hello("n3", "d3")) is None
     assert late.hear(hello("n2", "new")) is None
-    # The third is back: it accepts the one that it knows, and that one leaves the wiped one behind.
+    # The third node returns.  The late node accepts its configuration, and from then on refuses the wiped node.
     assert late.hear(hello("n1", "d1", FORMED)) == FORMED
     assert late.judge(hello("n2", "new")) is not None
     assert wiped.judge(hello("n1", "d1", FORMED)) is not None
 
 
-def test_another_cluster_and_an_unknown_node_are_refused() -> None:
+def test_other_cluster_and_unknown_node_are_refused() -> None:
     formation = Formation("n1", "d1", NAMES, FORMED)
     other = Configuration("f" * 16, FORMED.voters)
     assert "belongs to cluster" in str(formation.judge(hello("n2", "d2", other)))
@@ -95,11 +95,11 @@ def test_another_cluster_and_an_unknown_node_are_refused() -> None:
     assert formation.judge(hello("n1", "d1")) is not None, "nobody else may use this node's id"
 
 
-def test_a_formed_node_accepts_a_voter_that_is_not_formed_yet() -> None:
+def test_formed_node_accepts_unformed_voter() -> None:
     assert Formation("n1", "d1", NAMES, FORMED).judge(hello("n2", "d2")) is None
 
 
-# --- Joining, and members that change ---------------------------------------------------------------
+# --- Joining and membership changes ---------------------------------------------------------------
 
 
 def joining(node_id: str = "n4", directory: str = "d4") -> Formation:
@@ -107,7 +107,7 @@ def joining(node_id: str = "n4", directory: str = "d4") -> Formation:
 
 
 def changed(newest: Configuration, committed: Configuration | None = None) -> Formation:
-    """Return what n1 knows when the members are others than those that the cluster was formed with."""
+    """Return n1's view after the members have changed since formation."""
     formation = Formation("n1", "d1", NAMES, FORMED)
     formation.members = lambda: (newest, committed or newest)
     return formation
@@ -129,7 +129,7 @@ def asks(node_id: str, directory: str) -> Hello:
     return Hello(node_id=node_id, directory_id=directory, joins=True)
 
 
-def test_a_node_that_joins_forms_nothing_and_waits_for_a_hello_that_has_it() -> None:
+def test_joiner_waits_for_hello_that_lists_it() -> None:
     formation = joining()
     assert formation.known() is None
     assert formation.judge(member("n1", "d1", FORMED)) is None
@@ -141,7 +141,7 @@ def test_a_node_that_joins_forms_nothing_and_waits_for_a_hello_that_has_it() -> 
     assert not formation.joins
 
 
-def test_a_node_that_joins_believes_no_cluster_id_that_is_not_the_hash_of_its_voters() -> None:
+def test_joiner_verifies_cluster_id() -> None:
     formation = joining()
     forged = Hello(
         node_id="n1",
@@ -153,17 +153,17 @@ def test_a_node_that_joins_believes_no_cluster_id_that_is_not_the_hash_of_its_vo
     assert formation.hear(forged) is None
 
 
-def test_two_nodes_that_join_have_nothing_to_say_to_each_other() -> None:
+def test_two_joiners_ignore_each_other() -> None:
     assert "waits to join" in str(joining().judge(asks("n5", "d5")))
 
 
-def test_who_asks_to_join_is_listened_to_unless_its_name_is_taken() -> None:
+def test_joiner_is_accepted_unless_name_is_taken() -> None:
     formation = changed(FORMED)
     assert formation.judge(asks("n4", "d4")) is None
     assert "remove that one first" in str(formation.judge(asks("n2", "a-new-disk")))
 
 
-def test_a_removed_identity_is_told_so_and_its_name_may_come_back() -> None:
+def test_removed_node_is_told_and_name_is_reusable() -> None:
     removed = replace(FORMED.without("n2"), raft_index=9)
     formation = changed(removed)
     assert "was removed" in str(formation.judge(member("n2", "d2", FORMED)))
@@ -171,13 +171,13 @@ def test_a_removed_identity_is_told_so_and_its_name_may_come_back() -> None:
     assert formation.judge(asks("n2", "a-new-disk")) is None
 
 
-def test_a_removal_that_is_not_committed_does_not_count_yet() -> None:
-    """It may be lost with its leader, and who was to be removed is needed as a voter then."""
+def test_uncommitted_removal_does_not_count() -> None:
+    """The removal may be lost with its leader, and then the member is still needed as a voter."""
     formation = changed(replace(FORMED.without("n2"), raft_index=9), FORMED)
     assert formation.judge(member("n2", "d2", FORMED)) is None
 
 
-def test_a_leader_that_a_member_has_not_heard_of_yet_is_listened_to() -> None:
+def test_unknown_new_leader_is_accepted() -> None:
     """It joined, became a voter and won, while this node was away."""
     newer = replace(FORMED, voters={**FORMED.voters, "n4": "d4"}, raft_index=20)
     assert changed(FORMED).judge(member("n4", "d4", newer)) is None
@@ -185,7 +185,7 @@ def test_a_leader_that_a_member_has_not_heard_of_yet_is_listened_to() -> None:
     assert changed(FORMED).judge(member("n2", "new", replaced)) is None
 
 
-def test_a_stranger_needs_more_than_the_name_of_the_cluster() -> None:
+def test_stranger_needs_more_than_cluster_name() -> None:
     for stranger in (
         member("n9", "d9", FORMED),
         member("n9", "d9", replace(FORMED, voters={"n9": "d9"}, raft_index=99)),
@@ -207,7 +207,7 @@ def waiting(name: str, directory: str, expect: int = 3, **others: Any) -> Hello:
     return Hello(node_id=name, directory_id=directory, joins=True, expect=expect, **others)
 
 
-def test_nodes_that_were_started_alike_form_a_cluster_when_they_agree() -> None:
+def test_equally_configured_nodes_form_cluster() -> None:
     formation = expecting("n1", "d1")
     heard = [waiting("n2", "d2"), waiting("n3", "d3")]
     assert [formation.judge(each) for each in heard] == [None, None]
@@ -221,7 +221,7 @@ def test_nodes_that_were_started_alike_form_a_cluster_when_they_agree() -> None:
     assert formation.hear(waiting("n3", "d3", **said)) == FORMED
 
 
-def test_a_node_that_finds_a_cluster_joins_it_and_forms_none() -> None:
+def test_node_joins_found_cluster() -> None:
     formation = expecting("n4", "d4")
     member = replace_members(hello("n1", "d1", FORMED), {**FORMED.voters, "n4": "d4"})
     assert formation.judge(hello("n1", "d1", FORMED)) is None
@@ -234,7 +234,7 @@ def replace_members(heard: Hello, members: dict[str, str]) -> Hello:
     return msgspec.structs.replace(heard, members=members)
 
 
-def test_nodes_that_expect_different_numbers_refuse_each_other_in_words() -> None:
+def test_different_expected_counts_are_refused() -> None:
     refused = expecting("n1", "d1").judge(waiting("n2", "d2", expect=5))
     assert refused is not None
     assert "started with --expect 3, and that one with --expect 5: give all nodes the same" in str(
@@ -242,7 +242,7 @@ def test_nodes_that_expect_different_numbers_refuse_each_other_in_words() -> Non
     )
 
 
-def test_a_node_that_only_joins_is_told_what_it_waits_for() -> None:
+def test_join_only_node_reports_why_it_waits() -> None:
     refused = expecting("n1", "d1").judge(waiting("n2", "d2", expect=0))
     assert refused is not None
     assert "waits for 3 nodes with --expect 3" in str(refused)

@@ -1,4 +1,4 @@
-"""When what waits becomes an entry: a lone append at once, and those of several callers together."""
+"""Batching of proposals: a lone append becomes an entry at once, and concurrent ones share an entry."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.support.virtual_loop import VirtualClock, VirtualLoop
 
 
 class Leader:
-    """Proposals, and a group that takes a step whenever it is kicked."""
+    """Proposals, and a replica that takes a step whenever it is woken."""
 
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
@@ -44,7 +44,7 @@ class Leader:
         self.proposals = Proposals(
             machine, clock, space, 1 << 30, self._kick, ClusterLevel(machine, lambda _level: ())
         )
-        # How many commands each entry had, and when it left.
+        # Each entry's command count and send time.
         self.entries: list[tuple[int, float]] = []
         self.under_way: list[Done] = []
 
@@ -60,7 +60,7 @@ class Leader:
         return [self.proposals.submit(append(bytes(size))) for _ in range(count)]
 
     async def answer(self) -> None:
-        """Have the entry that is under way applied."""
+        """Apply the entry in flight."""
         done = self.under_way.pop(0)
         done([None] * self.entries[-1][0], 0)
         await asyncio.sleep(0)
@@ -82,7 +82,7 @@ async def steps() -> None:
         await asyncio.sleep(0)
 
 
-def test_an_entry_holds_many_single_batches_of_kafka_clients_to_one_topic() -> None:
+def test_entry_holds_many_kafka_batches_of_a_topic() -> None:
     async def body(leader: Leader) -> None:
         block = Block.from_kafka(kafka_batch([b"x"]))
         for producer_id in range(500):
@@ -94,7 +94,7 @@ def test_an_entry_holds_many_single_batches_of_kafka_clients_to_one_topic() -> N
     story(body)
 
 
-def test_a_lone_append_leaves_at_once_every_time() -> None:
+def test_lone_append_is_always_sent_at_once() -> None:
     async def body(leader: Leader) -> None:
         for number in range(5):
             leader.submit()
@@ -106,7 +106,7 @@ def test_a_lone_append_leaves_at_once_every_time() -> None:
     story(body)
 
 
-def test_what_comes_while_an_entry_is_under_way_shares_the_next_with_who_is_answered() -> None:
+def test_queued_and_returning_callers_share_entry() -> None:
     async def body(leader: Leader) -> None:
         leader.submit()
         await steps()
@@ -127,7 +127,7 @@ def test_what_comes_while_an_entry_is_under_way_shares_the_next_with_who_is_answ
     story(body)
 
 
-def test_who_does_not_come_again_is_not_waited_for_long() -> None:
+def test_wait_for_returning_caller_is_short() -> None:
     async def body(leader: Leader) -> None:
         leader.submit()
         await steps()
@@ -146,7 +146,7 @@ def test_who_does_not_come_again_is_not_waited_for_long() -> None:
     story(body)
 
 
-def test_a_trickle_does_not_hold_up_those_who_wait() -> None:
+def test_trickle_does_not_delay_waiters() -> None:
     async def body(leader: Leader) -> None:
         leader.submit(100)
         await steps()
@@ -161,7 +161,7 @@ def test_a_trickle_does_not_hold_up_those_who_wait() -> None:
     story(body)
 
 
-def test_many_bytes_wait_for_nobody() -> None:
+def test_large_backlog_is_sent_at_once() -> None:
     async def body(leader: Leader) -> None:
         leader.submit(3)
         await steps()
@@ -172,7 +172,7 @@ def test_many_bytes_wait_for_nobody() -> None:
     story(body)
 
 
-def test_who_loses_the_leadership_waits_for_nobody_any_more() -> None:
+def test_losing_leadership_ends_batching_wait() -> None:
     async def body(leader: Leader) -> None:
         leader.submit(3)
         await steps()
@@ -187,8 +187,8 @@ def test_who_loses_the_leadership_waits_for_nobody_any_more() -> None:
     story(body)
 
 
-def test_an_entry_makes_the_files_of_a_few_partitions_only() -> None:
-    """They cost time and space, and a follower counts on at most so many."""
+def test_entry_creates_few_partitions_files() -> None:
+    """Creating files costs time and space, and a follower budgets for a limited number."""
 
     async def body(leader: Leader) -> None:
         leader.replica.apply(CreateTopic("orders", SegmentLimits(), partition_count=40))
@@ -211,8 +211,8 @@ def test_an_entry_makes_the_files_of_a_few_partitions_only() -> None:
     story(body)
 
 
-def test_a_repeat_is_recognized_when_there_is_no_room_for_more() -> None:
-    """Refused, it could be too old to be known when it comes again: the producer goes on with what follows it."""
+def test_retry_is_recognized_under_overload() -> None:
+    """If it were refused, it could fall out of the window before its next retry, because the producer sends later sequences meanwhile."""
 
     async def body(leader: Leader) -> None:
         def batch(sequence: int) -> Append:

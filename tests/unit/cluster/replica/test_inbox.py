@@ -1,4 +1,4 @@
-"""What may wait for a step is limited by count and by bytes, and a peer that is gone leaves nothing."""
+"""The inbox is limited by count and by size, and drops the messages of a lost peer."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from distlog.cluster.replica.replica import Inbox
 from distlog.errors import PeerRefused
 
 
-def test_messages_come_out_in_the_order_of_their_arrival() -> None:
+def test_messages_keep_arrival_order() -> None:
     waiting = Inbox(100)
     waiting.put("b", VoteReply(1), 10)
     waiting.put("c", VoteReply(2), 20)
@@ -19,7 +19,7 @@ def test_messages_come_out_in_the_order_of_their_arrival() -> None:
     assert (len(waiting), waiting.size) == (1, 20)
 
 
-def test_who_fills_it_is_refused_by_bytes_and_by_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_inbox_refuses_by_size_and_count(monkeypatch: pytest.MonkeyPatch) -> None:
     waiting = Inbox(100)
     waiting.put("b", VoteReply(1), 90)
     with pytest.raises(PeerRefused, match="floods"):
@@ -38,7 +38,7 @@ def test_an_empty_inbox_takes_a_message_of_any_size() -> None:
         waiting.put("b", VoteReply(1), 1)
 
 
-def test_what_a_lost_peer_has_sent_is_forgotten() -> None:
+def test_messages_of_lost_peer_are_dropped() -> None:
     waiting = Inbox(100)
     for number, sender in enumerate("bcbc"):
         waiting.put(sender, VoteReply(number), 10)

@@ -1,6 +1,6 @@
-"""Members change one at a time, by the log, and an identity is never taken for another one.
+"""Members change one at a time, through the log, and identities are never confused.
 
-Each story is told with all rules; tests/simulation/ablation.py tells the same ones without the rule that it is about.
+Each scenario runs here with all rules.  The simulation's ablation.py runs it without the rule that it tests.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def remove(cluster: Voters, leader: str, name: str, *helpers: str) -> None:
 # --- Growing and shrinking ------------------------------------------------------------------------
 
 
-def test_a_node_learns_catches_up_and_votes() -> None:
+def test_learner_catches_up_and_votes() -> None:
     cluster = led_by_a("a")
     cluster.propose("a", b"before")
     cluster.settle("a")
@@ -82,7 +82,7 @@ def test_a_node_learns_catches_up_and_votes() -> None:
     assert b"after" in cluster.acknowledged()
 
 
-def test_a_learner_counts_for_nothing() -> None:
+def test_learner_does_not_count_for_quorum() -> None:
     cluster = led_by_a()
     cluster.start_empty("d")
     cluster.add_learner("a", "d")
@@ -94,7 +94,7 @@ def test_a_learner_counts_for_nothing() -> None:
     assert cluster.acknowledged() == []
 
 
-def test_a_cluster_grows_from_one_to_five_and_shrinks_back_under_load() -> None:
+def test_grows_to_five_and_shrinks_under_load() -> None:
     cluster = led_by_a("a")
     wanted = []
     for count, name in enumerate("bcde", 1):
@@ -113,8 +113,8 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_back_under_load() -> None:
     assert cluster["a"].raft.voters == frozenset()
 
 
-def test_a_follower_that_was_a_voter_alone_goes_on_alone() -> None:
-    """From two to one: nothing waits for an acknowledgement that nobody gives any more."""
+def test_last_remaining_voter_continues_alone() -> None:
+    """After shrinking from two voters to one, nothing waits for the removed voter's acknowledgement."""
     cluster = led_by_a("ab")
     cluster.lose("b")
     cluster.propose("a", b"x")
@@ -126,7 +126,7 @@ def test_a_follower_that_was_a_voter_alone_goes_on_alone() -> None:
     assert voters_of(cluster, "a") == "a"
 
 
-def test_a_member_that_moved_is_found_where_it_says_it_is() -> None:
+def test_moved_member_is_found_at_new_address() -> None:
     cluster = led_by_a("a")
     grow(cluster, "a", "b")
     before = cluster["a"].raft.configuration.addresses_of("b")
@@ -142,7 +142,7 @@ def test_a_member_that_moved_is_found_where_it_says_it_is() -> None:
     assert cluster["a"].raft.configuration.raft_index == index, "it is said once"
 
 
-# --- What is refused ------------------------------------------------------------------------------
+# --- Refused changes ------------------------------------------------------------------------------
 
 
 def test_a_second_change_waits_for_the_first() -> None:
@@ -158,7 +158,7 @@ def test_a_second_change_waits_for_the_first() -> None:
     membership.remove("d", force=False, done=ignore)
 
 
-def test_who_is_being_removed_is_a_member_until_that_is_committed() -> None:
+def test_member_stays_until_removal_commits() -> None:
     cluster = led_by_a()
     membership = cluster["a"].membership
     membership.remove("c", force=False, done=ignore)
@@ -166,7 +166,7 @@ def test_who_is_being_removed_is_a_member_until_that_is_committed() -> None:
     assert voters_of(cluster, "a") == "ab"
     with pytest.raises(MembershipChangeUnderWay):
         membership.remove("c", force=False, done=ignore)
-    # So it is told when it asks itself, and names its directory.
+    # The member gets the same answer when it asks itself and names its directory.
     with pytest.raises(MembershipChangeUnderWay):
         membership.check("c", "", directory_of("c"))
     with pytest.raises(MemberNotFound):
@@ -178,7 +178,7 @@ def test_who_is_being_removed_is_a_member_until_that_is_committed() -> None:
         membership.check("c", "", directory_of("c"))
 
 
-def test_a_new_leader_changes_nothing_before_it_has_committed_an_entry_of_its_own() -> None:
+def test_new_leader_commits_before_any_change() -> None:
     cluster = Voters("abc")
     cluster.tick("a")
     cluster.deliver("a", "b")
@@ -188,7 +188,7 @@ def test_a_new_leader_changes_nothing_before_it_has_committed_an_entry_of_its_ow
         cluster["a"].membership.remove("c", force=True, done=ignore)
 
 
-def test_a_removal_that_would_leave_no_majority_is_refused_unless_forced() -> None:
+def test_removal_that_loses_quorum_needs_force() -> None:
     cluster = led_by_a()
     cluster["a"].raft.peer_disconnected("b")
     membership = cluster["a"].membership
@@ -199,7 +199,7 @@ def test_a_removal_that_would_leave_no_majority_is_refused_unless_forced() -> No
     assert voters_of(cluster, "a") == "ac", "who is down can be removed"
 
 
-def test_a_voter_that_is_silent_is_taken_for_down() -> None:
+def test_silent_voter_counts_as_down() -> None:
     cluster = led_by_a()
     cluster.clock.now += 1.2 * ELECTION_S
     cluster.tick("a")
@@ -209,7 +209,7 @@ def test_a_voter_that_is_silent_is_taken_for_down() -> None:
         cluster["a"].membership.remove("b", force=False, done=ignore)
 
 
-def test_nobody_is_removed_who_is_no_member_or_leads() -> None:
+def test_leader_and_non_member_are_not_removed() -> None:
     cluster = led_by_a()
     with pytest.raises(MemberNotFound):
         cluster["a"].membership.remove("z", force=False, done=ignore)
@@ -220,7 +220,7 @@ def test_nobody_is_removed_who_is_no_member_or_leads() -> None:
         alone["a"].membership.remove("a", force=True, done=ignore)
 
 
-def test_an_identity_that_was_removed_is_never_added_again() -> None:
+def test_removed_identity_is_never_readded() -> None:
     cluster = led_by_a("a")
     grow(cluster, "a", "b")
     remove(cluster, "a", "b")
@@ -236,7 +236,7 @@ def test_an_identity_that_was_removed_is_never_added_again() -> None:
 # --- The log decides ------------------------------------------------------------------------------
 
 
-def test_a_configuration_that_is_cut_from_the_log_was_never_in_force() -> None:
+def test_truncated_configuration_is_reverted() -> None:
     cluster = led_by_a()
     cluster.start_empty("d")
     cluster.lose(*"abcd")
@@ -252,7 +252,7 @@ def test_a_configuration_that_is_cut_from_the_log_was_never_in_force() -> None:
     assert cluster.acknowledged() == [b"x"]
 
 
-def test_a_restart_finds_the_configuration_of_the_checkpoint_and_of_all_behind_it() -> None:
+def test_restart_restores_all_configurations() -> None:
     cluster = led_by_a("a")
     grow(cluster, "a", "b")
     cluster.propose("a", b"x")
@@ -274,7 +274,7 @@ def test_a_restart_finds_the_configuration_of_the_checkpoint_and_of_all_behind_i
         assert cluster["a"].raft.replicas.learners == {"d"}
 
 
-def test_a_checkpoint_has_the_configuration_at_its_entry_and_no_newer_one() -> None:
+def test_checkpoint_has_configuration_of_its_index() -> None:
     cluster = led_by_a()
     before = cluster["a"].raft.last_applied
     cluster.start_empty("d")
@@ -288,8 +288,8 @@ def test_a_checkpoint_has_the_configuration_at_its_entry_and_no_newer_one() -> N
     assert configurations.at(index) is configurations.newest
 
 
-def test_a_voter_that_joined_grants_votes_before_it_knows_who_asks() -> None:
-    """Otherwise two voters that are up, of three, elect nobody."""
+def test_new_voter_votes_for_unknown_candidate() -> None:
+    """Otherwise two live voters out of three could not elect a leader."""
     cluster = led_by_a("ab")
     cluster.start_empty("c")
     cluster.add_learner("a", "c")
@@ -312,7 +312,7 @@ def test_a_voter_that_joined_grants_votes_before_it_knows_who_asks() -> None:
     assert cluster["b"].raft.is_leader
 
 
-# --- Stories that need a rule; each returns what is violated ---------------------------------------
+# --- Scenarios that need a rule; each returns its violations --------------------------------------
 
 
 def two_majorities_without_a_common_voter(rules: RulesMaker) -> str | None:
@@ -340,7 +340,7 @@ def two_majorities_without_a_common_voter(rules: RulesMaker) -> str | None:
 
 
 def quickly(cluster: Voters, leader: str, *others: str) -> None:
-    """Let a leader and some others act within a few hundredths of a second."""
+    """Let a leader and some other nodes run for a few hundredths of a second."""
     cluster.clock.now += 0.06
     cluster[leader].raft.tick()
     cluster[leader].sync()
@@ -349,7 +349,7 @@ def quickly(cluster: Voters, leader: str, *others: str) -> None:
 
 
 def a_restart_that_forgets_who_votes(rules: RulesMaker) -> str | None:
-    """V10.  Two of five restart, and by what the cluster was formed with they are two of three."""
+    """V10.  Two of five voters restart.  In the initial configuration they are two of three."""
     cluster = led_by_a("abc", rules)
     for name in "de":
         grow(cluster, "a", name, *[each for each in "bcd" if each in cluster.voters])
@@ -364,7 +364,7 @@ def a_restart_that_forgets_who_votes(rules: RulesMaker) -> str | None:
 
 
 def led(cluster: Voters, candidate: str, *helpers: str) -> bool:
-    """Tell whether a candidate wins with these helpers, and is told of nobody else."""
+    """Tell whether a candidate wins with only these helpers."""
     try:
         cluster.elect(candidate, *helpers)
     except AssertionError:
@@ -373,7 +373,7 @@ def led(cluster: Voters, candidate: str, *helpers: str) -> bool:
 
 
 def a_learner_that_hears_no_leader(rules: RulesMaker) -> str | None:
-    """V15.  It has what the voters have, and one of them, which misses the leader as well, would vote for it."""
+    """V15.  The learner is up to date, and a voter that also misses the leader would vote for it."""
     cluster = led_by_a("ab", rules)
     cluster.start_empty("d")
     cluster.add_learner("a", "d")
@@ -405,7 +405,7 @@ def a_learner_that_has_nothing_is_made_a_voter(rules: RulesMaker) -> str | None:
     cluster = led_by_a("a", rules)
     cluster.start_empty("b")
     cluster.add_learner("a", "b")
-    # All that is sent to b is lost: it has acknowledged nothing.
+    # All messages to b are lost, so it has acknowledged nothing.
     for _ in range(20):
         cluster.settle("a")
         cluster.lose("b")
@@ -431,7 +431,7 @@ def test_with_all_rules_nothing_is_violated(story: Any) -> None:
     assert story(complete_rules) is None
 
 
-# --- What discovery sees, and how many shall vote ---------------------------------------------------
+# --- Discovery and the voter target ---------------------------------------------------------------
 
 
 def seen(cluster: Voters, name: str, status: Liveness, for_s: float) -> dict[str, DiscoveredNode]:
@@ -439,7 +439,7 @@ def seen(cluster: Voters, name: str, status: Liveness, for_s: float) -> dict[str
     return {name: DiscoveredNode(described, status, 1, cluster.clock.monotonic() - for_s)}
 
 
-def test_the_target_is_an_entry_like_the_others_and_a_learner_beyond_it_stays_one() -> None:
+def test_target_is_replicated_and_caps_voters() -> None:
     cluster = led_by_a()
 
     async def target() -> None:
@@ -460,7 +460,7 @@ def test_the_target_is_an_entry_like_the_others_and_a_learner_beyond_it_stays_on
     assert planned.waits_for == "a place: 3 of 3 voters are there"
 
 
-def test_whoever_leads_later_remembers_how_many_there_were_when_one_failed() -> None:
+def test_later_leader_remembers_voter_count() -> None:
     cluster = led_by_a()
     for name in "ab":
         view = DiscoverySnapshot(
@@ -483,7 +483,7 @@ def test_whoever_leads_later_remembers_how_many_there_were_when_one_failed() -> 
     assert voters_of(cluster, "b") == "abd"
 
 
-def test_what_is_under_way_and_what_waits_for_it_are_both_said() -> None:
+def test_running_and_waiting_changes_are_reported() -> None:
     cluster = led_by_a()
     membership = cluster["a"].membership
     for name in "de":

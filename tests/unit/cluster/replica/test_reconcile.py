@@ -63,7 +63,7 @@ def cluster_of(voters: str, learners: str = "", target: int = 0, **others: Any) 
 
 
 def cluster_view(configuration: Configuration, silent: str = "", **known: Any) -> ClusterView:
-    """Return what the leader `a` knows if all but `silent` answer."""
+    """Return the view of the leader `a` if all members except `silent` answer."""
     others = [each for each in configuration.members if each != "a"]
     made = ClusterView(
         node_id="a",
@@ -86,7 +86,7 @@ def intention(made: ClusterView, node_id: str) -> MemberChange:
     return found
 
 
-# --- Who comes --------------------------------------------------------------------------------------
+# --- Joining --------------------------------------------------------------------------------------
 
 
 def asks(name: str, **others: Any) -> dict[str, PendingJoin]:
@@ -95,7 +95,7 @@ def asks(name: str, **others: Any) -> dict[str, PendingJoin]:
     }
 
 
-def test_who_asks_to_join_learns() -> None:
+def test_join_request_adds_learner() -> None:
     made = cluster_view(cluster_of("abc"), asking=asks("d"))
     assert action(made) == (Change.ADD_LEARNER, "d")
     done = plan(made, ReplacementPolicy()).action
@@ -103,7 +103,7 @@ def test_who_asks_to_join_learns() -> None:
     assert (done.directory_id, done.addresses) == ("d-dir", place("d"))
 
 
-def test_who_is_only_seen_by_discovery_must_ask_by_itself() -> None:
+def test_discovered_node_must_request_to_join() -> None:
     made = cluster_view(cluster_of("abc"), view={"d": seen("d", ALIVE, cluster="")})
     assert action(made) is None
     assert intention(made, "d").waits_for == "its join request"
@@ -119,14 +119,14 @@ def test_who_is_only_seen_by_discovery_must_ask_by_itself() -> None:
         ),
     ],
 )
-def test_a_stranger_is_left_to_an_operator(member: DiscoveredNode, expected: str) -> None:
+def test_stranger_is_left_to_operator(member: DiscoveredNode, expected: str) -> None:
     name = member.description.node_id
     made = cluster_view(cluster_of("abc"), view={name: member})
     assert action(made) is None
     assert intention(made, name).waits_for == expected
 
 
-def test_a_node_that_is_only_configured_is_no_stranger() -> None:
+def test_configured_node_is_not_a_stranger() -> None:
     told = seen("b", ALIVE)
     configured = replace(told, description=replace(told.description, directory_id=""))
     assert not plan(
@@ -134,7 +134,7 @@ def test_a_node_that_is_only_configured_is_no_stranger() -> None:
     ).changes
 
 
-def test_an_identity_that_was_removed_never_comes_back() -> None:
+def test_removed_identity_never_returns() -> None:
     configuration = cluster_of("abcd").without("d")
     assert (
         action(cluster_view(configuration, asking=asks("d"), view={"d": seen("d", ALIVE)})) is None
@@ -143,19 +143,19 @@ def test_an_identity_that_was_removed_never_comes_back() -> None:
     assert action(again) == (Change.ADD_LEARNER, "d")
 
 
-def test_two_nodes_at_one_address_are_left_to_an_operator_while_the_first_answers() -> None:
+def test_address_conflict_is_left_to_operator() -> None:
     asking = asks("d", at=place("b"))
     assert action(cluster_view(cluster_of("abc"), asking=asking)) is None
     assert action(cluster_view(cluster_of("abc"), "b", asking=asking)) == (Change.ADD_LEARNER, "d")
 
 
-def test_a_cluster_takes_no_more_than_thirty_two_members() -> None:
+def test_member_count_is_limited_to_32() -> None:
     full = cluster_of("abc", "defghijklmnopqrstuvwxyzABCDEF")
     assert len(full.members) == 32
     assert action(cluster_view(full, asking=asks("Z"))) is None
 
 
-def test_a_learner_votes_when_it_has_caught_up() -> None:
+def test_caught_up_learner_is_promoted() -> None:
     made = cluster_view(cluster_of("ab", "c"), member_views={"b": WELL, "c": WELL})
     assert action(made) is None
     assert intention(made, "c").waits_for.startswith("it to catch up")
@@ -163,7 +163,7 @@ def test_a_learner_votes_when_it_has_caught_up() -> None:
     assert action(ready) == (Change.PROMOTE, "c")
 
 
-def test_beyond_the_target_a_learner_is_kept_as_one() -> None:
+def test_learner_beyond_target_is_not_promoted() -> None:
     member_views = {"b": WELL, "c": WELL, "d": CAUGHT_UP}
     made = cluster_view(cluster_of("abc", "d", target=3), member_views=member_views)
     assert action(made) is None
@@ -174,7 +174,7 @@ def test_beyond_the_target_a_learner_is_kept_as_one() -> None:
     )
 
 
-def test_a_cluster_that_was_formed_for_three_writes_that_down_once() -> None:
+def test_bootstrap_count_becomes_target_once() -> None:
     formed = cluster_of("abc", raft_index=1)
     assert action(cluster_view(formed, expect=3)) == (Change.SET_TARGET, "a")
     assert action(cluster_view(formed.meant_for(3), expect=3)) is None
@@ -182,16 +182,16 @@ def test_a_cluster_that_was_formed_for_three_writes_that_down_once() -> None:
     assert action(cluster_view(cluster_of("a", raft_index=1), expect=3)) is None
 
 
-# --- Who moves --------------------------------------------------------------------------------------
+# --- Moving ---------------------------------------------------------------------------------------
 
 
-def test_who_is_heard_elsewhere_is_written_down_there() -> None:
+def test_member_heard_elsewhere_is_readdressed() -> None:
     moved = replace(WELL, heard_at=place("b", 9))
     made = cluster_view(cluster_of("abc"), member_views={"b": moved, "c": WELL})
     assert action(made) == (Change.LOCATE, "b")
 
 
-def test_where_discovery_sees_a_silent_member_must_be_heard_there() -> None:
+def test_discovery_alone_does_not_move_member() -> None:
     view = {"b": seen("b", ALIVE, peer="elsewhere:1")}
     assert action(cluster_view(cluster_of("abc"), "b", view=view)) is None
     found = intention(cluster_view(cluster_of("abc"), "b", view=view), "b")
@@ -201,32 +201,32 @@ def test_where_discovery_sees_a_silent_member_must_be_heard_there() -> None:
     )
 
 
-# --- Who leaves -------------------------------------------------------------------------------------
+# --- Leaving --------------------------------------------------------------------------------------
 
 
-def test_who_has_left_is_removed() -> None:
+def test_departed_member_is_removed() -> None:
     made = cluster_view(cluster_of("abc"), "c", view={"c": seen("c", LEFT)})
     assert action(made) == (Change.REMOVE, "c")
 
 
-def test_who_has_left_and_still_answers_is_waited_for() -> None:
+def test_departed_member_stays_while_it_answers() -> None:
     made = cluster_view(cluster_of("abc"), view={"c": seen("c", LEFT)})
     assert action(made) is None
     assert intention(made, "c").waits_for == "it to stop: it still answers"
 
 
-def test_nobody_is_removed_whose_leaving_would_leave_no_majority() -> None:
+def test_removal_never_loses_quorum() -> None:
     made = cluster_view(cluster_of("abcde"), "cde", view={"c": seen("c", LEFT)})
     assert action(made) is None
     assert intention(made, "c").waits_for == "more voters to be up: without it 2 of 4 are"
 
 
-def test_the_good_bye_of_another_directory_removes_nobody() -> None:
+def test_leave_of_other_directory_removes_nobody() -> None:
     made = cluster_view(cluster_of("abc"), "c", view={"c": seen("c", LEFT, directory="old")})
     assert action(made) is None
 
 
-def test_a_leader_that_leaves_hands_over_and_never_removes_itself() -> None:
+def test_leaving_leader_transfers_leadership() -> None:
     view = {"a": seen("a", LEFT)}
     assert action(cluster_view(cluster_of("abc"), view=view)) == (Change.HAND_OVER, "a")
     alone = cluster_view(cluster_of("a"), view=view)
@@ -234,10 +234,10 @@ def test_a_leader_that_leaves_hands_over_and_never_removes_itself() -> None:
     assert intention(alone, "a").waits_for == "another voter that is up and can lead"
 
 
-# --- Who has failed ---------------------------------------------------------------------------------
+# --- Failures -------------------------------------------------------------------------------------
 
 
-def test_who_has_failed_stays_however_long_it_is() -> None:
+def test_failed_voter_stays_without_replacement() -> None:
     view = {"c": seen("c", FAILED, 1e9)}
     for target in (0, 3):
         made = cluster_view(cluster_of("abc", target=target), "c", view=view)
@@ -246,7 +246,7 @@ def test_who_has_failed_stays_however_long_it_is() -> None:
         assert intention(made, "c").waits_for == expected
 
 
-def test_who_has_failed_is_replaced_and_then_removed() -> None:
+def test_failed_voter_is_replaced_then_removed() -> None:
     view = {"c": seen("c", FAILED, 700)}
     member_views = {"b": WELL, "c": SILENT, "d": CAUGHT_UP}
     spare = cluster_view(
@@ -259,7 +259,7 @@ def test_who_has_failed_is_replaced_and_then_removed() -> None:
     assert action(promoted) == (Change.REMOVE, "c")
 
 
-def test_before_its_time_who_has_failed_is_waited_for() -> None:
+def test_failed_voter_stays_until_timeout() -> None:
     view = {"c": seen("c", FAILED, 599)}
     made = cluster_view(cluster_of("abcd", target=3), "c", view=view)
     assert action(made) is None
@@ -267,7 +267,7 @@ def test_before_its_time_who_has_failed_is_waited_for() -> None:
     assert action(made, ReplacementPolicy(dead_after_s=500)) == (Change.REMOVE, "c")
 
 
-def test_without_a_target_who_joined_after_the_failure_takes_the_place() -> None:
+def test_without_target_later_joiner_replaces() -> None:
     view = {"c": seen("c", FAILED, 700)}
     made = cluster_view(cluster_of("abcd"), "c", view=view)
     assert action(replace(made, voters_at_failure={"c": 3})) == (Change.REMOVE, "c")
@@ -275,7 +275,7 @@ def test_without_a_target_who_joined_after_the_failure_takes_the_place() -> None
     assert action(made) is None, "nobody knows how many there were"
 
 
-def test_only_one_voter_more_than_the_target_replaces_two_that_failed() -> None:
+def test_replacement_exceeds_target_by_one_at_most() -> None:
     view = {each: seen(each, FAILED, 700) for each in "de"}
     member_views = {each: SILENT if each in "de" else CAUGHT_UP for each in "bcdefg"}
     made = cluster_view(
@@ -285,29 +285,29 @@ def test_only_one_voter_more_than_the_target_replaces_two_that_failed() -> None:
 
 
 @pytest.mark.parametrize("status", [LEFT, FAILED])
-def test_an_old_view_removes_nobody(status: Liveness) -> None:
+def test_stale_view_removes_nobody(status: Liveness) -> None:
     view = {"d": seen("d", status)}
     made = cluster_view(cluster_of("abcd", target=3), "d", view=view, view_age_s=31)
     assert action(made) is None
     assert intention(made, "d").waits_for == "discovery, which has not updated for 31 s"
 
 
-def test_who_seems_dead_to_discovery_alone_stays() -> None:
+def test_member_failed_only_in_discovery_stays() -> None:
     made = cluster_view(cluster_of("abcd", target=3), view={"d": seen("d", FAILED)})
     assert action(made) is None
     assert "still answers" in intention(made, "d").waits_for
 
 
-def test_who_is_not_in_the_view_stays() -> None:
+def test_member_missing_from_view_stays() -> None:
     assert not plan(cluster_view(cluster_of("abcd", target=3), "d"), ReplacementPolicy()).changes
 
 
-def test_a_learner_that_has_failed_stays() -> None:
+def test_failed_learner_stays() -> None:
     made = cluster_view(cluster_of("abc", "d"), "d", view={"d": seen("d", FAILED)})
     assert action(made) is None
 
 
-def test_while_a_change_is_under_way_what_follows_is_only_said() -> None:
+def test_next_change_is_only_reported_during_one() -> None:
     made = cluster_view(cluster_of("abc"), asking=asks("d"), held_up="the change under way")
     assert action(made) is None
     assert intention(made, "d").change is Change.ADD_LEARNER

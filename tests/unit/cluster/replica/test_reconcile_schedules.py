@@ -1,7 +1,7 @@
-"""The planner and a cluster that lives on it, second by second: who crashes, comes back, leaves and joins, and what becomes of the voters.
+"""The planner on a model cluster, second by second: nodes crash, return, leave and join, and the tests check the voters.
 
-Only the rules are modelled, and neither the log nor partitions (tests/simulation has those): a change is committed at once if a majority
-of the voters is up, a node that starts answers two seconds later, and discovery sees a failure after six.
+The model has only the rules; the simulation covers the log and network partitions.  A change commits at once if a majority of the
+voters is up.  A node answers two seconds after its start, and discovery detects a failure after six.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def planned(cluster_view: ClusterView, policy: ReplacementPolicy) -> MemberChang
 
 
 def eager(cluster_view: ClusterView, policy: ReplacementPolicy) -> MemberChange | None:
-    """Do as many do: remove a member as soon as it is seen to have failed."""
+    """A common but unsafe planner: remove a member as soon as it fails."""
     for node_id, seen in cluster_view.view.members.items():
         is_member = cluster_view.configuration.directory_of(node_id) is not None
         if is_member and seen.status is FAILED and node_id != cluster_view.node_id:
@@ -67,7 +67,7 @@ class Machine:
         return self.is_up and now - self.since >= START_S
 
     def status(self, now: int, *, is_lost: bool) -> Liveness | None:
-        """Return what discovery makes of it now; None: nothing new.  is_lost: what it would have heard is lost this time."""
+        """Return the node's status in discovery, or None if unchanged.  `is_lost`: this heartbeat is lost."""
         if self.is_up:
             return ALIVE if now - self.since >= 1 and not is_lost else None
         if self.has_left:
@@ -76,7 +76,7 @@ class Machine:
 
 
 class Life:
-    """A cluster of abstract nodes, and the planner of whoever leads."""
+    """A cluster of model nodes, and the leader's planner."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class Life:
         self.now = 0
         self.policy = policy or ReplacementPolicy()
         self.planner = planner
-        # Share of what discovery hears that is lost.
+        # The share of discovery's heartbeats that are lost.
         self.loss = loss
         self.machines: dict[str, Machine] = {}
         names = [f"n{number}" for number in range(1, count + 1)]
@@ -111,7 +111,7 @@ class Life:
         self.unavailable_s = 0
         self.voter_count_min = count
 
-    # --- What happens -----------------------------------------------------------------------
+    # --- Events -----------------------------------------------------------------------------------
 
     def start(self, name: str) -> None:
         machine = self.machines.setdefault(name, Machine(name))
@@ -119,7 +119,7 @@ class Life:
             machine.is_up, machine.has_left, machine.since = True, False, self.now
 
     def _empty_the_removed(self) -> None:
-        """Let an operator start who was told that it is no member any more with an empty directory."""
+        """Restart removed nodes with empty directories, as an operator would."""
         for machine in self.machines.values():
             identity = (machine.name, machine.directory_id)
             if machine.is_up and identity in self.configuration.removed:
@@ -135,11 +135,11 @@ class Life:
         self.machines[name].has_left = True
         self.crash(name)
 
-    # --- What follows -----------------------------------------------------------------------
+    # --- Reactions --------------------------------------------------------------------------------
 
     @property
     def up(self) -> set[str]:
-        """Return the members that answer, under the identity that they have there."""
+        """Return the members that answer with their registered identity."""
         return {
             node_id
             for node_id, directory_id in self.configuration.members.items()
@@ -167,7 +167,7 @@ class Life:
                 self._carry_out(action, leader)
 
     def _check(self) -> None:
-        """Let discovery see, and whoever lives remember how many voters there were."""
+        """Update discovery, and let the live nodes remember the voter count."""
         for name, machine in self.machines.items():
             status = machine.status(self.now, is_lost=self.random.random() < self.loss)
             before = machine.seen
@@ -259,20 +259,20 @@ def rolling_crash(life: Life, pause_s: int) -> None:
 @pytest.mark.parametrize("target", [0, 3])
 @pytest.mark.parametrize("loss", [0.0, 0.3])
 @pytest.mark.parametrize("pause_s", [5, 30])
-def test_a_rolling_crash_changes_nobodys_vote(pause_s: int, loss: float, target: int) -> None:
+def test_rolling_crash_changes_no_voter(pause_s: int, loss: float, target: int) -> None:
     life = Life(3, target=target, loss=loss)
     rolling_crash(life, pause_s)
     assert (life.voters, life.changes, life.unavailable_s) == (["n1", "n2", "n3"], [], 0)
 
 
-def test_whoever_removes_what_has_failed_is_caught_at_the_first_crash() -> None:
+def test_eager_planner_fails_at_first_crash() -> None:
     life = Life(3, planner=eager)
     with pytest.raises(AssertionError, match="fewer voters than are wanted"):
         rolling_crash(life, 5)
 
 
 @pytest.mark.parametrize("target", [0, 3])
-def test_a_node_that_dies_for_good_is_replaced_by_one_that_joins(target: int) -> None:
+def test_dead_node_is_replaced_by_joiner(target: int) -> None:
     life = Life(3, target=target)
     life.pass_time(10)
     life.crash("n3")
@@ -285,7 +285,7 @@ def test_a_node_that_dies_for_good_is_replaced_by_one_that_joins(target: int) ->
 
 
 @pytest.mark.parametrize("target", [0, 5])
-def test_when_three_of_five_die_the_cluster_stops_and_shrinks_not(target: int) -> None:
+def test_losing_majority_does_not_shrink_cluster(target: int) -> None:
     life = Life(5, target=target, policy=ReplacementPolicy(dead_after_s=30))
     for name in ("n5", "n4", "n3"):
         life.pass_time(60)
@@ -298,7 +298,7 @@ def test_when_three_of_five_die_the_cluster_stops_and_shrinks_not(target: int) -
     assert life.leader is not None
 
 
-def test_a_node_that_leaves_goes_at_once_and_may_come_back_as_another() -> None:
+def test_leaver_goes_at_once_and_may_rejoin_as_new() -> None:
     life = Life(3, target=3)
     life.pass_time(10)
     life.leave("n3")
@@ -310,7 +310,7 @@ def test_a_node_that_leaves_goes_at_once_and_may_come_back_as_another() -> None:
     assert life.configuration.removed == (("n3", "n3.1"),)
 
 
-def test_a_node_that_flaps_stays() -> None:
+def test_flapping_node_stays() -> None:
     life = Life(3, target=3, policy=ReplacementPolicy(dead_after_s=20))
     life.start("n4")
     life.pass_time(10)
@@ -348,7 +348,7 @@ def schedule(seed: int, planner: Planner = planned, steps: int = 300) -> Life:
 
 
 @pytest.mark.parametrize("first", range(0, 240, 40))
-def test_no_schedule_loses_the_majority_or_the_target(first: int) -> None:
+def test_no_schedule_loses_majority_or_target(first: int) -> None:
     for seed in range(first, first + 40):
         life = schedule(seed)
         assert life.leader is not None, f"seed {seed}: nobody leads"
@@ -356,7 +356,7 @@ def test_no_schedule_loses_the_majority_or_the_target(first: int) -> None:
         assert len(life.voters) >= wanted, f"seed {seed}: {life.voters}"
 
 
-def test_a_planner_that_removes_what_has_failed_is_caught() -> None:
+def test_eager_planner_is_caught() -> None:
     caught = 0
     for seed in range(20):
         try:

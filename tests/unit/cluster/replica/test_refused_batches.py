@@ -1,4 +1,4 @@
-"""What a Kafka client hears of the batches behind a refused one."""
+"""The errors that a Kafka client gets for the batches after a refused one."""
 
 from __future__ import annotations
 
@@ -26,52 +26,52 @@ def told(refused: RefusedBatches, sequence: int, error: DistlogError) -> type[Di
     return type(refused.answer(stamp(sequence), "orders", error))
 
 
-def test_batches_behind_one_that_was_refused_for_a_while_get_its_answer() -> None:
+def test_later_batches_share_retriable_error() -> None:
     refused = RefusedBatches()
     assert told(refused, 0, NOT_READY) is NoLeader
     assert told(refused, 10, ProducerUnknown(7)) is NoLeader
     assert told(refused, 20, GAP) is NoLeader
 
 
-def test_the_answer_says_the_same_as_the_first_one() -> None:
+def test_later_error_equals_first() -> None:
     refused = RefusedBatches()
     refused.answer(stamp(0), "orders", Overloaded("bytes", 5))
     assert str(refused.answer(stamp(10), "orders", GAP)) == str(Overloaded("bytes", 5))
 
 
-def test_a_client_that_has_given_the_first_batch_up_hears_of_the_gap() -> None:
+def test_abandoned_first_batch_reports_gap() -> None:
     refused = RefusedBatches()
     told(refused, 0, NOT_READY)
     assert [told(refused, 10, GAP) for _ in range(6)] == [NoLeader] * 4 + [OutOfSequence] * 2
 
 
-def test_when_the_missing_batch_has_come_a_gap_is_a_gap() -> None:
+def test_gap_is_reported_once_batch_has_arrived() -> None:
     refused = RefusedBatches()
     told(refused, 0, NOT_READY)
     refused.accepted(stamp(0), "orders")
     assert told(refused, 20, GAP) is OutOfSequence
 
 
-def test_behind_a_batch_that_is_refused_for_good_the_client_hears_of_the_gap() -> None:
+def test_permanent_refusal_reports_gap() -> None:
     refused = RefusedBatches()
     assert told(refused, 0, RecordTooLarge(2, 1)) is RecordTooLarge
     assert told(refused, 10, GAP) is OutOfSequence
 
 
-def test_a_client_that_must_stop_hears_so() -> None:
+def test_fatal_error_is_passed_on() -> None:
     refused = RefusedBatches()
     told(refused, 0, NOT_READY)
     assert told(refused, 10, ProducerFenced(7, 1)) is ProducerFenced
 
 
-def test_other_logs_and_epochs_have_nothing_to_do_with_it() -> None:
+def test_other_logs_and_epochs_are_unaffected() -> None:
     refused = RefusedBatches()
     told(refused, 0, NOT_READY)
     assert refused.answer(stamp(10), "payments", GAP) is GAP
     assert refused.answer(stamp(10, epoch=1), "orders", GAP) is GAP
 
 
-def test_clients_that_never_come_back_take_no_more_memory_than_the_limit() -> None:
+def test_memory_for_vanished_clients_is_bounded() -> None:
     refused = RefusedBatches()
     for number in range(REFUSED_COUNT_MAX + 5):
         refused.answer(stamp(0), f"log-{number}", NOT_READY)

@@ -1,5 +1,4 @@
-"""What the leader proposes to trim, and when; and that it proposes nothing twice, nothing in vain, and nothing when it does
-not lead."""
+"""When the leader proposes trims.  It proposes none twice, none without effect, and none after losing leadership."""
 
 from __future__ import annotations
 
@@ -28,7 +27,7 @@ from tests.support.entries import append
 from tests.support.states import TOPICS, Replica
 from tests.support.voters import ManualClock
 
-# One record of 3,000 bytes a segment.
+# Each segment holds one record of 3,000 bytes.
 SMALL = SegmentLimits(4096, 16)
 RECORD = bytes(3000)
 INTERVAL_S = 10.0
@@ -59,7 +58,7 @@ class HeldWorker:
 
 
 class Leader:
-    """A node with a state machine and a trimmer; what it proposes waits for the test."""
+    """A node with a state machine and a trimmer.  The test decides when its proposals are applied."""
 
     def __init__(self, retention: Retention = Retention(size=3000)) -> None:  # noqa: B008 (frozen)
         self.replica = Replica()
@@ -93,7 +92,7 @@ class Leader:
             self.replica.apply(command, timestamp_ms=self.clock.wall_ms())
 
     def round(self, ticks: int = 3) -> list[Command]:
-        """Let an interval pass and a round happen; return all that is proposed and not settled."""
+        """Advance one interval and run a round; return the pending proposals."""
         self.clock.now += INTERVAL_S
         for _ in range(ticks):
             self.trimmer.tick()
@@ -101,7 +100,7 @@ class Leader:
         return [command for command, _ in self.proposed]
 
     def settle(self) -> None:
-        """Commit and apply what is proposed."""
+        """Commit and apply the pending proposals."""
         proposed, self.proposed = self.proposed, []
         for command, future in proposed:
             (result,) = self.replica.apply(command)
@@ -114,7 +113,7 @@ class Leader:
         return topic.log.start_offset
 
 
-def test_a_topic_is_trimmed_to_its_size_one_proposal_at_a_time() -> None:
+def test_size_trim_has_one_proposal_at_a_time() -> None:
     leader = Leader()
     leader.fill(5)
     assert leader.round() == [TrimTopic(EVENTS, 4)]
@@ -126,12 +125,12 @@ def test_a_topic_is_trimmed_to_its_size_one_proposal_at_a_time() -> None:
     assert leader.round() == [TrimTopic(EVENTS, 5)]
 
 
-def test_a_topic_is_trimmed_by_the_age_of_its_segments() -> None:
+def test_topic_is_trimmed_by_segment_age() -> None:
     leader = Leader(Retention(age_ms=60_000))
     leader.fill(5)
     assert leader.round() == []
     leader.clock.now += 60 - INTERVAL_S - 3 - INTERVAL_S
-    # The first two are 60.999 s old and more, or less than one second younger than that.
+    # Only the first record is older than 60 s.  The next one is a second younger.
     assert leader.round() == [TrimTopic(EVENTS, 1)]
     leader.settle()
     leader.clock.now += 3600
@@ -145,7 +144,7 @@ def time_of_first(topic: Topic) -> int:
     return int(batch.timestamp_ms)
 
 
-def test_a_topic_that_never_fills_a_segment_keeps_its_age_and_a_tenth_of_it() -> None:
+def test_slow_topic_keeps_at_most_a_tenth_extra() -> None:
     leader = Leader()
     leader.replica.apply(CreateTopic("visits", SegmentLimits(), Retention(age_ms=100_000)))
     (visits,) = (each for each in leader.replica.machine.topics() if each.name == "visits")
@@ -157,11 +156,11 @@ def test_a_topic_that_never_fills_a_segment_keeps_its_age_and_a_tenth_of_it() ->
         age_ms = leader.clock.wall_ms() - time_of_first(visits)
         oldest_s = max(oldest_s, age_ms / 1000)
     assert 100 <= oldest_s <= 100 * 1.1 + INTERVAL_S + 1
-    # Of 660 seconds: not at each look.
+    # In 660 seconds, only some of the checks trim.
     assert 5 <= trim_count <= 33
 
 
-def test_times_ahead_of_the_clock_are_warned_of_by_any_node_once_an_hour(
+def test_future_timestamps_warn_once_an_hour(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     leader = Leader()
@@ -183,7 +182,7 @@ def test_times_ahead_of_the_clock_are_warned_of_by_any_node_once_an_hour(
     assert len(caplog.messages) == 2
 
 
-def test_what_keeps_everything_is_never_looked_at() -> None:
+def test_topic_without_retention_is_not_checked() -> None:
     leader = Leader(Retention())
     leader.fill(5)
     assert leader.round() == []
@@ -192,7 +191,7 @@ def test_what_keeps_everything_is_never_looked_at() -> None:
     assert leader.round() == [TrimTopic(EVENTS, 3)]
 
 
-def test_nothing_happens_before_an_interval_has_passed() -> None:
+def test_nothing_happens_before_first_interval() -> None:
     leader = Leader()
     leader.fill(3)
     leader.clock.now += INTERVAL_S - 4
@@ -203,9 +202,7 @@ def test_nothing_happens_before_an_interval_has_passed() -> None:
     assert len(leader.proposed) == 1
 
 
-def test_a_node_that_does_not_lead_proposes_nothing_not_even_what_it_found_out_as_a_leader() -> (
-    None
-):
+def test_deposed_leader_proposes_nothing() -> None:
     leader = Leader(Retention(age_ms=1))
     leader.fill(3)
     leader.is_leader = False
@@ -221,9 +218,7 @@ def test_a_node_that_does_not_lead_proposes_nothing_not_even_what_it_found_out_a
     assert leader.round() == [TrimTopic(EVENTS, 3)]
 
 
-def test_a_trim_that_is_refused_or_whose_outcome_is_unknown_is_tried_again_in_the_next_round() -> (
-    None
-):
+def test_failed_trim_is_retried_next_round() -> None:
     leader = Leader()
     leader.fill(3)
     leader.refusal = Overloaded("journal", 1)
@@ -240,7 +235,7 @@ def test_a_trim_that_is_refused_or_whose_outcome_is_unknown_is_tried_again_in_th
     assert leader.round() == [TrimTopic(EVENTS, 2)]
 
 
-def test_a_topic_that_is_deleted_while_it_is_looked_at_is_not_trimmed() -> None:
+def test_topic_deleted_during_check_is_not_trimmed() -> None:
     leader = Leader(Retention(age_ms=1))
     leader.fill(3)
     leader.clock.now += INTERVAL_S
@@ -252,7 +247,7 @@ def test_a_topic_that_is_deleted_while_it_is_looked_at_is_not_trimmed() -> None:
     assert leader.replica.disk.list_directory(TOPICS) == [f"{1:020d}"], "nothing holds its files"
 
 
-def test_many_topics_are_looked_at_a_few_at_a_time() -> None:
+def test_many_topics_are_checked_in_batches() -> None:
     leader = Leader(Retention(age_ms=1))
     count = 2 * TOPICS_PER_STEP + 5
     for number in range(count - 1):
@@ -273,7 +268,7 @@ def test_many_topics_are_looked_at_a_few_at_a_time() -> None:
     assert {command for command, _ in leader.proposed} == {TrimTopic(each, 2) for each in ids}
 
 
-def test_a_segment_that_cannot_be_read_stays_until_a_younger_one_is_too_old() -> None:
+def test_unreadable_segment_expires_with_next_one() -> None:
     leader = Leader(Retention(age_ms=60_000))
     leader.fill(4)
     disk = leader.replica.disk
@@ -286,7 +281,7 @@ def test_a_segment_that_cannot_be_read_stays_until_a_younger_one_is_too_old() ->
 
 
 @pytest.mark.parametrize("retention", [Retention(size=1), Retention(age_ms=1)])
-def test_an_empty_topic_is_not_asked_about(retention: Retention) -> None:
+def test_empty_topic_is_not_checked(retention: Retention) -> None:
     leader = Leader(retention)
     topics = list(leader.replica.machine.topics())
     assert plan_topics(topics, LeaderClock(ManualClock())) == []
@@ -298,7 +293,7 @@ def test_an_empty_topic_is_not_asked_about(retention: Retention) -> None:
     assert plan_topics(topics, LeaderClock(ManualClock())) == []
 
 
-def test_a_trim_of_the_leader_is_applied_to_the_same_bytes_on_a_node_with_another_clock() -> None:
+def test_trim_is_independent_of_local_clock() -> None:
     leader = Leader()
     leader.fill(6)
     leader.round()
@@ -306,7 +301,7 @@ def test_a_trim_of_the_leader_is_applied_to_the_same_bytes_on_a_node_with_anothe
     leader.settle()
     other = Replica(journal=leader.replica.journal)
     entry = JournalEntry(encode_entry([command], 0), len(other.journal) + 1, 1)
-    # A second leader that proposes the same again changes nothing.
+    # A second leader that proposes the same trim changes nothing.
     before = other.state()
     other.machine.apply_payload(entry.raft_index, entry.term, entry.payload)
     assert before == leader.replica.state()

@@ -1,4 +1,4 @@
-"""What keeps the event loop busy is counted once, by whom it was, and logged seldom."""
+"""Event loop stalls are counted once, attributed to their cause, and logged at a limited rate."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.support.replica_nodes import NodeCluster, on_virtual_time
 
 
-def test_steps_are_counted_by_their_length() -> None:
+def test_steps_are_counted_by_duration() -> None:
     stalls = Stalls()
     assert stalls.report() == NO_STALLS
     for duration_s in (0.0, 0.001, 0.0011, 0.019, 0.5, 7.0):
@@ -27,7 +27,7 @@ def test_steps_are_counted_by_their_length() -> None:
     assert stalls.steps.total == pytest.approx(7.5211)
 
 
-def test_a_timer_that_comes_late_is_a_stall_unless_a_step_explains_it() -> None:
+def test_late_timer_is_stall_unless_step_caused_it() -> None:
     stalls = Stalls()
     stalls.was_due(due_at=1.0, began_at=1.019)
     assert stalls.report().count == 0
@@ -40,7 +40,7 @@ def test_a_timer_that_comes_late_is_a_stall_unless_a_step_explains_it() -> None:
     assert stalls.steps.count == 1
 
 
-def test_a_long_stall_is_logged_once_in_ten_seconds(caplog: pytest.LogCaptureFixture) -> None:
+def test_long_stall_is_logged_once_in_ten_seconds(caplog: pytest.LogCaptureFixture) -> None:
     stalls = Stalls()
     stalls.stepped(0.0, 0.09)
     assert caplog.messages == []
@@ -51,7 +51,7 @@ def test_a_long_stall_is_logged_once_in_ten_seconds(caplog: pytest.LogCaptureFix
     assert "stalls=5" in caplog.messages[1]
 
 
-def test_a_node_reports_what_held_up_its_loop(caplog: pytest.LogCaptureFixture) -> None:
+def test_node_reports_cause_of_stall(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
 
     async def main() -> None:
@@ -62,7 +62,7 @@ def test_a_node_reports_what_held_up_its_loop(caplog: pytest.LogCaptureFixture) 
         before = leader.log.status().stalls
         assert before.count == 0
         assert leader.replica.stalls.steps.count > 10
-        # Something outside of consensus keeps the loop while an append waits for it.
+        # Code outside consensus blocks the loop while an append is waiting.
         appended = asyncio.ensure_future(cluster.append(100))
         await asyncio.sleep(0)
         cluster.loop.advance(0.3)

@@ -1,4 +1,4 @@
-"""Lists of segments, what of them is here already, and segments that are staged: on a simulated disk, without a network."""
+"""Listing, reusing and staging segments, on a simulated disk and without a network."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def listed(disk: SimulatedDisk, path: str, mark: LogMark) -> list[SegmentListing
     return listing
 
 
-def test_a_list_goes_exactly_to_the_mark_of_an_older_checkpoint() -> None:
+def test_list_ends_at_mark_of_older_checkpoint() -> None:
     disk = SimulatedDisk()
     marks = [filled(disk, f"logs{count}", count) for count in range(30)]
     for count, mark in enumerate(marks):
@@ -64,7 +64,7 @@ def test_a_list_goes_exactly_to_the_mark_of_an_older_checkpoint() -> None:
         assert from_whole == listed(disk, f"logs{count}", mark), "the same prefix, the same list"
 
 
-def test_a_list_of_kafka_batches_says_how_many_index_rows_there_are() -> None:
+def test_kafka_segment_list_counts_index_rows() -> None:
     disk = SimulatedDisk()
     mark = filled(disk, OTHER, 40, has_kafka=True)
     for listing in listed(disk, OTHER, mark):
@@ -76,7 +76,7 @@ def test_a_list_of_kafka_batches_says_how_many_index_rows_there_are() -> None:
         assert first_fault(disk, OTHER, wrong) is not None
 
 
-def test_a_prefix_of_kafka_batches_is_taken_over_with_its_index() -> None:
+def test_kafka_prefix_is_reused_with_its_index() -> None:
     disk = SimulatedDisk()
     end = filled(disk, OWN, 8, has_kafka=True).next_offset
     mark = filled(disk, OTHER, 40, has_kafka=True)
@@ -93,14 +93,14 @@ def test_a_prefix_of_kafka_batches_is_taken_over_with_its_index() -> None:
 
 
 class SegmentsBefore(msgspec.Struct, array_like=True, tag=4):
-    """The answer as nodes know it that have no Kafka batches."""
+    """The response type of nodes that predate Kafka batches."""
 
     number: int
     segments: list[tuple[int, int, int, int, int]]
     is_last: bool
 
 
-def test_nodes_without_kafka_batches_read_and_send_lists() -> None:
+def test_lists_are_compatible_with_old_nodes() -> None:
     disk = SimulatedDisk()
     for has_kafka in (False, True):
         path = f"{OTHER}{has_kafka}"
@@ -116,7 +116,7 @@ def test_nodes_without_kafka_batches_read_and_send_lists() -> None:
         assert (messages.listings_of(old) == listing) is not has_kafka
 
 
-def test_a_list_comes_in_pages_and_leaves_out_what_was_trimmed(
+def test_list_is_paged_and_omits_trimmed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk = SimulatedDisk()
@@ -134,7 +134,7 @@ def test_a_list_comes_in_pages_and_leaves_out_what_was_trimmed(
     assert listed(disk, OWN, trimmed) == whole[2:]
 
 
-def test_what_is_gone_or_damaged_is_an_error_of_the_one_who_lists() -> None:
+def test_listing_lost_or_damaged_data_fails() -> None:
     disk = SimulatedDisk()
     mark = filled(disk, OWN, 40)
     second = listed(disk, OWN, mark)[1]
@@ -158,13 +158,13 @@ def test_what_is_gone_or_damaged_is_an_error_of_the_one_who_lists() -> None:
         (lambda found: [found[0]._replace(unindexed_count=9), *found[1:]], "fewer index rows"),
     ],
 )
-def test_a_list_that_cannot_be_that_of_the_mark_is_seen(change, problem) -> None:  # type: ignore[no-untyped-def]
+def test_list_that_contradicts_mark_is_detected(change, problem) -> None:  # type: ignore[no-untyped-def]
     disk = SimulatedDisk()
     mark = filled(disk, OWN, 40)
     assert problem in check_listing(change(listed(disk, OWN, mark)), mark)
 
 
-def test_a_prefix_ends_where_the_bytes_do_not_fit_the_table() -> None:
+def test_prefix_ends_at_first_mismatch() -> None:
     disk = SimulatedDisk()
     listing = listed(disk, OWN, filled(disk, OWN, 40))[0]
     paths = [segment_path(OWN, listing.base_offset, suffix) for suffix in (TABLE, SUFFIXES[0])]
@@ -195,7 +195,7 @@ def staged(disk: SimulatedDisk, listing: SegmentListing, *, rot: bool = False) -
     return incoming
 
 
-def test_a_segment_is_staged_with_what_the_own_log_has_of_it() -> None:
+def test_staging_reuses_local_prefix() -> None:
     disk = SimulatedDisk()
     filled(disk, OWN, 8)
     mark = filled(disk, OTHER, 40)
@@ -210,7 +210,7 @@ def test_a_segment_is_staged_with_what_the_own_log_has_of_it() -> None:
         assert first_fault(disk, "incoming/topics/00000000000000000001", listing) is None
 
 
-def test_bytes_that_do_not_fit_are_not_kept() -> None:
+def test_mismatched_bytes_are_discarded() -> None:
     disk = SimulatedDisk()
     listing = listed(disk, OTHER, filled(disk, OTHER, 40))[2]
     with pytest.raises(CorruptBatch):
@@ -219,7 +219,7 @@ def test_bytes_that_do_not_fit_are_not_kept() -> None:
     assert disk.list_directory("incoming/parts/00000000000000000001") == []
 
 
-def test_a_copy_leaves_space_for_what_was_promised() -> None:
+def test_transfer_leaves_reserved_space() -> None:
     disk = SimulatedDisk()
     listing = listed(disk, OTHER, filled(disk, OTHER, 40))[0]
     table = disk.open(segment_path(OTHER, 0, TABLE)).read_at(0, listing.sizes[2])
@@ -229,7 +229,7 @@ def test_a_copy_leaves_space_for_what_was_promised() -> None:
     Incoming(disk, "incoming", "topics", spare_size=50).begin(1, listing, table)
 
 
-def test_what_a_copy_does_not_need_is_removed_and_the_rest_kept() -> None:
+def test_only_unneeded_files_are_removed() -> None:
     disk = SimulatedDisk()
     first, second, *_ = listed(disk, OTHER, filled(disk, OTHER, 40))
     for listing in (first, second):
@@ -241,7 +241,7 @@ def test_what_a_copy_does_not_need_is_removed_and_the_rest_kept() -> None:
     assert disk.list_directory("incoming") == []
 
 
-def test_a_log_that_is_still_written_has_the_segments_of_its_older_mark() -> None:
+def test_growing_log_has_segments_of_older_mark() -> None:
     disk = SimulatedDisk()
     mark = filled(disk, OTHER, 11)
     filled(disk, OWN, 30, closed=False)

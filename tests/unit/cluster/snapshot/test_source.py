@@ -1,4 +1,4 @@
-"""Both ends of the FILES channel, one at a time: what a node answers, at which pace, and what who asks makes of it."""
+"""Each end of the FILES channel on its own: the source's responses and rate limit, and the requester's handling of them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ TOPIC = "topics/00000000000000000001"
 
 
 class PromptWorker:
-    """Does everything at once."""
+    """Runs each job immediately."""
 
     def submit(self, function: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
@@ -48,7 +48,7 @@ class PromptWorker:
 
 
 class Answering:
-    """A source, and what it sent to whom."""
+    """A source that records the messages it sends to each peer."""
 
     def __init__(self, *, rate_max: int = 0, checkpoint_index: int = 10) -> None:
         self.disk = SimulatedDisk()
@@ -90,7 +90,7 @@ class Answering:
         return self.sent.pop()[1]
 
     async def until(self, count: int) -> None:
-        """Wait until so much was sent and not taken."""
+        """Wait until enough sent messages are waiting to be taken."""
         while len(self.sent) < count:
             self._arrived.clear()
             await self._arrived.wait()
@@ -107,7 +107,7 @@ def on_virtual_time(story: Callable[[], Awaitable[None]]) -> None:
         runner.run(story())  # type: ignore[arg-type]
 
 
-def test_a_checkpoint_comes_in_parts_and_an_older_one_than_is_of_use_is_refused() -> None:
+def test_checkpoint_is_chunked_and_stale_one_refused() -> None:
     async def story() -> None:
         end = Answering()
         data = b""
@@ -128,7 +128,7 @@ def test_a_checkpoint_comes_in_parts_and_an_older_one_than_is_of_use_is_refused(
     on_virtual_time(story)
 
 
-def test_segments_are_listed_and_sent_and_what_is_not_there_is_refused_in_words() -> None:
+def test_segments_are_served_and_missing_ones_refused() -> None:
     async def story() -> None:
         end = Answering()
         listed = await end.answer(SegmentsRequest(1, 1, (*end.mark,), 0))
@@ -152,7 +152,7 @@ def test_segments_are_listed_and_sent_and_what_is_not_there_is_refused_in_words(
     on_virtual_time(story)
 
 
-def test_too_many_requests_are_refused_at_once_and_those_of_a_lost_peer_forgotten() -> None:
+def test_requests_are_limited_and_dropped_with_peer() -> None:
     async def story() -> None:
         end = Answering()
         for number in range(WAITING_MAX + 5):
@@ -166,7 +166,7 @@ def test_too_many_requests_are_refused_at_once_and_those_of_a_lost_peer_forgotte
     on_virtual_time(story)
 
 
-def test_bytes_leave_at_the_pace_and_never_behind_a_full_queue() -> None:
+def test_sending_obeys_rate_limit_and_full_queue() -> None:
     async def story() -> None:
         loop = asyncio.get_running_loop()
         end = Answering(rate_max=20_000)
@@ -187,7 +187,7 @@ def test_bytes_leave_at_the_pace_and_never_behind_a_full_queue() -> None:
     on_virtual_time(story)
 
 
-def test_a_pace_of_nothing_is_none_and_a_slow_one_sends_small_pieces() -> None:
+def test_zero_rate_is_unlimited_and_low_rate_chunks() -> None:
     async def story() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
@@ -202,7 +202,7 @@ def test_a_pace_of_nothing_is_none_and_a_slow_one_sends_small_pieces() -> None:
     on_virtual_time(story)
 
 
-def test_who_asks_learns_of_every_way_in_which_no_answer_comes() -> None:
+def test_requester_learns_of_every_failure() -> None:
     async def story() -> None:
         sent: list[str] = []
 
@@ -235,7 +235,7 @@ def test_who_asks_learns_of_every_way_in_which_no_answer_comes() -> None:
                 await asked
         asked = asyncio.ensure_future(ask("n2"))
         await pass_time(0)
-        # Of somebody else, and of nobody's question.
+        # One part comes from another peer, and one matches no request.
         requests.receive("n3", Part(6, memoryview(b"wrong")))
         requests.receive("n2", Part(60, memoryview(b"wrong")))
         requests.receive("n2", Part(6, memoryview(b"right")))
@@ -248,6 +248,6 @@ def test_who_asks_learns_of_every_way_in_which_no_answer_comes() -> None:
     "payload",
     [b"", b"\x00", b"garbage", b"\x92\x63\x01", messages.encode(Part(1, memoryview(b"x")))[:-1]],
 )
-def test_anything_else_is_refused_with_the_sender_named(payload: bytes) -> None:
+def test_unexpected_message_error_names_sender(payload: bytes) -> None:
     with pytest.raises(PeerRefused, match="n2"):
         messages.decode(payload, "n2")

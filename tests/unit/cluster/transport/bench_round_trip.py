@@ -69,7 +69,7 @@ def peer_network(
 
 
 class RawEcho(asyncio.Protocol):
-    """The least that asyncio can do."""
+    """A minimal asyncio echo."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -144,7 +144,7 @@ async def cpu_us(call: Callable[[], Awaitable[None]], count: int) -> float:
 
 
 async def flood(network: PeerNetwork, owner: EchoingOwner, payload: bytes, count: int) -> None:
-    """Send many at a time and wait for all: what a message costs when there is something to gather."""
+    """Send many messages and wait for all, to measure the cost with batching."""
     received = 0
     done = asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""Two ends of one connection, without anything between them."""
+"""Both ends of one connection, without a network."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LIMITS = PeerLimits()
 
 
 def hello(node_id: str = "n1", cluster_id: str = "c") -> Hello:
-    """Return what a node says of itself."""
+    """Return a node's hello."""
     return Hello(
         node_id=node_id,
         directory_id=f"directory-of-{node_id}",
@@ -29,7 +29,7 @@ def greeting(node_id: str = "n1", cluster_id: str = "c", attempt: int = 1) -> Gr
 
 
 def events_of(connection: PeerConnection, chunks: Iterable[bytes]) -> list[Event]:
-    """Feed a stream in pieces and return what happened; every greeting is accepted."""
+    """Feed a stream in pieces and return the events.  Every greeting is accepted."""
     events = []
     for chunk in chunks:
         connection.receive_data(chunk)
@@ -43,7 +43,7 @@ def events_of(connection: PeerConnection, chunks: Iterable[bytes]) -> list[Event
 
 
 def opened(limits: PeerLimits = LIMITS) -> PeerConnection:
-    """Return a connection that came in from n2 and is open, without what led to it."""
+    """Return an open incoming connection from n2, without the handshake's events."""
     connection = PeerConnection(limits)
     stream = encode_message(greeting("n2")) + encode_message(Accepted())
     assert len(events_of(connection, [stream])) == 2

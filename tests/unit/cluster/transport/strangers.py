@@ -1,4 +1,4 @@
-"""Somebody who connects to a peer port and is no PeerNetwork."""
+"""A raw client of the peer port that is not a PeerNetwork."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Stranger(asyncio.Protocol):
         self.closed.set()
 
     def messages(self) -> list[Message]:
-        """Return the control messages that came."""
+        """Return the received control messages."""
         decoder = FrameDecoder(PeerLimits().payload_size_max())
         decoder.receive_data(self.received)
         messages = []

@@ -1,4 +1,4 @@
-"""The state machine of one connection: what is welcome when, and that no bytes can do more than close it."""
+"""The state machine of one connection: which messages are allowed when.  No input can do more than close it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ALIVE = encode_message(Alive())
 FRAME = encode_frame(1, 0, b"raft")
 
 
-def test_two_ends_open_by_greeting_and_accepting_each_other() -> None:
+def test_both_ends_open_after_handshake() -> None:
     dialler, dialled = PeerConnection(LIMITS), PeerConnection(LIMITS)
     dialled.receive_data(dialler.greet(greeting("n1")))
     assert dialled.next_event() == greeting("n1")
@@ -50,9 +50,7 @@ def test_two_ends_open_by_greeting_and_accepting_each_other() -> None:
 
 
 @pytest.mark.parametrize(("own", "theirs"), [("", "c"), ("c", ""), ("", "")])
-def test_a_node_without_a_cluster_is_an_acquaintance_that_carries_no_frames(
-    own: str, theirs: str
-) -> None:
+def test_node_without_cluster_carries_no_frames(own: str, theirs: str) -> None:
     connection = PeerConnection(LIMITS)
     connection.greet(greeting("n1", own))
     stream = encode_message(greeting("n2", theirs)) + ACCEPTED
@@ -62,14 +60,14 @@ def test_a_node_without_a_cluster_is_an_acquaintance_that_carries_no_frames(
     assert events_of(connection, [FRAME]) == [Violated("a frame of channel 1 before the handshake")]
 
 
-def test_an_end_that_dialled_may_be_refused_before_the_other_greets() -> None:
+def test_dialler_may_be_refused_before_greeting() -> None:
     dialler = PeerConnection(LIMITS)
     dialler.greet(greeting("n1"))
     assert events_of(dialler, [REFUSED + GREETING]) == [Refused("not you")]
     assert dialler.phase is Phase.CLOSED
 
 
-def test_a_refusal_says_why_and_closes() -> None:
+def test_refusal_gives_reason_and_closes() -> None:
     dialler, dialled = PeerConnection(LIMITS), PeerConnection(LIMITS)
     dialled.receive_data(dialler.greet(greeting("n1")) + FRAME)
     assert isinstance(dialled.next_event(), Greeting)
@@ -84,7 +82,7 @@ def test_an_open_connection_can_still_be_refused() -> None:
     assert opened().refuse("it floods this node") == encode_message(Refused("it floods this node"))
 
 
-def test_a_closed_connection_reads_nothing_whatever_is_on_its_way() -> None:
+def test_closed_connection_ignores_input() -> None:
     connection = opened()
     connection.receive_data(FRAME + FRAME)
     assert connection.next_event() == Frame(1, 0, b"raft")
@@ -93,7 +91,7 @@ def test_a_closed_connection_reads_nothing_whatever_is_on_its_way() -> None:
     assert events_of(connection, [FRAME]) == []
 
 
-def test_another_version_is_an_event_that_can_be_refused_in_words() -> None:
+def test_other_version_can_be_refused_with_reason() -> None:
     hello = {"protocol_version": 1, "name": ["quite", "different"]}
     payload = msgspec.msgpack.encode({"kind": "greeting", "hello": hello})
     connection = PeerConnection(LIMITS)
@@ -119,7 +117,7 @@ def test_another_version_is_an_event_that_can_be_refused_in_words() -> None:
         (GREETING[:-1] + b"\x7f", "wrong checksum"),
     ],
 )
-def test_a_message_out_of_place_closes_the_connection(stream: bytes, problem: str) -> None:
+def test_unexpected_message_closes_connection(stream: bytes, problem: str) -> None:
     connection = PeerConnection(LIMITS)
     last = events_of(connection, [stream + FRAME])[-1]
     assert isinstance(last, Violated)
@@ -127,7 +125,7 @@ def test_a_message_out_of_place_closes_the_connection(stream: bytes, problem: st
     assert connection.phase is Phase.CLOSED
 
 
-def test_what_arrives_before_the_connection_is_open_is_limited_in_all() -> None:
+def test_handshake_input_is_limited_in_total() -> None:
     size_max = LIMITS.handshake_size_max
     for header in (HEADER.pack(size_max, 0, CONTROL, 0), HEADER.pack(size_max, 0, 1, 0)):
         assert isinstance(events_of(PeerConnection(LIMITS), [header])[-1], Violated)
@@ -153,7 +151,7 @@ pieces = st.lists(
 
 
 @given(st.booleans(), pieces, st.lists(st.integers(0, 2000), max_size=12))
-def test_the_events_do_not_depend_on_how_the_stream_was_cut(
+def test_chunking_does_not_change_events(
     well_begun: bool, stream: list[bytes], places: list[int]
 ) -> None:
     data = b"".join([GREETING, ACCEPTED, *stream] if well_begun else stream)
@@ -199,7 +197,7 @@ def mutated(data: bytes, source: random.Random) -> bytes:
 def check_that_bytes_only_close(
     connection: PeerConnection, stream: bytes, source: random.Random
 ) -> str:
-    """Feed a hostile stream; return the name of its last event.  Anything that is raised fails the test."""
+    """Feed a hostile stream; return the name of its last event.  Any exception fails the test."""
     place = source.randrange(len(stream) + 1)
     events = events_of(connection, [stream[:place], stream[place:]])
     assert all(
@@ -217,7 +215,7 @@ def check_that_bytes_only_close(
 
 
 @pytest.mark.parametrize("batch", range(10))
-def test_mutated_bytes_never_do_more_than_close_the_connection(batch: int) -> None:
+def test_mutated_bytes_at_most_close_connection(batch: int) -> None:
     source = random.Random(batch)
     outcomes = set()
     for _ in range(MUTATIONS_PER_BATCH):
@@ -233,7 +231,7 @@ def reframed(payload: bytes, source: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("batch", range(10))
-def test_mutated_messages_with_a_good_checksum_never_do_more_than_close_an_open_connection(
+def test_mutated_messages_at_most_close_connection(
     batch: int,
 ) -> None:
     source = random.Random(100 + batch)
@@ -248,7 +246,7 @@ def test_mutated_messages_with_a_good_checksum_never_do_more_than_close_an_open_
 @pytest.mark.parametrize(
     "make", [lambda: PeerConnection(LIMITS), lambda: opened()], ids=["greeting", "open"]
 )
-def test_mutated_greetings_with_a_good_checksum_never_do_more_than_close(
+def test_mutated_greetings_at_most_close_connection(
     make: Callable[[], PeerConnection],
 ) -> None:
     source = random.Random(1)

@@ -1,7 +1,7 @@
-"""What Raft relies on, under any faults: one live connection per pair, prefixes in order, and everybody back in the end.
+"""The transport's guarantees to Raft under any faults: one live connection per pair, ordered prefixes, and eventual reconnection.
 
-Each node numbers what it sends to a peer from the moment that it is told `peer_connected`, and names that period.  Whatever
-happens, each period of a receiver holds the first messages of one period of the sender, each period at most once.
+A period starts with each `peer_connected`.  Each node labels its messages with the period and numbers them.  Each period of a receiver
+must hold a prefix of one period of the sender, and no period twice.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ FAULTS_S = 20.0
 
 
 class Talker:
-    """A node that keeps talking to everybody it is connected with."""
+    """A node that keeps sending to all connected peers."""
 
     def __init__(self, world: World, name: str) -> None:
         self.world = world
@@ -49,7 +49,7 @@ class Talker:
 
 
 def check(talkers: list[Talker]) -> int:
-    """Look at everything that was received; return how many messages it was."""
+    """Check all received messages; return their number."""
     count = 0
     for talker in talkers:
         seen: set[tuple[str, ...]] = set()
@@ -68,7 +68,7 @@ def check(talkers: list[Talker]) -> int:
 
 
 async def fault(world: World, talkers: list[Talker], random: Random) -> None:
-    """Do one thing that goes wrong in life."""
+    """Inject one random fault."""
     network = world.network
     talker, other = random.sample(talkers, 2)
     pair = (talker.name, other.name)
@@ -119,7 +119,7 @@ async def run_faults(world: World) -> tuple[int, dict[str, int]]:
         for other_name in NAMES:
             world.network.allow(name, other_name)
             world.network.set_delay(name, other_name, 0.0002, 0.001)
-    # Long enough for what was held to arrive, for dead connections to be given up, and for the last dials.
+    # Long enough for held messages to arrive, for dead connections to time out, and for the last dials.
     await world.loop.pass_time(12)
     for talker in talkers:
         assert talker.node.owner.connected == set(NAMES) - {talker.name}
@@ -140,7 +140,7 @@ async def run_faults(world: World) -> tuple[int, dict[str, int]]:
 
 
 @pytest.mark.seeds(20)
-def test_each_period_of_a_receiver_is_the_beginning_of_one_of_the_sender(seed: int) -> None:
+def test_receiver_gets_prefix_of_each_period(seed: int) -> None:
     received, _ = simulate(run_faults, seed, piece_size_max=4000 if seed % 2 else None)
     assert received > 500
 

@@ -1,4 +1,4 @@
-"""How often a peer is dialled, and what is logged about it."""
+"""How often a peer is dialled, and how failures are logged."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ def backoff() -> Backoff:
     return Backoff(PeerLimits(), Random(1))
 
 
-def test_the_first_dial_after_a_loss_comes_at_once(backoff: Backoff) -> None:
+def test_first_redial_is_immediate(backoff: Backoff) -> None:
     assert all(0 <= backoff.next_delay_s() <= 0.05 for _ in range(100))
 
 
-def test_failures_double_the_delay_up_to_a_second_with_jitter(backoff: Backoff) -> None:
+def test_backoff_doubles_to_one_second_with_jitter(backoff: Backoff) -> None:
     for longest in (0.1, 0.2, 0.4, 0.8, 1.0, 1.0):
         backoff.failed()
         delays = [backoff.next_delay_s() for _ in range(100)]
@@ -40,7 +40,7 @@ def test_a_refusal_waits_at_least_a_second(backoff: Backoff) -> None:
 
 
 class SetClock:
-    """A clock that shows what it is told."""
+    """A clock that the test sets."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -52,7 +52,7 @@ class SetClock:
         return 0
 
 
-def test_a_complaint_is_logged_once_a_minute_and_its_kind_once_a_second(
+def test_log_is_throttled_by_message_and_kind(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     clock = SetClock()
@@ -79,7 +79,7 @@ def test_a_complaint_is_logged_once_a_minute_and_its_kind_once_a_second(
     assert logged(123.1, "one"), "it has been fine in between"
 
 
-def test_what_passes_as_a_rule_is_logged_when_it_lasts(caplog: pytest.LogCaptureFixture) -> None:
+def test_transient_problem_is_logged_if_it_lasts(caplog: pytest.LogCaptureFixture) -> None:
     clock = SetClock()
     complaints = LogThrottle(clock, ("not known yet", "waits"))
 
@@ -108,7 +108,7 @@ def test_strangers_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None
     assert len(caplog.records) == 10
 
 
-def test_a_complaint_is_one_line_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
+def test_message_is_one_line_with_fields(caplog: pytest.LogCaptureFixture) -> None:
     LogThrottle(SetClock()).log(logging.ERROR, "peer refused", "n2", "n2:8401: wiped")
     assert caplog.messages == ["peer refused peer=n2 problem=n2:8401: wiped"]
     assert caplog.records[0].levelno == logging.ERROR

@@ -1,4 +1,4 @@
-"""Frames: their bytes, and what becomes of bytes that are no frame."""
+"""The frame format, and the handling of malformed frames."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from distlog.cluster.transport.handshake import Accepted
 from tests.support.paths import ROOT
 
 SIZES = {0: 100, 1: 1000, 3: 50}
-# Size 8 + 5; CRC-32C of everything behind it, computed bit by bit; channel 1; group 7; "hello".
+# Size 8 + 5; CRC-32C of everything after it, computed bit by bit; channel 1; group 7; "hello".
 GOLDEN = bytes.fromhex("0d000000 e29eea94 01000000 07000000 68656c6c6f")
 
 
@@ -45,7 +45,7 @@ def frames_of(*chunks: bytes) -> list[Frame | str]:
     return frames
 
 
-def test_the_bytes_of_a_frame_are_the_documented_ones() -> None:
+def test_frame_bytes_match_docs() -> None:
     assert encode_frame(1, 7, b"hello") == GOLDEN
     assert encode_header(1, 7, b"hello") + b"hello" == GOLDEN
     assert frames_of(GOLDEN) == [Frame(1, 7, b"hello")]
@@ -56,7 +56,7 @@ def test_an_empty_payload_is_a_frame() -> None:
 
 
 @pytest.mark.parametrize("size", range(len(GOLDEN)))
-def test_a_frame_is_returned_only_when_its_last_byte_is_there(size: int) -> None:
+def test_frame_is_returned_only_when_complete(size: int) -> None:
     assert frames_of(GOLDEN[:size]) == []
     assert frames_of(GOLDEN[:size], GOLDEN[size:]) == [Frame(1, 7, b"hello")]
 
@@ -75,24 +75,22 @@ def test_a_frame_is_returned_only_when_its_last_byte_is_there(size: int) -> None
         (HEADER.pack(8, 0, 1, 0), "wrong checksum"),
     ],
 )
-def test_bytes_that_are_no_frame_are_told_apart_as_soon_as_possible(
-    data: bytes, problem: str
-) -> None:
+def test_malformed_bytes_are_detected_early(data: bytes, problem: str) -> None:
     assert frames_of(data) == [problem]
     assert frames_of(*(data[i : i + 1] for i in range(len(data)))) == [problem]
 
 
 @pytest.mark.parametrize("position", range(len(GOLDEN)))
 @pytest.mark.parametrize("bit", range(8))
-def test_a_flipped_bit_never_changes_a_frame_unnoticed(position: int, bit: int) -> None:
+def test_bit_flip_never_goes_unnoticed(position: int, bit: int) -> None:
     flipped = bytearray(GOLDEN)
     flipped[position] ^= 1 << bit
-    # A larger size waits for bytes that may never come; everything else is seen at once.
+    # A larger size makes the decoder wait for more bytes.  Every other flip is detected at once.
     assert frames_of(bytes(flipped)) in ([], frames_of(bytes(flipped), b"\x00" * 2000))
     assert not any(isinstance(frame, Frame) for frame in frames_of(bytes(flipped), b"\x00" * 2000))
 
 
-def test_nothing_is_taken_for_a_frame_behind_a_malformed_one() -> None:
+def test_no_frame_follows_malformed_one() -> None:
     decoder = FrameDecoder(SIZES)
     decoder.receive_data(b"\x00" * 4 + GOLDEN)
     for _ in range(3):
@@ -119,9 +117,7 @@ LARGE = {1: 4 * PARTIAL_SIZE_MIN}
     payload_size=st.integers(PARTIAL_SIZE_MIN - 50, PARTIAL_SIZE_MIN + 50_000),
     pieces=st.lists(st.integers(1, 3 * PIECE_SIZE_MIN), min_size=1, max_size=20),
 )
-def test_a_large_frame_is_put_together_from_whatever_pieces_it_comes_in(
-    payload_size: int, pieces: list[int]
-) -> None:
+def test_large_frame_is_reassembled_from_any_chunks(payload_size: int, pieces: list[int]) -> None:
     payload = bytes(number % 251 for number in range(payload_size))
     sent = [Frame(1, 5, b"before"), Frame(1, 6, payload), Frame(1, 7, payload), Frame(1, 8, b"x")]
     stream = b"".join(encode_frame(each.channel, each.group, each.payload) for each in sent)
@@ -140,7 +136,7 @@ def test_a_large_frame_is_put_together_from_whatever_pieces_it_comes_in(
     assert found == sent
 
 
-def test_a_large_frame_that_changed_is_malformed_and_stays_so() -> None:
+def test_corrupt_large_frame_stays_malformed() -> None:
     stream = bytearray(encode_frame(1, 0, bytes(2 * PARTIAL_SIZE_MIN)))
     stream[-1] ^= 1
     decoder = FrameDecoder(LARGE)
@@ -154,7 +150,7 @@ def test_a_large_frame_that_changed_is_malformed_and_stays_so() -> None:
             decoder.next_frame()
 
 
-def test_small_pieces_of_a_large_frame_take_no_more_than_their_bytes() -> None:
+def test_small_chunks_add_no_memory_overhead() -> None:
     decoder = FrameDecoder(LARGE)
     decoder.receive_data(encode_frame(1, 0, bytes(PARTIAL_SIZE_MIN))[:HEADER_SIZE])
     assert decoder.next_frame() is None
@@ -184,7 +180,7 @@ def cut(data: bytes, places: list[int]) -> list[bytes]:
 
 
 @given(frames, st.binary(max_size=40), st.lists(st.integers(0, 2000), max_size=12))
-def test_frames_do_not_depend_on_how_the_stream_was_cut(
+def test_chunking_does_not_change_frames(
     sent: list[tuple[int, int, bytes]], garbage: bytes, places: list[int]
 ) -> None:
     stream = b"".join(encode_frame(*frame) for frame in sent) + garbage
@@ -193,7 +189,7 @@ def test_frames_do_not_depend_on_how_the_stream_was_cut(
     assert frames_of(*cut(stream, places)) == whole
 
 
-def test_the_example_of_the_format_page_is_what_the_code_writes() -> None:
+def test_format_example_in_docs_is_correct() -> None:
     page = (ROOT / "docs" / "change" / "protocol.md").read_text("utf-8")
     example = bytes.fromhex("".join(page.split("```")[1].split()))
     assert example == GOLDEN + encode_message(Accepted())

@@ -1,4 +1,4 @@
-"""The messages of the handshake: their bytes, what they refuse, and who belongs together."""
+"""The handshake messages: their bytes, their validation, and which nodes can be peers."""
 
 from __future__ import annotations
 
@@ -70,13 +70,13 @@ GOLDEN = [
 ]
 
 
-def test_a_greeting_of_the_last_release_knows_the_first_level() -> None:
+def test_old_greeting_implies_level_1() -> None:
     older = msgspec.structs.replace(HELLO, level=1, kafka_address="", reports_clock=False)
     assert decode_message(OLD_GREETING) == Greeting(1, 2, older)
 
 
 @pytest.mark.parametrize(("message", "data"), GOLDEN, ids=lambda value: type(value).__name__)
-def test_the_bytes_of_a_message_are_the_documented_ones(message: Message, data: bytes) -> None:
+def test_message_bytes_match_docs(message: Message, data: bytes) -> None:
     assert encode_message(message) == data
     assert decode_message(data[HEADER_SIZE:]) == message
 
@@ -90,17 +90,17 @@ def encoded(**changes: object) -> bytes:
     )
 
 
-def test_unknown_keys_are_for_later_versions_and_are_ignored() -> None:
+def test_unknown_keys_are_ignored() -> None:
     assert decode_message(encoded(colour="green")) == Greeting(1, 2, HELLO)
 
 
 @pytest.mark.parametrize("payload", [encoded(protocol_version=1), encoded(protocol_version=0)])
-def test_another_version_is_told_apart(payload: bytes) -> None:
+def test_other_version_is_detected(payload: bytes) -> None:
     with pytest.raises(UnsupportedVersion):
         decode_message(payload)
 
 
-def test_another_version_is_told_apart_even_if_nothing_else_of_its_greeting_is_known() -> None:
+def test_other_version_is_detected_in_any_greeting() -> None:
     with pytest.raises(UnsupportedVersion) as raised:
         decode_message(
             msgspec.msgpack.encode({"kind": "greeting", "hello": {"protocol_version": 9}})
@@ -139,20 +139,20 @@ def test_another_version_is_told_apart_even_if_nothing_else_of_its_greeting_is_k
         msgspec.msgpack.encode({"kind": "greeting", "incarnation": 1, "attempt": 0}),
     ],
 )
-def test_what_is_no_message_is_refused_whatever_it_is(payload: bytes) -> None:
+def test_invalid_message_is_refused(payload: bytes) -> None:
     with pytest.raises(MalformedMessage):
         decode_message(payload)
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_message_or_refused(payload: bytes) -> None:
+def test_random_bytes_parse_or_are_refused(payload: bytes) -> None:
     try:
         decode_message(payload)
     except (MalformedMessage, UnsupportedVersion):
         return
 
 
-def test_the_words_of_a_peer_come_to_the_log_in_one_line_without_control_characters() -> None:
+def test_peer_text_is_sanitized_for_log() -> None:
     payload = msgspec.msgpack.encode({"kind": "refused", "problem": "one\ntwo\x1b[31m\u202e"})
     assert decode_message(payload) == Refused("one?two?[31m?")
 
@@ -170,7 +170,7 @@ OTHER = hello("n2")
         (hello("n2", "other"), "n2", "n2 belongs to cluster other and n1 to cluster c"),
     ],
 )
-def test_who_cannot_be_a_peer_is_told_why_and_what_to_do(
+def test_refused_peer_gets_reason_and_remedy(
     theirs: Hello, dialled_id: str | None, words: str
 ) -> None:
     problem = identity_problem(theirs, hello("n1"), dialled_id)
@@ -182,7 +182,7 @@ def test_who_cannot_be_a_peer_is_told_why_and_what_to_do(
 @pytest.mark.parametrize("own_cluster", ["", "c"])
 @pytest.mark.parametrize("their_cluster", ["", "c"])
 @pytest.mark.parametrize("dialled_id", ["n2", None])
-def test_nodes_of_one_cluster_or_of_none_yet_can_be_peers(
+def test_same_or_no_cluster_can_be_peers(
     own_cluster: str, their_cluster: str, dialled_id: str | None
 ) -> None:
     own, theirs = hello("n1", own_cluster), hello("n2", their_cluster)

@@ -1,4 +1,4 @@
-"""Peers that come, go and move while a network runs, and two processes that call themselves the same."""
+"""Peers that join, leave and move at run time, and two processes with one identity."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from tests.support.peer_nodes import PORT, World, simulate
 
 
-def test_a_node_that_was_not_known_is_dialled_as_soon_as_it_is() -> None:
+def test_new_peer_is_dialled_at_once() -> None:
     async def main(world: World) -> None:
         first = await world.started("n1", "n1 n2")
         second = await world.started("n2", "n2")
@@ -24,7 +24,7 @@ def test_a_node_that_was_not_known_is_dialled_as_soon_as_it_is() -> None:
     simulate(main)
 
 
-def test_a_node_that_moved_is_dialled_at_its_new_address() -> None:
+def test_moved_peer_is_dialled_at_new_address() -> None:
     async def main(world: World) -> None:
         first = await world.started("n1", "n1 n2", at={"n2": "nowhere"})
         second = await world.started("n2", "n2")
@@ -42,7 +42,7 @@ def test_a_node_that_moved_is_dialled_at_its_new_address() -> None:
     simulate(main)
 
 
-def test_a_node_that_is_forgotten_is_not_dialled_any_more() -> None:
+def test_forgotten_peer_is_not_dialled() -> None:
     async def main(world: World) -> None:
         first = await world.started("n1", "n1 n2", at={"n2": "nowhere"})
         await world.loop.pass_time(2)
@@ -56,7 +56,7 @@ def test_a_node_that_is_forgotten_is_not_dialled_any_more() -> None:
     simulate(main)
 
 
-def test_a_node_that_waits_hears_at_once_what_a_member_says_now() -> None:
+def test_waiting_node_gets_new_hello_at_once() -> None:
     async def main(world: World) -> None:
         member, waiting = await world.started("n1"), await world.started("n2", cluster_id="")
         await world.loop.pass_time(3)
@@ -72,7 +72,7 @@ def test_a_node_that_waits_hears_at_once_what_a_member_says_now() -> None:
     simulate(main)
 
 
-def test_a_connection_that_is_open_is_not_greeted_again() -> None:
+def test_open_connection_is_not_greeted_again() -> None:
     async def main(world: World) -> None:
         first = await world.started("n1")
         await world.started("n2")
@@ -85,7 +85,7 @@ def test_a_connection_that_is_open_is_not_greeted_again() -> None:
     simulate(main)
 
 
-def test_a_process_that_another_one_has_followed_is_refused_when_it_comes_back(
+def test_superseded_process_is_refused(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def main(world: World) -> None:
@@ -108,7 +108,7 @@ def test_a_process_that_another_one_has_followed_is_refused_when_it_comes_back(
     assert any("one of the two directories is a copy" in each for each in told)
 
 
-def test_a_process_that_is_started_again_is_taken_every_time() -> None:
+def test_restarted_process_is_always_accepted() -> None:
     async def main(world: World) -> None:
         member = await world.started("n1")
         for count in range(1, 25):

@@ -1,4 +1,4 @@
-"""PeerNetwork on virtual time: connections come, stay single, are replaced, and end; frames travel in order."""
+"""PeerNetwork on virtual time: each pair has one connection, which can be replaced and closed.  Frames arrive in order."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ MIB = 1 << 20
 
 
 @pytest.mark.seeds(20)
-def test_nodes_that_dial_each_other_at_once_end_up_with_one_connection(seed: int) -> None:
+def test_crossing_dials_leave_one_connection(seed: int) -> None:
     async def main(world: World) -> None:
         for name in ("n1", "n2", "n3"):
             await world.started(name)
         await world.connected("n1", "n2", "n3")
-        # SYN, its answer, two greetings, Accepted: nobody had to dial twice.
+        # SYN, SYN-ACK, two greetings, Accepted: neither node had to dial twice.
         assert world.loop.time() <= 5 * 0.05
         await world.loop.pass_time(5)
         for node in world.nodes.values():
@@ -31,7 +31,7 @@ def test_nodes_that_dial_each_other_at_once_end_up_with_one_connection(seed: int
     simulate(main, seed, delay_s=(0.0001, 0.05))
 
 
-def test_frames_arrive_in_order_on_their_channel_and_group() -> None:
+def test_frames_keep_order_channel_and_group() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -48,7 +48,7 @@ def test_frames_arrive_in_order_on_their_channel_and_group() -> None:
     simulate(main, piece_size_max=100)
 
 
-def test_what_is_sent_in_one_step_leaves_in_one_write() -> None:
+def test_sends_of_one_step_share_one_write() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -62,7 +62,7 @@ def test_what_is_sent_in_one_step_leaves_in_one_write() -> None:
     simulate(main)
 
 
-def test_flush_does_not_wait_for_the_end_of_the_step() -> None:
+def test_flush_writes_before_end_of_step() -> None:
     async def main(world: World) -> None:
         first, _ = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -75,7 +75,7 @@ def test_flush_does_not_wait_for_the_end_of_the_step() -> None:
     simulate(main)
 
 
-def test_send_never_calls_back_and_says_when_nobody_is_there() -> None:
+def test_send_reports_no_peer_without_callbacks() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         assert not first.send("n2", b"too early")
@@ -98,7 +98,7 @@ def test_send_never_calls_back_and_says_when_nobody_is_there() -> None:
     simulate(main)
 
 
-def test_a_peer_that_died_without_a_word_is_replaced_at_once_when_it_dials_again() -> None:
+def test_redial_replaces_silently_dead_connection() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -127,7 +127,7 @@ def test_a_peer_that_died_without_a_word_is_replaced_at_once_when_it_dials_again
 
 
 @pytest.mark.parametrize("loser", ["n1", "n2"])
-def test_a_peer_that_lost_its_end_is_taken_back_at_once(loser: str) -> None:
+def test_half_open_connection_is_replaced_at_once(loser: str) -> None:
     keeper = "n2" if loser == "n1" else "n1"
 
     async def main(world: World) -> None:
@@ -149,7 +149,7 @@ def test_a_peer_that_lost_its_end_is_taken_back_at_once(loser: str) -> None:
         simulate(main, seed)
 
 
-def test_nothing_of_an_older_connection_arrives_behind_one_of_a_newer() -> None:
+def test_old_frames_never_follow_new_ones() -> None:
     """The bytes of the old connection wait in the network while the peer connects anew."""
 
     async def main(world: World) -> None:
@@ -165,14 +165,14 @@ def test_nothing_of_an_older_connection_arrives_behind_one_of_a_newer() -> None:
         second.send("n1", b"new")
         await world.loop.until(lambda: first.owner.payloads("n2")[-1:] == [b"new"])
         await world.loop.pass_time(5)
-        # Old frames in the old period or not at all; the new period begins with what was sent in it.
+        # Old frames arrive in the old period or not at all.  The new period has only its own frames.
         assert [frame[2] for frame in first.owner.received["n2"][-1]] == [b"new"]
 
     for seed in range(10):
         simulate(main, seed)
 
 
-def test_a_dead_connection_is_given_up_after_a_while_of_silence() -> None:
+def test_silent_connection_times_out() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -187,7 +187,7 @@ def test_a_dead_connection_is_given_up_after_a_while_of_silence() -> None:
     simulate(main)
 
 
-def test_a_connection_outlives_a_short_stall_without_losing_anything() -> None:
+def test_short_stall_loses_nothing() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -202,7 +202,7 @@ def test_a_connection_outlives_a_short_stall_without_losing_anything() -> None:
     simulate(main)
 
 
-def test_a_peer_that_does_not_read_costs_its_queue_and_no_more() -> None:
+def test_stalled_peer_costs_only_its_queue() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -212,7 +212,7 @@ def test_a_peer_that_does_not_read_costs_its_queue_and_no_more() -> None:
         for _ in range(100):
             accepted += first.send("n2", chunk)
             await world.loop.pass_time(0.001)
-        # The queue's limit, and what the kernel's buffers would take.
+        # The queue's limit plus the kernel's buffers.
         assert accepted == 32
         assert 31 * MIB < first.peers.waiting_size("n2") <= 32 * MIB
         assert first.peers.counters["frames_turned_away"] == 68
@@ -227,7 +227,7 @@ def test_a_peer_that_does_not_read_costs_its_queue_and_no_more() -> None:
     simulate(main)
 
 
-def test_the_queue_is_limited_within_one_step_as_well() -> None:
+def test_queue_is_limited_within_one_step() -> None:
     small = limits(raft=ChannelLimits(frame_size_max=1000, queue_size_max=10_000))
 
     async def main(world: World) -> None:
@@ -240,7 +240,7 @@ def test_the_queue_is_limited_within_one_step_as_well() -> None:
     simulate(main)
 
 
-def test_a_frame_as_large_as_the_queue_passes_when_the_queue_is_empty() -> None:
+def test_queue_sized_frame_fits_empty_queue() -> None:
     small = limits(raft=ChannelLimits(frame_size_max=32 * MIB, queue_size_max=1000))
 
     async def main(world: World) -> None:
@@ -253,7 +253,7 @@ def test_a_frame_as_large_as_the_queue_passes_when_the_queue_is_empty() -> None:
     simulate(main)
 
 
-def test_an_address_that_does_not_answer_is_dialled_less_and_less_often() -> None:
+def test_unreachable_address_backs_off() -> None:
     async def main(world: World) -> None:
         node = await world.started("n1", "n1 n2")
         await world.loop.pass_time(1)
@@ -262,14 +262,14 @@ def test_an_address_that_does_not_answer_is_dialled_less_and_less_often() -> Non
         before = node.peers.counters["dials_failed"]
         await world.loop.pass_time(20)
         assert 20 <= node.peers.counters["dials_failed"] - before <= 41
-        # The peer that comes up dials by itself: nobody waits for the other's delay.
+        # The starting peer dials by itself, so neither node waits for the other's backoff.
         await world.started("n2")
         await world.loop.until(lambda: node.owner.connected == {"n2"}, limit_s=0.1)
 
     simulate(main)
 
 
-def test_a_dial_into_silence_is_given_up_in_time() -> None:
+def test_unanswered_dial_times_out() -> None:
     async def main(world: World) -> None:
         world.network.block("n1", "n2")
         await world.started("n2", "n2")
@@ -280,7 +280,7 @@ def test_a_dial_into_silence_is_given_up_in_time() -> None:
     simulate(main)
 
 
-def test_a_peer_that_accepts_and_hangs_up_is_not_hammered() -> None:
+def test_peer_that_hangs_up_is_not_hammered() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         second.owner.peer_connected = lambda node_id: second.peers.refuse(  # type: ignore[method-assign]
@@ -294,7 +294,7 @@ def test_a_peer_that_accepts_and_hangs_up_is_not_hammered() -> None:
     simulate(main)
 
 
-def test_a_refused_peer_is_told_and_hears_nothing_more() -> None:
+def test_refused_peer_gets_only_refusal() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -317,7 +317,7 @@ def test_a_refused_peer_is_told_and_hears_nothing_more() -> None:
     simulate(main)
 
 
-def test_stop_sends_what_is_queued_closes_everything_and_says_so() -> None:
+def test_stop_flushes_closes_and_notifies() -> None:
     async def main(world: World) -> None:
         first, second, third = [await world.started(name) for name in ("n1", "n2", "n3")]
         await world.connected("n1", "n2", "n3")
@@ -336,7 +336,7 @@ def test_stop_sends_what_is_queued_closes_everything_and_says_so() -> None:
     simulate(main)
 
 
-def test_stop_does_not_wait_for_a_peer_that_does_not_read() -> None:
+def test_stop_does_not_wait_for_stalled_peer() -> None:
     async def main(world: World) -> None:
         first, _ = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -350,7 +350,7 @@ def test_stop_does_not_wait_for_a_peer_that_does_not_read() -> None:
     simulate(main)
 
 
-def test_stop_during_dials_and_handshakes_leaves_nothing_behind() -> None:
+def test_stop_during_handshakes_leaks_nothing() -> None:
     async def main(world: World) -> None:
         await world.started("n2")
         for delay_s in (0.0, 0.0005, 0.001, 0.0015, 0.002, 0.003):
@@ -364,7 +364,7 @@ def test_stop_during_dials_and_handshakes_leaves_nothing_behind() -> None:
     simulate(main)
 
 
-def test_an_abandoned_network_says_nothing_to_anybody() -> None:
+def test_abandoned_network_is_silent() -> None:
     async def main(world: World) -> None:
         first, _ = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -381,7 +381,7 @@ def test_an_abandoned_network_says_nothing_to_anybody() -> None:
     "event", ["hello_received", "peer_connected", "peer_disconnected", "frame_received"]
 )
 @pytest.mark.parametrize("name", ["n1", "n2"])
-def test_a_network_may_be_abandoned_within_any_event(event: str, name: str) -> None:
+def test_network_may_be_abandoned_in_any_event(event: str, name: str) -> None:
     async def main(world: World) -> None:
         nodes = [world.node("n1"), world.node("n2")]
         node = world.nodes[name]
@@ -407,7 +407,7 @@ def test_a_network_may_be_abandoned_within_any_event(event: str, name: str) -> N
     simulate(main)
 
 
-def test_an_address_in_use_says_what_to_do() -> None:
+def test_address_in_use_error_gives_remedy() -> None:
     async def main(world: World) -> None:
         await world.started("n1")
         with pytest.raises(AddressUnavailable) as raised:
@@ -418,10 +418,10 @@ def test_an_address_in_use_says_what_to_do() -> None:
     simulate(main)
 
 
-# --- forming ----------------------------------------------------------------------------------------
+# --- Forming a cluster ----------------------------------------------------------------------------
 
 
-def test_nodes_without_a_cluster_hear_of_each_other_and_do_not_speak() -> None:
+def test_unformed_nodes_exchange_only_hellos() -> None:
     async def main(world: World) -> None:
         nodes = [await world.started(name, cluster_id="") for name in ("n1", "n2", "n3")]
         await world.loop.pass_time(5)
@@ -438,8 +438,8 @@ def test_nodes_without_a_cluster_hear_of_each_other_and_do_not_speak() -> None:
 
 
 @pytest.mark.seeds(20)
-def test_a_cluster_that_forms_by_its_hellos_connects_everybody(seed: int) -> None:
-    """Each node forms within `hello_received` as soon as it has heard all, or one that is formed."""
+def test_cluster_formed_by_hellos_connects_all(seed: int) -> None:
+    """Each node forms within `hello_received`, once it has heard all nodes or one formed node."""
 
     def form(node: PeerNode, _: Hello) -> None:
         heard = {hello.node_id for hello in node.owner.hellos}
@@ -463,7 +463,7 @@ def test_a_cluster_that_forms_by_its_hellos_connects_everybody(seed: int) -> Non
     simulate(main, seed)
 
 
-def test_restart_shakes_hands_again_with_what_the_node_says_now() -> None:
+def test_restart_repeats_handshake_with_new_hello() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")

@@ -1,4 +1,4 @@
-"""Which connection of a pair counts."""
+"""How two nodes choose one of their connections."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ def said(attempt: int, incarnation: int = 1) -> Greeting:
 
 
 def smaller() -> Pairing[Link]:
-    """Return the pairing of n1 with n2: its own numbers decide."""
+    """Return the pairing of n1 with n2, in which n1's own numbers decide."""
     return Pairing("n1", "n2")
 
 
 def greater() -> Pairing[Link]:
-    """Return the pairing of n2 with n1: the numbers of the other decide."""
+    """Return the pairing of n2 with n1, in which the peer's numbers decide."""
     return Pairing("n2", "n1")
 
 
-def test_a_dial_that_is_answered_counts() -> None:
+def test_answered_dial_is_chosen() -> None:
     for pairing in (smaller(), greater()):
         link = Link(own=said(1))
         pairing.dial(link)
@@ -42,7 +42,7 @@ def test_a_dial_that_is_answered_counts() -> None:
         assert pairing.opened(link) == []
 
 
-def test_a_dial_that_comes_in_counts() -> None:
+def test_incoming_dial_is_chosen() -> None:
     for pairing in (smaller(), greater()):
         link = Link(own=said(1), peer=said(1))
         assert pairing.answer(link) == []
@@ -50,7 +50,7 @@ def test_a_dial_that_comes_in_counts() -> None:
         assert not pairing.may_dial
 
 
-def test_a_node_dials_again_only_when_nothing_is_left() -> None:
+def test_node_redials_only_without_connection() -> None:
     pairing = smaller()
     link = Link(own=said(1))
     pairing.dial(link)
@@ -61,7 +61,7 @@ def test_a_node_dials_again_only_when_nothing_is_left() -> None:
     assert not pairing.may_dial, "a link that had lost before changes nothing"
 
 
-def test_the_smaller_id_drops_its_dial_when_it_answers_another() -> None:
+def test_smaller_id_drops_own_dial_on_answering() -> None:
     pairing = smaller()
     own, inbound = Link(own=said(1)), Link(own=said(2), peer=said(1))
     pairing.dial(own)
@@ -69,7 +69,7 @@ def test_the_smaller_id_drops_its_dial_when_it_answers_another() -> None:
     assert pairing.current is inbound
 
 
-def test_the_greater_id_keeps_both_until_the_other_has_spoken() -> None:
+def test_greater_id_keeps_both_until_peer_decides() -> None:
     pairing = greater()
     own, inbound = Link(own=said(1)), Link(own=said(2), peer=said(1))
     pairing.dial(own)
@@ -79,7 +79,7 @@ def test_the_greater_id_keeps_both_until_the_other_has_spoken() -> None:
     assert pairing.current is own
 
 
-def test_the_greater_id_drops_its_dial_when_the_other_accepts_the_connection_that_came_in() -> None:
+def test_greater_id_drops_dial_if_incoming_accepted() -> None:
     pairing = greater()
     own, inbound = Link(own=said(1)), Link(own=said(2), peer=said(3))
     pairing.dial(own)
@@ -88,7 +88,7 @@ def test_the_greater_id_drops_its_dial_when_the_other_accepts_the_connection_tha
     assert pairing.current is inbound
 
 
-def test_the_greater_id_drops_an_answer_that_is_older_than_the_connection_that_counts() -> None:
+def test_greater_id_drops_stale_answer() -> None:
     pairing = greater()
     own, inbound = Link(own=said(1)), Link(own=said(2), peer=said(5))
     pairing.dial(own)
@@ -98,7 +98,7 @@ def test_the_greater_id_drops_an_answer_that_is_older_than_the_connection_that_c
     assert pairing.current is inbound
 
 
-def test_both_ends_of_two_crossing_dials_choose_the_same_one() -> None:
+def test_crossing_dials_choose_same_connection() -> None:
     n1, n2 = smaller(), greater()
     # One object per end and connection: (n1's end, n2's end).
     first = (Link(own=said(1)), Link(peer=said(1)))
@@ -115,7 +115,7 @@ def test_both_ends_of_two_crossing_dials_choose_the_same_one() -> None:
     assert n2.current is second[1]
 
 
-def test_a_peer_that_dials_anew_replaces_the_connection_that_looks_healthy() -> None:
+def test_new_dial_replaces_healthy_connection() -> None:
     for pairing in (smaller(), greater()):
         old = Link(own=said(1), peer=said(4))
         pairing.answer(old)
@@ -127,7 +127,7 @@ def test_a_peer_that_dials_anew_replaces_the_connection_that_looks_healthy() -> 
         assert pairing.current is new
 
 
-def test_a_dial_that_was_sent_before_the_connection_that_counts_is_stale() -> None:
+def test_dial_older_than_connection_is_stale() -> None:
     for pairing in (smaller(), greater()):
         link = Link(own=said(1))
         pairing.dial(link)

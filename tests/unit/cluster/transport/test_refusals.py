@@ -1,4 +1,4 @@
-"""Who does not belong here: refused in words, counted, logged, and without any effect on those who do."""
+"""Unwanted peers are refused with a reason, counted and logged, and do not affect members."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.cluster.transport.test_connection import mutated
 
 
 def told(caplog: pytest.LogCaptureFixture, level: int) -> str:
-    """Return what was logged at that level."""
+    """Return the messages logged at that level."""
     return "\n".join(record.getMessage() for record in caplog.records if record.levelno == level)
 
 
@@ -33,7 +33,7 @@ def told(caplog: pytest.LogCaptureFixture, level: int) -> str:
     ],
     ids=["wrong cluster", "wiped directory", "unknown node", "own node id"],
 )
-def test_who_does_not_belong_is_refused_in_words_and_tries_at_most_once_a_second(
+def test_refused_peer_retries_at_most_once_a_second(
     options: dict[str, Any], words: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -59,8 +59,8 @@ def test_who_does_not_belong_is_refused_in_words_and_tries_at_most_once_a_second
 
 
 @pytest.mark.parametrize("is_refused_first", [True, False])
-def test_a_node_with_a_wrong_address_works_once_its_peer_dials_it(is_refused_first: bool) -> None:
-    """It hears of the refusal only if that arrives before the peer, because a connected node drops its own dial."""
+def test_wrong_address_works_once_peer_dials(is_refused_first: bool) -> None:
+    """The node sees the refusal only if it arrives before the peer's dial, because a connected node drops its own dial."""
 
     async def main(world: World) -> None:
         other = await world.started("elsewhere", "", node_id="n1", cluster_id="other")
@@ -78,12 +78,12 @@ def test_a_node_with_a_wrong_address_works_once_its_peer_dials_it(is_refused_fir
     simulate(main)
 
 
-def test_a_dialler_refuses_who_answers_at_the_wrong_address(
+def test_dialler_refuses_wrong_node_at_address(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def main(world: World) -> None:
         first = await world.started("n1", "n2")
-        # What calls itself n3 answers at n2's address.
+        # A node that claims to be n3 answers at n2's address.
         second = await world.started("n2", "", node_id="n3")
         second.expected = {"n1": ""}
         await world.loop.pass_time(5)
@@ -95,7 +95,7 @@ def test_a_dialler_refuses_who_answers_at_the_wrong_address(
     assert "n3 answered where n1 had dialled n2" in caplog.text
 
 
-def test_a_node_that_dials_itself_is_told_so(caplog: pytest.LogCaptureFixture) -> None:
+def test_self_dial_is_refused(caplog: pytest.LogCaptureFixture) -> None:
     async def main(world: World) -> None:
         node = await world.started("n1", "n1 n2", at={"n2": "n1"})
         await world.loop.pass_time(3)
@@ -106,7 +106,7 @@ def test_a_node_that_dials_itself_is_told_so(caplog: pytest.LogCaptureFixture) -
     assert "two nodes call themselves n1, at n1:8401 and n1:8401" in told(caplog, logging.ERROR)
 
 
-def test_a_wiped_node_is_kept_out_while_the_others_go_on() -> None:
+def test_wiped_node_is_kept_out() -> None:
     async def main(world: World) -> None:
         for name in ("n1", "n2", "n3"):
             node = world.node(name)
@@ -124,7 +124,7 @@ def test_a_wiped_node_is_kept_out_while_the_others_go_on() -> None:
     simulate(main)
 
 
-def test_an_impostor_does_not_disturb_the_connection_of_the_real_one() -> None:
+def test_impostor_does_not_disturb_real_peer() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         first.expected["n2"] = "directory-of-n2"
@@ -141,7 +141,7 @@ def test_an_impostor_does_not_disturb_the_connection_of_the_real_one() -> None:
     simulate(main)
 
 
-def test_another_version_of_the_protocol_is_told_so() -> None:
+def test_other_protocol_version_is_refused() -> None:
     async def main(world: World) -> None:
         first = await world.started("n1", "n1 n2")
         knock = await stranger(world, "n1")
@@ -172,7 +172,7 @@ def test_another_version_of_the_protocol_is_told_so() -> None:
     ],
     ids=["http", "tls", "zeros", "ones", "oversize", "nested", "raft", "accepted"],
 )
-def test_garbage_on_the_port_is_hung_up_on_and_only_clients_are_told_why(
+def test_garbage_closes_and_only_clients_get_reason(
     garbage: bytes, answer: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(world: World) -> None:
@@ -193,7 +193,7 @@ def test_garbage_on_the_port_is_hung_up_on_and_only_clients_are_told_why(
     assert "see who is at that address peer=? problem=stranger:" in told(caplog, logging.WARNING)
 
 
-def test_who_does_not_finish_the_handshake_in_time_is_hung_up_on() -> None:
+def test_slow_handshake_times_out() -> None:
     """One byte at a time, one byte less than a greeting, nothing at all, and a greeting without Accepted."""
     hello = encode_message(greeting("n2"))
 
@@ -217,7 +217,7 @@ def test_who_does_not_finish_the_handshake_in_time_is_hung_up_on() -> None:
     simulate(main)
 
 
-def test_a_greeting_out_of_turn_on_an_open_connection_closes_it() -> None:
+def test_greeting_on_open_connection_closes_it() -> None:
     async def main(world: World) -> None:
         first = await world.started("n1", "n1")
         first.expected["n2"] = ""
@@ -232,7 +232,7 @@ def test_a_greeting_out_of_turn_on_an_open_connection_closes_it() -> None:
     simulate(main)
 
 
-def test_strangers_that_hold_connections_open_do_not_keep_out_a_peer() -> None:
+def test_idle_strangers_do_not_block_peer() -> None:
     async def main(world: World) -> None:
         first = await world.started("n1", "n1")
         first.expected["n2"] = ""
@@ -246,7 +246,7 @@ def test_strangers_that_hold_connections_open_do_not_keep_out_a_peer() -> None:
     simulate(main)
 
 
-def test_mutated_streams_at_the_port_leave_the_node_as_it_was() -> None:
+def test_mutated_streams_leave_node_unchanged() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         first.expected["n4"] = ""

@@ -1,4 +1,4 @@
-"""Frames that are in no hurry: they wake nobody, arrive in time, and are in nobody's way."""
+"""Non-urgent frames wake no node, arrive in time, and delay no other frame."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.peer_nodes import World, simulate
 MIB = 1 << 20
 
 
-def test_a_frame_in_no_hurry_goes_with_the_next_one_and_alone_after_a_while() -> None:
+def test_deferred_frame_goes_with_next_or_on_timer() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")
@@ -26,7 +26,7 @@ def test_a_frame_in_no_hurry_goes_with_the_next_one_and_alone_after_a_while() ->
     simulate(main)
 
 
-def test_a_frame_in_no_hurry_is_in_nobodys_way() -> None:
+def test_deferred_frame_blocks_no_other() -> None:
     async def main(world: World) -> None:
         first, second = await world.started("n1"), await world.started("n2")
         await world.connected("n1", "n2")

@@ -1,4 +1,4 @@
-"""Two PeerNetworks over the machine's own TCP."""
+"""Two PeerNetworks over real TCP."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def node(name: str, peers: dict[str, tuple[str, int]], expected: str, **hello: s
 
 
 class Signal:
-    """Wakes a test when something has happened that may be what it waits for."""
+    """Wakes a test so that it can check its condition again."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -54,7 +54,7 @@ class Signal:
 
 
 def observed(made: PeerNode, signal: Signal) -> None:
-    """Wake `signal` whenever the node is told something."""
+    """Wake `signal` at each event of the node."""
     for name in ("hello_received", "peer_connected", "peer_disconnected", "frame_received"):
         method = getattr(made.owner, name)
 
@@ -83,7 +83,7 @@ async def with_two_nodes(main: Callable[[PeerNode, PeerNode, Signal], Awaitable[
     assert not second.owner.connected
 
 
-def test_a_thousand_frames_small_and_large_arrive_both_ways_in_order() -> None:
+def test_mixed_frames_arrive_in_order_both_ways() -> None:
     source = Random(1)
     large = source.randbytes(8 * MIB)
     sizes = [source.choice([0, 1, 100, 5_000, 100_000]) for _ in range(998)]
@@ -109,7 +109,7 @@ def test_a_thousand_frames_small_and_large_arrive_both_ways_in_order() -> None:
     asyncio.run(with_two_nodes(main))
 
 
-def test_a_stopped_node_is_noticed_and_can_come_back_on_its_port() -> None:
+def test_stopped_node_is_noticed_and_can_return() -> None:
     async def main(first: PeerNode, second: PeerNode, signal: Signal) -> None:
         port = first.peers.listening_port
         await first.peers.stop()
@@ -134,7 +134,7 @@ def test_a_stopped_node_is_noticed_and_can_come_back_on_its_port() -> None:
     asyncio.run(with_two_nodes(main))
 
 
-def test_a_refusal_arrives_in_words() -> None:
+def test_refusal_carries_its_reason() -> None:
     async def main(first: PeerNode, second: PeerNode, signal: Signal) -> None:
         wiped = node("n2", {"n1": (LOOPBACK, first.peers.listening_port)}, "n1", directory_id="new")
         knock = Stranger()
@@ -154,7 +154,7 @@ def greeting_of(made: PeerNode) -> bytes:
     return encode_message(Greeting(1, 1, made.hello))
 
 
-def test_a_client_at_the_port_for_nodes_is_told_so() -> None:
+def test_client_on_peer_port_gets_explanation() -> None:
     async def main(first: PeerNode, _second: PeerNode, _signal: Signal) -> None:
         port = first.peers.listening_port
         async with Client(f"{LOOPBACK}:{port}", timeout_s=0.5) as client:

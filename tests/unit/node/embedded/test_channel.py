@@ -1,4 +1,4 @@
-"""Calls without gRPC end as gRPC's do."""
+"""In-process calls end in the same ways as gRPC calls."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from distlog.node.embedded.channel import PIPE_SIZE_MAX, InProcessChannel, InPro
 
 
 def channel(**methods: Callable[..., Awaitable[Any]]) -> InProcessChannel:
-    """Return a channel to a service: unary methods whose names begin with `call`, the others streams."""
+    """Return a channel to a service.  Methods whose names begin with `call` are unary; the others are streams."""
     made = {
         name: grpc.unary_unary_rpc_method_handler(method, None, bytes)
         if name.startswith("call")
@@ -34,7 +34,7 @@ async def echo(_request: None, context: Any) -> None:
         await context.write(message)
 
 
-def test_a_call_that_takes_too_long_fails_with_its_deadline() -> None:
+def test_slow_call_exceeds_deadline() -> None:
     async def call(_request: bytes, _context: Any) -> None:
         await asyncio.Event().wait()
 
@@ -47,7 +47,7 @@ def test_a_call_that_takes_too_long_fails_with_its_deadline() -> None:
     asyncio.run(scenario())
 
 
-def test_a_refusal_comes_behind_the_answers_before_it() -> None:
+def test_error_follows_earlier_responses() -> None:
     async def refuse(_request: None, context: Any) -> None:
         await context.write(await context.read())
         await context.abort(grpc.StatusCode.NOT_FOUND, "no such thing", (("why", b"-"),))
@@ -66,7 +66,7 @@ def test_a_refusal_comes_behind_the_answers_before_it() -> None:
     asyncio.run(scenario())
 
 
-def test_a_writer_waits_for_a_reader_that_is_slow() -> None:
+def test_writer_waits_for_slow_reader() -> None:
     async def ignore(_request: None, _context: Any) -> None:
         await asyncio.Event().wait()
 
@@ -84,7 +84,7 @@ def test_a_writer_waits_for_a_reader_that_is_slow() -> None:
     asyncio.run(scenario())
 
 
-def test_whoever_reads_a_cancelled_stream_is_cancelled_and_told_once() -> None:
+def test_cancelled_stream_cancels_reader_once() -> None:
     async def scenario() -> None:
         ends: list[InProcessStream] = []
         called = stream(echo=echo)

@@ -1,4 +1,4 @@
-"""A log inside a program has the files of a node, the API of the client, and no network."""
+"""An embedded log has a node's files and the client's API, and uses no network."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def values(path: Path, topic: str = "") -> list[bytes]:
         return [record.value for record in log.consume(topic, end="latest")]
 
 
-def test_a_node_takes_the_directory_over_and_gives_it_back(tmp_path: Path) -> None:
+def test_node_and_embedded_log_share_directory(tmp_path: Path) -> None:
     path = tmp_path / "data"
     with distlog.open(path) as log:
         log.create_topic("orders")
@@ -53,19 +53,19 @@ def test_a_node_takes_the_directory_over_and_gives_it_back(tmp_path: Path) -> No
     assert values(path, "orders") == [b"embedded", b"of a node"]
 
 
-def test_everything_acknowledged_is_there_after_a_crash(tmp_path: Path) -> None:
+def test_acknowledged_records_survive_crash(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with distlog.open(tmp_path / "data") as log:
             async with await log.open_producer() as producer:
                 await producer.produce_many(b"%d" % number for number in range(1000))
-            # What a program that is killed now leaves.
+            # The copy is what a kill at this moment would leave.
             shutil.copytree(tmp_path / "data", tmp_path / "left")
 
     run(scenario)
     assert values(tmp_path / "left") == [b"%d" % number for number in range(1000)]
 
 
-def test_a_second_one_cannot_open_the_directory(tmp_path: Path) -> None:
+def test_directory_cannot_be_opened_twice(tmp_path: Path) -> None:
     with distlog.open(tmp_path / "data") as log:
         with (
             pytest.raises(DataDirectoryInUse, match="data is in use"),
@@ -76,18 +76,18 @@ def test_a_second_one_cannot_open_the_directory(tmp_path: Path) -> None:
     assert values(tmp_path / "data") == [b"undisturbed"]
 
 
-def test_the_directory_of_one_of_several_nodes_is_refused(tmp_path: Path) -> None:
+def test_directory_of_multi_node_cluster_is_refused(tmp_path: Path) -> None:
     path = str(tmp_path / "data")
     directory = DataDirectory.open(RealDisk(), path, "n7", Random(1))
     directory.form("c1", {"n7": directory.directory_id, "n8": "0" * 32})
     directory.close()
     with pytest.raises(DataDirectoryUnusable, match="one of several"), distlog.open(path):
         pass
-    # Nothing of it is held any more.
+    # The directory has been released.
     DataDirectory.open(RealDisk(), path, "n7", Random(1)).close()
 
 
-def test_damaged_files_are_reported_and_let_go(tmp_path: Path) -> None:
+def test_damaged_files_are_reported_and_released(tmp_path: Path) -> None:
     path = tmp_path / "data"
     with distlog.open(path) as log:
         log.produce(b"x")
@@ -97,7 +97,7 @@ def test_damaged_files_are_reported_and_let_go(tmp_path: Path) -> None:
             pass
 
 
-def test_a_program_may_change_its_directory(
+def test_program_may_change_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -108,7 +108,7 @@ def test_a_program_may_change_its_directory(
     assert values(tmp_path / "data", "orders") == [b"x"]
 
 
-def test_streams_and_errors_are_those_of_a_cluster(tmp_path: Path) -> None:
+def test_streams_and_errors_match_a_cluster(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with distlog.open(tmp_path / "data") as log:
             with pytest.raises(TopicNotFound):
@@ -129,7 +129,7 @@ def test_streams_and_errors_are_those_of_a_cluster(tmp_path: Path) -> None:
     run(scenario)
 
 
-def test_a_disk_that_fails_ends_it_with_the_reason(
+def test_disk_failure_closes_log_with_reason(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(file: RealFile) -> None:
@@ -146,7 +146,7 @@ def test_a_disk_that_fails_ends_it_with_the_reason(
     monkeypatch.setattr(
         logging.getLogger("distlog.embedded.node"), "critical", lambda *_: failed.set()
     )
-    # So that files are synced by the method that fails.
+    # Force syncs through the method that fails.
     monkeypatch.setattr(KernelSync, "open", lambda: None)
     with pytest.raises(DiskFailed):
         run(scenario)

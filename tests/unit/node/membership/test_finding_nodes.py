@@ -1,4 +1,4 @@
-"""How nodes that are started with the same list find each other: everybody is asked, and whoever is wanted is dialled."""
+"""Nodes that start with the same address list find each other: each queries all addresses and dials the nodes that it needs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.virtual_loop import VirtualLoop
 
 
 class Peers:
-    """What a node tells its connections."""
+    """Records the node's calls to its peer network."""
 
     def __init__(self) -> None:
         self.connected_ids: tuple[str, ...] = ()
@@ -44,9 +44,9 @@ def judge(found: NodeDescription) -> str | None:
 def met(
     answers: dict[str, Any], *, seconds: float, looked: list[list[str]] | None = None
 ) -> tuple[Peers, NodeFinder, list[str]]:
-    """Let n1 look for others for so long; an answer is who is there, what is wrong, or None for silence.
+    """Let n1 search for the given time.  Each answer is a node, an error, or None for silence.
 
-    looked: takes who was found, each time when everybody was asked.
+    `looked` receives the found nodes after each complete round.
     """
     peers, asked = Peers(), []
     looked = [] if looked is None else looked
@@ -85,18 +85,18 @@ def met(
     return peers, meetings[0], asked
 
 
-def test_everybody_is_asked_and_dialled_where_peers_reach_it_but_this_node_itself() -> None:
+def test_queries_all_and_dials_all_but_itself() -> None:
     peers, meeting, _ = met({"h1": node("n1"), "h2": node("n2"), "h3": node("n3", "c1")}, seconds=1)
     assert peers.located == {"n2": ("n2", 8401), "n3": ("n3", 8401)}
     assert meeting.members == (("h3", 8400),), "who belongs to a cluster can be asked to join"
 
 
-def test_one_that_does_not_answer_keeps_nobody_waiting() -> None:
+def test_silent_address_delays_no_other() -> None:
     peers, _, _ = met({"h2": None, "h3": node("n3")}, seconds=ANSWER_TIMEOUT_S / 2)
     assert peers.located == {"n3": ("n3", 8401)}
 
 
-def test_it_says_when_everybody_was_asked_and_who_of_them_is_looked_for() -> None:
+def test_complete_round_reports_found_nodes() -> None:
     looked: list[list[str]] = []
     answers = {"a": node("n1"), "b": node("n2", "f00"), "c": None, "d": node("later")}
     met(answers, seconds=ANSWER_TIMEOUT_S - 0.1, looked=looked)
@@ -105,19 +105,19 @@ def test_it_says_when_everybody_was_asked_and_who_of_them_is_looked_for() -> Non
     assert looked == [["n2"]]
 
 
-def test_who_knows_no_address_has_asked_nobody() -> None:
+def test_no_addresses_means_no_complete_round() -> None:
     looked: list[list[str]] = []
     met({}, seconds=1.0, looked=looked)
     assert not looked
 
 
-def test_it_asks_less_and_less_often_and_greets_who_is_not_connected_each_time() -> None:
+def test_backs_off_and_regreets_unconnected_nodes() -> None:
     peers, _, asked = met({"h2": node("n2")}, seconds=60)
     assert 60 / SEARCH_DELAY_MAX_S < len(asked) < 40
     assert peers.greeted == ["n2"] * len(asked)
 
 
-def test_what_is_wrong_is_said_once_and_what_is_only_early_never(
+def test_errors_are_logged_once_unless_transient(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -134,7 +134,7 @@ def test_what_is_wrong_is_said_once_and_what_is_only_early_never(
     assert "address=h4:8400 problem=no answer from h4:8400" in told[1]
 
 
-def test_a_node_that_is_started_a_moment_later_is_no_warning(
+def test_slightly_late_node_causes_no_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     met({"h2": Unreachable("h2:8400", "refused")}, seconds=1.5)

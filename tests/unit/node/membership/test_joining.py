@@ -1,4 +1,4 @@
-"""How a node that joins finds the members: it asks, greets, and begins again, later each time."""
+"""A joining node finds the members: it queries, greets, and retries with backoff."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.virtual_loop import VirtualLoop
 
 
 class Peers:
-    """What it tells its connections."""
+    """Records the node's calls to its peer network."""
 
     def __init__(self) -> None:
         self.located: dict[str, tuple[str, int]] = {}
@@ -31,7 +31,7 @@ class Peers:
 
 
 def joined(answers: dict[str, Any], *addresses: str, seconds: float) -> tuple[Peers, list[str]]:
-    """Let a node try for so long; return what it told its connections, and whom it asked."""
+    """Let a node try for the given time; return its calls to the peer network, and the addresses that it queried."""
     peers, asked = Peers(), []
 
     async def ask(address: tuple[str, int]) -> Mapping[str, str]:
@@ -57,9 +57,7 @@ def joined(answers: dict[str, Any], *addresses: str, seconds: float) -> tuple[Pe
     return peers, asked
 
 
-def test_it_dials_every_member_that_the_first_answer_names_and_greets_them_again_and_again() -> (
-    None
-):
+def test_dials_and_keeps_greeting_all_members() -> None:
     members = {"n1": "h1:8401", "n2": "[::1]:8411", "n3": ""}
     peers, asked = joined({"h1": members}, "h1", "h2", seconds=4.5 * GREETING_DELAY_S)
     assert peers.located == {"n1": ("h1", 8401), "n2": ("::1", 8411)}
@@ -67,32 +65,32 @@ def test_it_dials_every_member_that_the_first_answer_names_and_greets_them_again
     assert peers.greeted == 5
 
 
-def test_it_tries_the_addresses_in_turn_and_waits_longer_each_time(
+def test_tries_addresses_in_turn_with_backoff(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)
     answers = {"h1": Unreachable("h1:8400", "refused"), "h2": OSError("no route")}
     _, asked = joined(answers, "h1", "h2", seconds=60.0)
     assert asked[:4] == ["h1", "h2", "h1", "h2"]
-    # Two of each delay: from a quarter of a second to five.
+    # Each delay occurs twice, from a quarter of a second up to five.
     assert 60 / DELAY_MAX_S < len(asked) < 30
     told = [each.getMessage() for each in caplog.records]
     assert "address=h1:8400" in told[0]
     assert "no answer from h1:8400" in told[0]
     assert "problem=no route" in told[1]
     levels = [each.levelno for each in caplog.records]
-    # Nodes that are started together need some moments.
+    # Nodes that start together need a moment, so the first messages are not warnings.
     assert levels == sorted(levels)
     assert (levels[0], levels[-1]) == (logging.INFO, logging.WARNING)
 
 
-def test_a_member_that_never_answers_does_not_hold_it_up() -> None:
+def test_silent_member_does_not_block_join() -> None:
     peers, asked = joined({"h1": None, "h2": {"n2": "h2:1"}}, "h1", "h2", seconds=5.0)
     assert asked[:2] == ["h1", "h2"]
     assert peers.located == {"n2": ("h2", 1)}
 
 
-def test_a_node_that_is_a_cluster_by_itself_is_said_to_need_bootstrap(
+def test_standalone_node_gets_bootstrap_hint(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)

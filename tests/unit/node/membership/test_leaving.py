@@ -1,4 +1,4 @@
-"""What a node that leaves is told when those it asks answer badly; whole clusters that leave are in tests/simulation/test_reconcile.py."""
+"""The result of a leave when the other members answer badly.  The simulation's test_reconcile.py covers whole clusters."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ AWAY = Unreachable(addresses="n2:8400", problem="nobody listens")
 
 
 class Cluster:
-    """Members of whom nobody leads, as one of them sees it; they answer as they are told to, the last answer again and again."""
+    """One member's view of a cluster without a leader.  The members give scripted answers and repeat the last one."""
 
     def __init__(self, *answers: Exception | None) -> None:
         self.answers = list(answers)
@@ -52,7 +52,7 @@ async def left(cluster: Cluster, timeout_s: float = 1.0) -> LeaveProcess:
     return leaving
 
 
-def test_without_a_leader_the_others_are_asked_in_turns_and_never_the_node_itself() -> None:
+def test_without_leader_asks_others_in_turn() -> None:
     cluster = Cluster(no_leader("an election"), no_leader("an election"), None)
     leaving = asyncio.run(left(cluster))
     assert leaving.left.done()
@@ -63,7 +63,7 @@ def test_without_a_leader_the_others_are_asked_in_turns_and_never_the_node_itsel
 @pytest.mark.parametrize(
     "answers", [(UNKNOWN,), (UNKNOWN, AWAY), (AWAY, UNKNOWN, no_leader("an election"))]
 )
-def test_what_was_once_in_doubt_is_not_denied_by_those_who_do_not_know(
+def test_later_refusal_keeps_outcome_unknown(
     answers: tuple[Exception, ...],
 ) -> None:
     cluster = Cluster(*answers)
@@ -72,19 +72,19 @@ def test_what_was_once_in_doubt_is_not_denied_by_those_who_do_not_know(
     assert not cluster.is_announced
 
 
-def test_doubt_ends_when_a_leader_does_not_find_the_member() -> None:
+def test_member_not_found_resolves_unknown_outcome() -> None:
     cluster = Cluster(UNKNOWN, AWAY, MemberNotFound(node_id="n1"))
     assert asyncio.run(left(cluster)).left.done()
 
 
-def test_without_doubt_the_last_refusal_is_told() -> None:
+def test_last_refusal_is_reported_if_certain() -> None:
     with pytest.raises(Unreachable, match="nobody listens"):
         asyncio.run(left(Cluster(no_leader("an election"), AWAY), 0.5))
 
 
-def test_what_one_caller_is_told_is_no_word_about_what_another_has_asked() -> None:
+def test_concurrent_refusal_keeps_outcome_unknown() -> None:
     class Slow(Cluster):
-        """Refuses the first question after the second was answered, with doubt."""
+        """Refuses the first request after the second has ended with an unknown outcome."""
 
         has_answered = asyncio.Event()
 
@@ -110,9 +110,9 @@ def test_what_one_caller_is_told_is_no_word_about_what_another_has_asked() -> No
     asyncio.run(scenario())
 
 
-def test_a_node_that_was_removed_stops_also_when_nobody_waits_for_the_answer_any_more() -> None:
+def test_removed_node_stops_even_if_caller_is_gone() -> None:
     class Hurried(Cluster):
-        """Whoever asked is gone while discovery is told."""
+        """The caller disappears while discovery is notified."""
 
         async def leave(self) -> None:
             raise asyncio.CancelledError

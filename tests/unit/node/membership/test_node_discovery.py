@@ -1,4 +1,4 @@
-"""What a node makes of a view: whom it joins by, and which of the nodes there it takes for a member."""
+"""How a node uses the discovery view: to choose join addresses, and to locate members."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CLUSTER_ID = CONFIGURATION.cluster_id
 
 
 class Shown:
-    """A backend that shows what it is given."""
+    """A backend with a view that the test sets."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, DiscoveredNode] = {}
@@ -50,7 +50,7 @@ def settings_of(*join: tuple[str, int]) -> NodeSettings:
 
 
 def discovery_of(*join: tuple[str, int], is_formed: bool = False) -> tuple[NodeDiscovery, Shown]:
-    """Return what n1 finds, with a view that shows nobody yet."""
+    """Return the discovery of n1, with an empty view."""
     known_peers: Any = SimpleNamespace()
     group: Any = SimpleNamespace(configuration=CONFIGURATION) if is_formed else None
     ports: Any = SimpleNamespace()
@@ -60,7 +60,7 @@ def discovery_of(*join: tuple[str, int], is_formed: bool = False) -> tuple[NodeD
     return discovery, shown
 
 
-def test_a_node_joins_by_whoever_is_alive_in_a_cluster_and_tells_an_address() -> None:
+def test_joins_via_alive_members_with_address() -> None:
     discovery, shown = discovery_of()
     assert discovery.client_addresses() == []
     shown.show(node("n1"))
@@ -73,14 +73,14 @@ def test_a_node_joins_by_whoever_is_alive_in_a_cluster_and_tells_an_address() ->
     assert discovery.client_addresses() == [("n2", 8400), ("::1", 8400)]
 
 
-def test_those_of_join_come_first_and_once() -> None:
+def test_join_addresses_come_first_and_once() -> None:
     discovery, shown = discovery_of(("h", 8400), ("n2", 8400))
     shown.show(node("n2"))
     shown.show(node("n3"))
     assert discovery.client_addresses() == [("h", 8400), ("n2", 8400), ("n3", 8400)]
 
 
-def test_nodes_of_two_clusters_are_no_reason_to_choose_one(
+def test_view_with_two_clusters_chooses_neither(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.WARNING)
@@ -109,7 +109,7 @@ def test_nodes_of_two_clusters_are_no_reason_to_choose_one(
         (node("n1"), Liveness.ALIVE),
     ],
 )
-def test_only_an_alive_member_with_its_own_directory_is_where_the_view_shows_it(
+def test_member_is_located_if_alive_with_own_directory(
     shown_as: NodeDescription, status: Liveness
 ) -> None:
     discovery, shown = discovery_of(is_formed=True)

@@ -1,4 +1,4 @@
-"""Three nodes on virtual time with a monitor each, and what their pages say."""
+"""Three nodes on virtual time, each with a monitor, and access to their HTTP pages."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Sample = tuple[dict[str, str], float]
 
 @dataclass
 class Served:
-    """What a monitor looks at of a listener."""
+    """The part of a listener that a monitor reads."""
 
     calls: Calls
     limits: ServerLimits
@@ -49,7 +49,7 @@ class Monitored:
         self.log = LogMemory()
         gate = Gate(Authorizer.open_to_all(), NoAudit(), Random(1).randbytes)
         self.health = Health(self.place.log, OpenStreams(1))
-        # What a client is told by gRPC and a probe by HTTP in each state that was seen.
+        # The gRPC and HTTP health responses seen in each state.
         self.seen: dict[str, set[tuple[str, ...]]] = {}
         calls = Calls(Random(1).randbytes, cluster.loop.time, gate, self.place.log.policy.learn)
         self.served = Served(calls, ServerLimits())
@@ -62,7 +62,7 @@ class Monitored:
         )
 
     def samples(self) -> dict[str, list[Sample]]:
-        """Return what /metrics says, by the name of the sample."""
+        """Return the samples of /metrics by name."""
         body, _ = self.monitor.exposition()
         found: dict[str, list[Sample]] = {}
         for family in text_string_to_metric_families(body.decode()):
@@ -103,7 +103,7 @@ Body = Callable[[NodeCluster, dict[str, Monitored]], Awaitable[None]]
 
 
 def monitored(body: Body, *, formed: bool = True, **settings: Any) -> None:
-    """Run a story with three nodes, of which one leads, or that were not started."""
+    """Run a scenario with three nodes that have a leader, or that were not started."""
 
     async def main() -> None:
         cluster = NodeCluster(**settings)

@@ -1,4 +1,4 @@
-"""The alert rules and the dashboard: what they ask for exists, and each alert has a page that says what to do."""
+"""The alert rules and the dashboard use only existing metrics, and each alert has a runbook."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.prometheus import DEPLOY, ROOT, RULES, needs_prometheus, prom
 DASHBOARD = ROOT / "deploy" / "grafana" / "distlog.json"
 ALERTS = re.findall(r"^ +- alert: (\w+)$", RULES.read_text("utf-8"), re.MULTILINE)
 NAME = re.compile(r"\bdistlog_\w+")
-# What Prometheus knows of a node beside its metrics.
+# Labels that Prometheus adds to a node's metrics.
 LABELS_OF_TARGETS = {"namespace", "release"}
 
 
@@ -26,7 +26,7 @@ def panels() -> list[dict[str, Any]]:
     return found
 
 
-# What Grafana replaces variables with if nothing is chosen.  The rate interval is four times the `interval` of a query.
+# Grafana's defaults for the variables.  The rate interval is four times the `interval` of a query.
 VARIABLES = {"$__rate_interval": "2m", "$namespace": ".*", "$release": ".*"}
 
 
@@ -48,18 +48,18 @@ def expressions() -> list[str]:
 
 
 def is_known(name: str) -> bool:
-    """Tell whether this is the name of a sample of some metric."""
+    """Tell whether some metric has a sample with this name."""
     base = re.sub(r"_(bucket|sum|count)$", "", name)
     return name in METRICS or (base in METRICS and METRICS[base].kind == HISTOGRAM)
 
 
-def test_a_name_that_no_metric_has_is_found() -> None:
+def test_unknown_metric_name_is_detected() -> None:
     assert is_known("distlog_commit_duration_seconds_bucket")
     assert not is_known("distlog_commit_duration_seconds_total")
     assert not is_known("distlog_ready_count")
 
 
-def test_every_metric_that_a_rule_or_a_panel_asks_for_exists() -> None:
+def test_rules_and_panels_use_existing_metrics() -> None:
     assert len(expressions()) == len(ALERTS) > 15
     assert len(queries()) > 30
     for expression in (*expressions(), *queries().values()):
@@ -67,8 +67,8 @@ def test_every_metric_that_a_rule_or_a_panel_asks_for_exists() -> None:
         assert [name for name in names if not is_known(name)] == [], expression
 
 
-def test_what_an_alert_waits_for_is_counted_from_zero() -> None:
-    """A series that appears with its first count does not increase, and the alert would not see it."""
+def test_alerted_counters_start_at_zero() -> None:
+    """A series that first appears with a nonzero count shows no increase, so the alert would miss it."""
     rules = RULES.read_text("utf-8")
     (codes,) = re.findall(r'increase\(distlog_calls_total\{code=~"([A-Z_|]+)"\}', rules)
     for is_stream in (False, True):
@@ -78,7 +78,7 @@ def test_what_an_alert_waits_for_is_counted_from_zero() -> None:
     assert set(levels.split("|")) <= counted
 
 
-def test_labels_that_are_asked_for_exist() -> None:
+def test_queried_labels_exist() -> None:
     for expression in (*expressions(), *queries().values()):
         for name, matchers in re.findall(r"\b(distlog_\w+)\{([^}]*)\}", expression):
             base = re.sub(r"_(bucket|sum|count)$", "", name)
@@ -87,17 +87,17 @@ def test_labels_that_are_asked_for_exist() -> None:
             assert set(asked) <= {*labels, *LABELS_OF_TARGETS, "le"}, expression
 
 
-def test_no_panel_is_empty_where_prometheus_asks_once_a_minute() -> None:
+def test_panels_work_with_one_scrape_per_minute() -> None:
     """A rate needs two samples in its range, and once a minute is the default of Prometheus."""
     for panel in panels():
         for target in panel["targets"]:
             ranges = set(re.findall(r"\[(.+?)\]", target["expr"]))
             assert ranges <= {"$__rate_interval", "5m", "1h"}, panel["title"]
-            # Grafana would take 15 s otherwise, and a range of a minute.
+            # Otherwise Grafana would assume 15 s, and use a range of one minute.
             assert ("$__rate_interval" in ranges) == (target.get("interval") == "30s")
 
 
-def test_clusters_under_one_prometheus_are_told_apart() -> None:
+def test_clusters_in_one_prometheus_are_separate() -> None:
     for expression in expressions():
         for group in re.findall(r"\bby \(([^)]*)\)", expression):
             assert group.startswith("job, namespace, release"), expression
@@ -108,14 +108,14 @@ def test_clusters_under_one_prometheus_are_told_apart() -> None:
             assert len(names) == chosen, panel["title"]
 
 
-def test_each_alert_has_a_page_and_each_page_an_alert() -> None:
+def test_alerts_and_runbooks_match() -> None:
     page = (ROOT / "docs" / "operate" / "alerts.md").read_text("utf-8")
     assert re.findall(r"^## (\w+)$", page, re.MULTILINE) == ALERTS
     runbooks = re.findall(r"^ +runbook: (\S+)$", RULES.read_text("utf-8"), re.MULTILINE)
     assert runbooks == [f"docs/operate/alerts.md#{alert.lower()}" for alert in ALERTS]
 
 
-def test_the_configuration_asks_the_nodes_of_the_procfile() -> None:
+def test_configuration_scrapes_procfile_nodes() -> None:
     procfile = (ROOT / "Procfile").read_text("utf-8")
     ports = re.findall(r"^n\d: .*node\.sh \S+ \d+ \d+ (\d+)\b", procfile, re.MULTILINE)
     asked = re.findall(r'"(127\.0\.0\.1:\d+)"', (DEPLOY / "prometheus.yml").read_text("utf-8"))
@@ -123,7 +123,7 @@ def test_the_configuration_asks_the_nodes_of_the_procfile() -> None:
     assert len(asked) == 3
 
 
-def test_panels_do_not_lie_on_each_other() -> None:
+def test_panels_do_not_overlap() -> None:
     taken: set[tuple[int, int]] = set()
     for panel in panels():
         place = panel["gridPos"]
@@ -139,14 +139,14 @@ def test_panels_do_not_lie_on_each_other() -> None:
 
 
 @needs_prometheus
-def test_promtool_takes_the_rules_and_the_configuration() -> None:
+def test_promtool_accepts_rules_and_configuration() -> None:
     for arguments in (("rules", str(RULES)), ("config", str(DEPLOY / "prometheus.yml"))):
         checked = promtool("check", *arguments)
         assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
 @needs_prometheus
-def test_the_rules_pass_their_unit_tests_and_each_has_one() -> None:
+def test_every_rule_has_a_passing_unit_test() -> None:
     path = DEPLOY / "distlog.rules.test.yml"
     tested = promtool("test", "rules", str(path))
     assert tested.returncode == 0, tested.stdout + tested.stderr
@@ -155,7 +155,7 @@ def test_the_rules_pass_their_unit_tests_and_each_has_one() -> None:
 
 
 @needs_prometheus
-def test_a_rule_that_never_fires_fails_its_unit_test(tmp_path: Path) -> None:
+def test_rule_that_never_fires_fails_unit_test(tmp_path: Path) -> None:
     shutil.copytree(DEPLOY, tmp_path, dirs_exist_ok=True)
     rules = tmp_path / RULES.name
     never = re.sub(r"(expr: >-\n +).+", r"\1vector(0) > 1", rules.read_text("utf-8"))

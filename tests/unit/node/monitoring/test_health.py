@@ -72,7 +72,7 @@ async def leaderless(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         gone = others(nodes, survivor)
         cluster.network.partition([survivor.name], [each.name for each in gone])
         await cluster.loop.until(lambda survivor=survivor: survivor.readyz()[0] == 503)  # type: ignore[misc]
-        # A leader that hears nobody goes on for two election time-outs, and a connection that is silent for as long.
+        # An isolated leader lasts two election timeouts, and so does a silent connection.
         _, words = survivor.readyz()
         assert words.startswith("not ready: leaderless: ")
         assert survivor.livez() == ALIVE
@@ -152,7 +152,7 @@ async def starting(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
 
 async def removed(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     (node, *_) = others(nodes, leader_of(nodes))
-    # As a node sees it that was removed and has received the entry which says so.
+    # This is the view of a removed node that has received its removal entry.
     group = node.place.replica
     before = group.configuration
     identity = (node.name, before.directory_of(node.name))
@@ -200,14 +200,14 @@ ROWS: dict[str, Callable[[NodeCluster, dict[str, Monitored]], Awaitable[None]]] 
 
 
 def table() -> dict[str, tuple[str, ...]]:
-    """Return what the page says is answered in each state: by HTTP two codes, by gRPC yes or no for three services."""
+    """Return the documented responses for each state: two HTTP codes, and yes or no for three gRPC services."""
     lines = PAGE.read_text("utf-8").partition("| state |")[2].partition("\n\n")[0].splitlines()
     rows = [[cell.strip() for cell in line.strip("| ").split("|")] for line in lines[2:]]
     return {row[0]: tuple(row[1:6]) for row in rows}
 
 
 @pytest.mark.parametrize("row", ROWS)
-def test_health_is_true_in_every_state(row: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_matches_docs_in_every_state(row: str, monkeypatch: pytest.MonkeyPatch) -> None:
     made: list[Monitored] = []
     made_as_ever = Monitored.__init__
 
@@ -222,23 +222,23 @@ def test_health_is_true_in_every_state(row: str, monkeypatch: pytest.MonkeyPatch
         for state in row.partition(", with")[0].split(" or "):
             told |= node.seen.get(state, set())
     if row == "failed":
-        # It has the state that it had, and its process ends at once.
+        # The node keeps its previous state, and its process ends at once.
         told = set().union(*(each for node in made for each in node.seen.values()))
         assert {each[:2] for each in told} == {table()[row][:2]}
     elif "full disk" in row:
-        # Whoever leads does so for a moment more.
+        # A leader keeps leading for a moment.
         assert {each[:4] for each in told} == {table()[row][:4]}
     else:
         assert told == {table()[row]}
 
 
-def test_the_page_has_a_row_for_each_state_and_each_row_a_test() -> None:
+def test_each_state_has_a_row_and_a_test() -> None:
     assert list(table()) == list(ROWS)
     assert set(STATES) <= set(table())
 
 
 class NoSpares:
-    """Files that are kept for when no other can be opened, all of them in use."""
+    """Spare file descriptors, all of them in use."""
 
     is_used_up = True
     held, count = 0, 4
@@ -247,7 +247,7 @@ class NoSpares:
         return False
 
 
-def test_a_node_that_can_open_no_file_does_not_say_that_its_disk_is_full() -> None:
+def test_descriptor_shortage_is_not_a_full_disk() -> None:
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         (node, *_) = others(nodes, leader_of(nodes))
         await cluster.loop.until(lambda: node.readyz()[0] == 200)
@@ -265,13 +265,13 @@ def test_a_node_that_can_open_no_file_does_not_say_that_its_disk_is_full() -> No
     monitored(body)
 
 
-def test_a_new_leader_that_has_much_to_apply_says_how_far_it_is() -> None:
+def test_new_leader_reports_apply_progress() -> None:
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         leader = leader_of(nodes)
         assert leader.readyz() == (200, "ready: leading")
         raft = leader.place.replica.raft
         applied = raft.last_applied
-        # It has committed what it has not applied.
+        # The leader has committed entries that it has not applied.
         raft.last_applied, raft.is_ready_leader = 0, False
         words = f"not ready: recovering: 0 of {raft.commit_index} entries are applied"
         assert leader.readyz() == (503, words)

@@ -1,4 +1,4 @@
-"""The log of a node: lines, levels, and what is counted and kept of it."""
+"""A node's log output: formats, levels, counters and recent warnings."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def logging_restored() -> Iterator[None]:
         (Terminal, "json", True),
     ],
 )
-def test_a_line_is_text_on_a_terminal_and_json_in_a_pipe_unless_it_is_said(
+def test_default_is_text_on_terminal_else_json(
     stream: type[io.StringIO], log_format: str, is_json: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     output = stream()
@@ -90,7 +90,7 @@ def test_a_package_has_a_level_of_its_own(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.usefixtures("logging_restored")
-def test_a_warning_is_counted_and_kept_also_where_it_is_not_written(
+def test_suppressed_warning_is_counted_and_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     output = io.StringIO()
@@ -107,10 +107,10 @@ def test_a_warning_is_counted_and_kept_also_where_it_is_not_written(
 
 @pytest.mark.usefixtures("logging_restored")
 @pytest.mark.parametrize("is_gone", [True, False])
-def test_grpc_says_nothing_of_a_client_that_is_gone_and_all_else(
+def test_only_grpc_disconnect_noise_is_dropped(
     is_gone: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If another version of gRPC has other names for these two, `distlog.logs` needs them as well."""
+    """If another gRPC version renames these two, `distlog.logs` needs the new names too."""
     cygrpc = importlib.import_module("grpc._cython.cygrpc")
     error: type[Exception] = cygrpc.ExecuteBatchError if is_gone else ValueError
     stream = io.StringIO()
@@ -124,7 +124,7 @@ def test_grpc_says_nothing_of_a_client_that_is_gone_and_all_else(
     assert len(memory.last) == (not is_gone)
 
 
-def test_a_first_warning_is_one_more_than_none_in_every_package() -> None:
+def test_warning_counters_start_at_zero() -> None:
     memory = LogMemory()
     assert set(memory.counts) == {(each, level) for each in PACKAGES for level in SEVERE_LEVELS}
     assert set(memory.counts.values()) == {0}
@@ -133,7 +133,7 @@ def test_a_first_warning_is_one_more_than_none_in_every_package() -> None:
 
 
 @pytest.mark.parametrize("form", [TextFormatter(), JsonFormatter()])
-def test_an_event_is_one_line_whatever_is_in_it(form: logging.Formatter) -> None:
+def test_event_is_always_one_line(form: logging.Formatter) -> None:
     record = logging.LogRecord("distlog.x", logging.INFO, "p", 1, "a\nb\r\nc", (), None)
     assert len(form.format(record).splitlines()) == 1
 
@@ -144,7 +144,7 @@ def as_json(name: str, template: str, *values: object) -> dict[str, Any]:
     return {name: found[name] for name in found if name not in ("time", "level", "logger")}
 
 
-def test_in_json_an_event_is_a_constant_text_and_its_fields_have_their_names() -> None:
+def test_json_has_constant_text_and_named_fields() -> None:
     name = "distlog.node"
     assert as_json(name, "full: free %s path=%s size=%d", "some", "a b=c", 7) == {
         "event": "full: free some",
@@ -162,16 +162,14 @@ def test_in_json_an_event_is_a_constant_text_and_its_fields_have_their_names() -
         "address": "h:1",
         "problem": "gone at all",
     }
-    # Nothing is put into a text without values, nor taken out of what others log.
+    # Texts without values, and other libraries' messages, stay unchanged.
     assert as_json(name, "durability=os: 50 % slower path=x") == {
         "event": "durability=os: 50 % slower path=x"
     }
     assert as_json("asyncio", "slow task=%s", "t") == {"event": "slow task=t"}
 
 
-def test_every_text_with_values_has_them_apart_in_json_and_no_field_hides_what_each_line_has() -> (
-    None
-):
+def test_json_fields_are_split_and_never_collide() -> None:
     ours = {"time", "level", "logger", "event", "exception", "trace_id", "span_id"}
     for place, level, call in logged():
         first = 2 if level == "log" else 1
@@ -187,7 +185,7 @@ def test_every_text_with_values_has_them_apart_in_json_and_no_field_hides_what_e
             assert len(CONVERSION.findall(text)) == len(values), place
 
 
-def test_every_line_is_counted_and_the_last_warnings_are_kept_not_more_and_not_longer() -> None:
+def test_lines_are_counted_and_warnings_bounded() -> None:
     memory = LogMemory()
     for number in range(KEPT_MAX + 5):
         for level in (logging.INFO, logging.WARNING):
@@ -202,7 +200,7 @@ def test_every_line_is_counted_and_the_last_warnings_are_kept_not_more_and_not_l
 
 @cache
 def logged() -> list[tuple[str, str, ast.Call]]:
-    """Return each call that logs, with where it is, and its level."""
+    """Return each logging call with its location and level."""
     found = []
     for path in sorted(ROOT.glob("distlog/**/*.py")):
         for node in ast.walk(ast.parse(path.read_text("utf-8"))):
@@ -217,16 +215,16 @@ def logged() -> list[tuple[str, str, ast.Call]]:
     return found
 
 
-# Ways to log that are no levels.
+# Logging methods that are not named after a level.
 OTHERS = ("exception", "log")
-# Their second field says what to do: the reason of a refusal always does.
+# Their second field gives the remedy, as a refusal's reason always does.
 REASON_SAYS = (
     "Kafka client disconnected",
     "this node was refused by a peer",
     "peer refused",
     "%s not secured",
 )
-# Are given what to do, or the whole event.
+# These receive the remedy, or the whole event, from their caller.
 PASSED_ON = (
     "%s peer=%s problem=%s",
     "a segment is damaged, %s problem=%s",
@@ -243,19 +241,19 @@ def text_of(place: str, call: ast.Call, level: str) -> str:
     return str(eval(ast.unparse(argument), {"self": None, **vars(module)}))
 
 
-def test_no_module_logs_a_text_that_is_made_up_at_run_time() -> None:
-    """The text of an event is constant, so that it can be searched for; what changes are its fields."""
+def test_log_texts_are_constant() -> None:
+    """Constant texts can be searched for.  Only the fields vary."""
     texts = [call.args[1 if level == "log" else 0] for _, level, call in logged()]
     assert not [each for each in texts if isinstance(each, ast.JoinedStr)]
     assert len(texts) > 80
 
 
-def test_every_part_that_logs_is_counted_by_its_name() -> None:
+def test_every_logging_package_has_a_counter() -> None:
     assert [place for place, _, _ in logged() if package_of(logger_of(place)) == OTHER] == []
 
 
 def logger_of(place: str) -> str:
-    """Return the name of the logger of a module: that of the module, unless programs know it by an older one."""
+    """Return a module's logger name: the module's own, unless programs know an older one."""
     module = importlib.import_module(module_of(place))
     return str(module.logger.name if hasattr(module, "logger") else module.__name__)
 
@@ -264,7 +262,7 @@ def module_of(place: str) -> str:
     return place.partition(".py")[0].replace("/", ".")
 
 
-def test_every_warning_and_every_error_says_what_to_do() -> None:
+def test_warnings_and_errors_give_a_remedy() -> None:
     found = []
     for place, level, call in logged():
         may_warn = "INFO" not in ast.unparse(call.args[0]) or "WARNING" in ast.unparse(call.args[0])
@@ -280,10 +278,10 @@ def test_every_warning_and_every_error_says_what_to_do() -> None:
     assert found == []
 
 
-def test_a_line_whose_arguments_do_not_fit_ends_nothing(
+def test_bad_log_arguments_do_not_raise(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It is a mistake of who logs, which may be any library, and what it does goes on."""
+    """The mistake may be any library's, and the code that logs must continue."""
     monkeypatch.setattr(logging, "raiseExceptions", False)
     memory = LogMemory()
     wrong = logging.LogRecord("grpc", logging.ERROR, "", 0, "%d of %d", ("one",), None)

@@ -1,4 +1,4 @@
-"""The metrics: their list, their names, and that each of them says what it is about."""
+"""The metrics: their list, their names, and their help texts."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.replica_nodes import NodeCluster
 from tests.unit.node.monitoring.nodes import Monitored, monitored
 
-# Those that a node on virtual time has not: it has no process of its own, no certificate, nobody who decides, and exports no spans.
-# Those of the port for Kafka clients are tested there.
+# Metrics that a node on virtual time lacks: it has no process, certificate or authorizer, and exports no spans.  The Kafka tests cover
+# the Kafka port's metrics.
 DEFENCES = {
     "distlog_certificate_expiry_timestamp_seconds",
     "distlog_certificate_authority_expiry_timestamp_seconds",
@@ -45,19 +45,19 @@ ELSEWHERE = DEFENCES | {
     name
     for name in METRICS
     if name.startswith(("distlog_process_", "distlog_spans", "distlog_kafka_"))
-    # What the cluster remembers of Kafka producers is there without the port for them.
+    # The Kafka producer table exists even without the Kafka port.
     and not name.startswith("distlog_kafka_producer_")
 }
 UNITS = {"seconds", "bytes"}
 OTHER_UNITS = re.compile(r"_(ms|us|milliseconds|minutes|kb|kib|mib|gib|percent)(_|$)")
 
 
-def test_the_page_is_written_from_the_table() -> None:
+def test_page_is_generated_from_table() -> None:
     assert PAGE.read_text("utf-8") == written(), "if the change is meant: make metrics"
 
 
 @pytest.mark.parametrize("metric", METRICS.values(), ids=list(METRICS))
-def test_a_metric_is_named_as_the_others_and_explained(metric: Metric) -> None:
+def test_metrics_follow_naming_and_have_help(metric: Metric) -> None:
     assert re.fullmatch(r"distlog_[a-z0-9]+(_[a-z0-9]+)*", metric.name)
     assert metric.kind in (COUNTER, GAUGE, HISTOGRAM)
     assert metric.name.endswith("_total") == (metric.kind == COUNTER)
@@ -67,13 +67,13 @@ def test_a_metric_is_named_as_the_others_and_explained(metric: Metric) -> None:
 
 
 def bases(samples: dict[str, list[object]]) -> set[str]:
-    """Return the names of the metrics that these are samples of."""
+    """Return the names of the metrics that these samples belong to."""
     return {
         name if name in METRICS else re.sub(r"_(bucket|sum|count)$", "", name) for name in samples
     }
 
 
-def test_three_nodes_in_one_process_have_all_metrics_and_each_its_own() -> None:
+def test_each_node_in_process_has_own_metrics() -> None:
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         await cluster.append(100, 2000, 30000)
         await cluster.loop.pass_time(1.0)
@@ -100,7 +100,7 @@ def test_three_nodes_in_one_process_have_all_metrics_and_each_its_own() -> None:
             lags = node.samples().get("distlog_raft_follower_lag_entries", [])
             assert len(lags) == (2 if node is leader else 0)
         assert leader.value("distlog_journal_sync_duration_seconds_count") > 0  # type: ignore[operator]
-        # With the commit, which raised the level of the cluster.
+        # The sum includes the commit, which raised the cluster level.
         assert leader.value("distlog_entry_commands_sum") == 5
         for metric, method in (("calls", "Produce"), ("stream_requests", "ProduceBatch")):
             labels = {"method": f"log.v1.Log.{method}"}
@@ -133,21 +133,21 @@ def ended() -> CallStats:
     return calls
 
 
-def test_a_histogram_counts_a_value_with_the_bound_that_it_equals() -> None:
+def test_histogram_bounds_are_inclusive() -> None:
     histogram = Histogram((1.0, 2.0))
     for value in (0.5, 1.0, 1.5, 2.0, 2.5):
         histogram.add(value)
     assert (histogram.counts, histogram.total, histogram.count) == ([2, 2, 1], 7.5, 5)
 
 
-def test_topics_beyond_the_limit_have_no_label_of_their_own_and_are_added_up() -> None:
+def test_excess_topics_are_summed_without_label() -> None:
     more = 7
 
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
         log = leader.place.log
         limits = SegmentLimits(store_size_max=4096, row_count_max=16)
-        # `default` is the oldest of all.
+        # `default` is the oldest topic.
         names = [f"t{number}" for number in range(TOPIC_COUNT_MAX - 1 + more)]
         for name in names:
             await log.create_topic(name, limits)
@@ -166,7 +166,7 @@ def test_topics_beyond_the_limit_have_no_label_of_their_own_and_are_added_up() -
 
 
 class Kept:
-    """A topic that takes ten bytes, and notes that somebody looked."""
+    """A topic of ten bytes that records when it is read."""
 
     def __init__(self, number: int, looked_at: list[int]) -> None:
         self.name = f"t{number}"
@@ -182,7 +182,7 @@ class Kept:
         return 10
 
 
-def test_a_scrape_looks_at_some_of_many_topics_and_shows_all_others_when_it_has_seen_them() -> None:
+def test_many_topics_are_scanned_over_scrapes() -> None:
     looked_at: list[int] = []
     count = TOPIC_COUNT_MAX + 2 * LOOK_COUNT + 1
     topics: Any = [Kept(number, looked_at) for number in range(count)]
@@ -197,7 +197,7 @@ def test_a_scrape_looks_at_some_of_many_topics_and_shows_all_others_when_it_has_
         assert len(sizes) == TOPIC_COUNT_MAX + (scrape >= 3)
 
 
-def test_the_loss_of_a_follower_shows_as_its_lag_and_a_missing_connection() -> None:
+def test_lost_follower_shows_lag_and_disconnect() -> None:
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
         lost, stays = [node for node in nodes.values() if node is not leader]
@@ -217,7 +217,7 @@ def test_the_loss_of_a_follower_shows_as_its_lag_and_a_missing_connection() -> N
     monitored(body)
 
 
-def test_many_groups_are_looked_at_in_turn_and_only_the_greatest_lags_have_a_label() -> None:
+def test_groups_are_scanned_and_top_lags_labelled() -> None:
     async def body() -> None:
         fake = FakeReplicatedLog()
         fake.append(*[b"x"] * (2 * GROUP_LOOK_COUNT))

@@ -1,4 +1,4 @@
-"""/status: all that a node knows of itself and of the others, in one look."""
+"""/status shows everything that a node knows about itself and the others."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.replica_nodes import NodeCluster
 from tests.unit.node.monitoring.nodes import Monitored, monitored
 
 
-def test_a_look_at_any_node_shows_the_nodes_and_how_this_one_is() -> None:
+def test_any_node_shows_cluster_and_own_state() -> None:
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         await cluster.append(100, 200)
         await cluster.loop.until(lambda: all(node.readyz()[0] == 200 for node in nodes.values()))
@@ -29,7 +29,7 @@ def test_a_look_at_any_node_shows_the_nodes_and_how_this_one_is() -> None:
             assert (shown["ready"], shown["problem"]) == (True, "")
             assert shown["leader_id"] == leader.name
             assert shown["uptime_s"] >= uptime_s[name] + 2.0
-            # Who leads knows of each how far it is behind.
+            # The leader knows each node's lag.
             assert {each["node_id"]: each["lag"] for each in shown["members"]} == dict.fromkeys(
                 nodes, 0 if leads else None
             )

@@ -14,7 +14,7 @@ RECORDS = [Given(1_000 + at % 3, b"k%d" % at, b"v" * at, [("n", b"x")]) for at i
 @pytest.mark.parametrize("client", ENCODERS)
 @pytest.mark.parametrize("codec", range(5))
 @pytest.mark.parametrize("count", [1, 2, 40])
-def test_what_clients_write_is_taken_as_it_is(client: str, codec: int, count: int) -> None:
+def test_client_batches_are_accepted_unchanged(client: str, codec: int, count: int) -> None:
     data = encoded(ENCODERS[client], RECORDS[:count], codec)
     checked = check_batch(data, size_max=SIZE_MAX)
     assert checked.data is data
@@ -64,13 +64,13 @@ def test_what_clients_write_is_taken_as_it_is(client: str, codec: int, count: in
         (batch(record(headers=varint(1) + varint(1) + b"n" + varint(-2))), 87),
     ],
 )
-def test_what_a_consumer_would_stop_at_is_refused(data: bytes, kafka_error: int) -> None:
+def test_batch_that_breaks_consumers_is_refused(data: bytes, kafka_error: int) -> None:
     with pytest.raises(BatchRefused) as refused:
         check_batch(data, size_max=SIZE_MAX)
     assert refused.value.kafka_error == kafka_error
 
 
-def test_a_batch_above_the_limit_is_refused_so_that_clients_split_it() -> None:
+def test_oversized_batch_error_makes_clients_split() -> None:
     data = batch(record())
     check_batch(data, size_max=len(data))
     with pytest.raises(BatchRefused) as refused:
@@ -78,7 +78,7 @@ def test_a_batch_above_the_limit_is_refused_so_that_clients_split_it() -> None:
     assert refused.value.kafka_error == 10
 
 
-def test_a_missing_greatest_timestamp_is_put_right() -> None:
+def test_missing_max_timestamp_is_repaired() -> None:
     data = batch(record(delta=varint(7)) + record(1), count=2, greatest_timestamp=-1)
     checked = check_batch(data, size_max=SIZE_MAX)
     assert checked.greatest_timestamp == 1_007
@@ -86,7 +86,7 @@ def test_a_missing_greatest_timestamp_is_put_right() -> None:
     assert checked.data == right
 
 
-def test_compressed_and_large_batches_belong_into_a_worker() -> None:
+def test_compressed_and_large_batches_need_worker() -> None:
     small = encoded(ENCODERS["aiokafka"], RECORDS[:1])
     assert not is_large(small)
     assert is_large(encoded(ENCODERS["aiokafka"], RECORDS[:1], 4))

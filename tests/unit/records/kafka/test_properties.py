@@ -1,4 +1,4 @@
-"""Whatever a client can write is read back, and no changed byte goes unnoticed."""
+"""Every batch that a client can write reads back, and no changed byte goes unnoticed."""
 
 from __future__ import annotations
 
@@ -30,9 +30,7 @@ GIVEN = st.builds(
 @given(
     st.lists(GIVEN, min_size=1, max_size=40), st.sampled_from(sorted(ENCODERS)), st.integers(0, 4)
 )
-def test_what_a_client_can_write_is_read_back(
-    records: list[Given], client: str, codec: int
-) -> None:
+def test_client_batches_round_trip(records: list[Given], client: str, codec: int) -> None:
     checked = check_batch(encoded(ENCODERS[client], records, codec), size_max=1 << 30)
     found = [tuple(each)[1:] for each in records_of(stored(Block.from_kafka(checked.data)))]
     assert found == [
@@ -42,7 +40,7 @@ def test_what_a_client_can_write_is_read_back(
 
 @pytest.mark.parametrize("codec", [0, 4])
 @pytest.mark.parametrize("count", [2, COLUMNS_COUNT_MIN])
-def test_every_changed_byte_is_refused_or_means_nothing(codec: int, count: int) -> None:
+def test_changed_byte_is_refused_or_harmless(codec: int, count: int) -> None:
     given = [Given(1_000 + at, b"k", b"%d" % at) for at in range(count)]
     data = encoded(ENCODERS["aiokafka"], given, codec)
     right = list(records_of(stored(Block.from_kafka(data))))
@@ -56,11 +54,11 @@ def test_every_changed_byte_is_refused_or_means_nothing(codec: int, count: int) 
             continue
         meaningless.append(position)
         assert list(records_of(stored(Block.from_kafka(checked.data)))) == right
-    # Base offset and leader epoch, which the node writes anew.
+    # The base offset and the leader epoch, which the node overwrites.
     assert meaningless == [*range(8), *range(12, 16)]
 
 
-# Each becomes a few megabytes at most when it is compressed.
+# With each codec, this compresses to a few megabytes at most.
 ZEROS = bytes(64 << 20)
 PACKED: dict[str, tuple[int, Callable[[], bytes]]] = {
     "gzip": (1, lambda: gzip_encode(ZEROS, 1)),
@@ -72,7 +70,7 @@ PACKED: dict[str, tuple[int, Callable[[], bytes]]] = {
 
 
 @pytest.mark.parametrize("name", PACKED)
-def test_a_batch_that_is_too_large_unpacked_is_refused_before_it_takes_memory(name: str) -> None:
+def test_decompression_bomb_is_refused_cheaply(name: str) -> None:
     codec, pack = PACKED[name]
     data = batch(pack(), attributes=codec)
     with bounded_memory(32 << 20), pytest.raises(BatchRefused) as refused:

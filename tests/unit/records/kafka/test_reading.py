@@ -36,12 +36,12 @@ def expected(*batches: Sequence[Given], base_offset: int = 100) -> list[KafkaRec
 
 
 @pytest.mark.parametrize("codec", range(5))
-def test_records_are_what_the_producer_wrote(codec: int) -> None:
+def test_records_match_produced_ones(codec: int) -> None:
     batch = produced(MANY, FEW, MANY, codec=codec)
     assert list(records_of(batch)) == expected(MANY, FEW, MANY)
 
 
-def test_only_the_wanted_records_are_read() -> None:
+def test_only_requested_records_are_read() -> None:
     batch, records = produced(FEW, MANY, FEW), expected(FEW, MANY, FEW)
     for start in range(99, 155):
         for end in (start, start + 1, start + 3, 200):
@@ -54,7 +54,7 @@ def test_a_consumer_gets_the_batches_of_a_producer(reader: str) -> None:
     batch = produced(FEW, MANY, FEW, codec=4)
     fetched = b"".join(kafka_frames(batch, 100, 1 << 20))
     assert seen(READERS[reader], fetched) == expected(FEW, MANY, FEW)
-    # From the batch with the offset on, and as many as have room.
+    # Start with the batch that has the offset, and return as many as fit.
     from_the_second = b"".join(kafka_frames(batch, 103, 1 << 20))
     assert seen(READERS[reader], from_the_second) == expected(FEW, MANY, FEW)[2:]
     assert seen(READERS[reader], b"".join(kafka_frames(batch, 0, 1))) == expected(FEW)
@@ -63,7 +63,7 @@ def test_a_consumer_gets_the_batches_of_a_producer(reader: str) -> None:
 
 @pytest.mark.parametrize("reader", READERS)
 @pytest.mark.parametrize("count", [1, 3, 200])
-def test_a_consumer_gets_the_records_of_a_grpc_producer(reader: str, count: int) -> None:
+def test_consumer_gets_grpc_records(reader: str, count: int) -> None:
     values = [b"v" * (at * 7 % 300) for at in range(count)]
     plain = stored(Block.from_records(values))
     given = [Given(9_000, None, value) for value in values]
@@ -72,7 +72,7 @@ def test_a_consumer_gets_the_records_of_a_grpc_producer(reader: str, count: int)
 
 
 @pytest.mark.parametrize("reader", READERS)
-def test_a_consumer_gets_keys_and_headers_of_a_grpc_producer(reader: str) -> None:
+def test_consumer_gets_grpc_keys_and_headers(reader: str) -> None:
     headers = [log_pb2.Header(name="é", value=b"1"), log_pb2.Header(name="é", value=b"")]
     messages = [
         log_pb2.Record(value=b"a", key=b"", headers=headers),
@@ -90,12 +90,12 @@ def test_a_consumer_gets_keys_and_headers_of_a_grpc_producer(reader: str) -> Non
     assert seen(READERS[reader], b"".join(kafka_frames(batch, 100, 1))) == expected(given)
 
 
-def test_many_values_are_encoded_as_one_by_one() -> None:
+def test_bulk_encoding_matches_single_encoding() -> None:
     values = [b"v" * size for size in (*range(0, 400, 3), 8_180, 8_190, 9_000, 0, 1 << 20)] * 70
     assert encode_values(values) == b"".join(map(encode_record, range(len(values)), values))
 
 
-def test_nodes_of_all_versions_send_the_same_bytes() -> None:
+def test_all_versions_send_same_bytes() -> None:
     plain = stored(Block.from_records([b"a", b"bc"]))
     assert b"".join(kafka_frames(plain, 100, 1)) == bytes.fromhex(
         "0000000000000064 00000042 00000007 02 2167d992 0000 00000001 0000000000002328 0000000000002328"
@@ -112,7 +112,7 @@ def test_search_by_time_finds_the_exact_record() -> None:
     assert first_at_or_after(produced(MANY, FEW), 1_050) == (150, 2_000)
 
 
-def test_search_by_time_takes_the_time_of_the_batch_where_records_have_none() -> None:
+def test_search_by_time_falls_back_to_batch_time() -> None:
     plain = stored(Block.from_records([b"a", b"b"]))
     assert first_at_or_after(plain, 9_000) == (100, 9_000)
     assert first_at_or_after(plain, 9_001) is None

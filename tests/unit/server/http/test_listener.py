@@ -1,4 +1,4 @@
-"""The HTTP server of the port for monitoring: what it answers, and what it does not put up with."""
+"""The monitoring port's HTTP server: its responses and its limits."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Serving:
         return await asyncio.open_connection("127.0.0.1", self.port)
 
     async def answer(self, request: bytes) -> bytes:
-        """Send this, and return all that comes until the server closes."""
+        """Send this, and return everything received until the server closes."""
         reader, writer = await self.open()
         writer.write(request)
         answer = await reader.read()
@@ -59,7 +59,7 @@ def serve(body: Callable[[Serving], Awaitable[None]], limits: HttpLimits = LIMIT
     asyncio.run(run())
 
 
-def test_a_page_is_answered_and_head_leaves_its_body_out() -> None:
+def test_get_returns_page_and_head_omits_body() -> None:
     async def body(serving: Serving) -> None:
         answer = await serving.answer(CLOSING)
         assert answer.startswith(b"HTTP/1.1 200 OK\r\n")
@@ -100,9 +100,7 @@ def test_a_page_is_answered_and_head_leaves_its_body_out() -> None:
         "a page that fails",
     ],
 )
-def test_what_is_not_served_is_refused_in_words_and_the_connection_closed(
-    request_bytes: bytes, status: int
-) -> None:
+def test_unsupported_request_is_refused_and_closed(request_bytes: bytes, status: int) -> None:
     async def body(serving: Serving) -> None:
         answer = await serving.answer(request_bytes)
         head, _, text = answer.partition(b"\r\n\r\n")
@@ -115,7 +113,7 @@ def test_what_is_not_served_is_refused_in_words_and_the_connection_closed(
     serve(body)
 
 
-def test_the_limit_is_that_of_each_head_and_exact() -> None:
+def test_header_limit_is_exact_and_per_request() -> None:
     def request(size: int) -> bytes:
         beginning, end = b"GET /page HTTP/1.1\r\nHost: n1\r\nX: ", b"\r\n\r\n"
         return beginning + b"y" * (size - len(beginning) - len(end)) + end
@@ -133,22 +131,20 @@ def test_the_limit_is_that_of_each_head_and_exact() -> None:
 
 
 @pytest.mark.parametrize("head", [b"Content-Length: 5", b"Transfer-Encoding: chunked"])
-def test_what_refuses_a_head_with_a_body_has_none_itself(
+def test_head_with_body_is_refused_without_body(
     head: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def body(serving: Serving) -> None:
         answer = await serving.answer(b"HEAD /page HTTP/1.1\r\nHost: n1\r\n" + head + b"\r\n\r\n")
         assert answer.startswith(b"HTTP/1.1 413 ")
         assert answer.endswith(b"\r\n\r\n")
-        # Whatever is raised there would be a traceback for every stranger who asks so.
+        # An exception here would let any stranger cause a traceback in the log.
         assert not caplog.records
 
     serve(body)
 
 
-def test_requests_follow_each_other_on_one_connection_and_one_that_is_too_early_is_not_taken() -> (
-    None
-):
+def test_keep_alive_works_but_not_pipelining() -> None:
     async def body(serving: Serving) -> None:
         reader, writer = await serving.open()
         for number in (1, 2, 3):
@@ -164,7 +160,7 @@ def test_requests_follow_each_other_on_one_connection_and_one_that_is_too_early_
     serve(body)
 
 
-def test_a_request_that_does_not_arrive_in_time_is_given_up_however_it_trickles() -> None:
+def test_trickling_request_times_out() -> None:
     async def body(serving: Serving) -> None:
         for beginning in (b"", b"GET /pa", GET + b"GET /pa"):
             reader, writer = await serving.open()
@@ -175,14 +171,14 @@ def test_a_request_that_does_not_arrive_in_time_is_given_up_however_it_trickles(
     serve(body, HttpLimits(exchange_timeout_s=0.05, page_age_max_s=0.0))
 
 
-def test_who_asks_again_and_has_not_read_the_last_answer_gets_no_other() -> None:
+def test_unread_response_blocks_next_one() -> None:
     size = 16 << 20
 
     async def body(serving: Serving) -> None:
         serving.server._pages = {"/page": lambda: Page(bytes(size))}
         reader, writer = await serving.open()
         for _ in range(3):
-            # Each one alone, as those who read send it.
+            # Send each request separately, as a client that reads would.
             writer.write(GET)
             await serving.answer(CLOSING.replace(b"/page", b"/else"))
         answered = 0
@@ -195,7 +191,7 @@ def test_who_asks_again_and_has_not_read_the_last_answer_gets_no_other() -> None
     serve(body, HttpLimits(idle_timeout_s=0.5))
 
 
-def test_an_idle_connection_is_closed_after_a_while() -> None:
+def test_idle_connection_is_closed() -> None:
     async def body(serving: Serving) -> None:
         reader, writer = await serving.open()
         writer.write(GET)
@@ -205,7 +201,7 @@ def test_an_idle_connection_is_closed_after_a_while() -> None:
     serve(body, HttpLimits(idle_timeout_s=0.05))
 
 
-def test_of_too_many_connections_the_oldest_has_to_go_and_a_new_one_is_served() -> None:
+def test_connection_limit_evicts_oldest() -> None:
     async def body(serving: Serving) -> None:
         idle = [await serving.open() for _ in range(LIMITS.connection_count_max)]
         assert (await serving.answer(CLOSING)).endswith(b"made 1\n")
@@ -220,7 +216,7 @@ def test_of_too_many_connections_the_oldest_has_to_go_and_a_new_one_is_served() 
     serve(body)
 
 
-def test_a_page_is_made_a_few_times_in_a_second_however_often_it_is_asked_for() -> None:
+def test_page_rendering_is_rate_limited() -> None:
     async def body(serving: Serving) -> None:
         for _ in range(20):
             assert (await serving.answer(CLOSING)).endswith(b"made 1\n")
@@ -229,7 +225,7 @@ def test_a_page_is_made_a_few_times_in_a_second_however_often_it_is_asked_for() 
     serve(body, HttpLimits(page_age_max_s=60))
 
 
-def test_an_address_that_is_in_use_is_named_with_the_flag() -> None:
+def test_address_in_use_error_names_flag() -> None:
     async def body(serving: Serving) -> None:
         other = HttpServer({}, SystemClock())
         with pytest.raises(AddressUnavailable) as caught:

@@ -1,4 +1,4 @@
-"""Kafka's ACLs and the policy say the same: nobody gets more than was asked for, or loses more than was taken away."""
+"""Kafka's ACLs map exactly to the policy: no change grants or revokes more than was requested."""
 
 from __future__ import annotations
 
@@ -65,9 +65,7 @@ ADMINISTERED = [
         ([cluster(AclOperation.ALTER)], {("cluster:*", "administer")}),
     ],
 )
-def test_what_is_asked_for_becomes_rules_that_say_the_same(
-    asked: list[Acl], rules: set[tuple[str, str]]
-) -> None:
+def test_acls_become_equivalent_rules(asked: list[Acl], rules: set[tuple[str, str]]) -> None:
     view = AclView(Policy())
     found = {view.rule_for(acl, asked) for acl in asked}
     assert found == {Permission("alice", *each) for each in rules}
@@ -114,7 +112,7 @@ def test_what_is_asked_for_becomes_rules_that_say_the_same(
         (topic(AclOperation.READ)._replace(resource=99), "topics, groups and the cluster"),
     ],
 )
-def test_what_the_policy_cannot_say_is_refused_with_what_to_do(acl: Acl, problem: str) -> None:
+def test_unsupported_acl_is_refused_with_remedy(acl: Acl, problem: str) -> None:
     view = AclView(Policy([RoleMembership("bob", "writers")]))
     with pytest.raises(AclRefused, match=problem):
         view.rule_for(acl, [acl])
@@ -128,7 +126,7 @@ def test_group_with_a_colon_keeps_its_name(name: str) -> None:
     assert list(AclView(Policy([rule])).acls) == [acl]
 
 
-def test_a_part_of_a_rule_stays_with_everything_that_others_show_of_it() -> None:
+def test_removal_keeps_partly_matched_rule() -> None:
     rules = [
         Permission("alice", "orders", "administer"),
         Permission("alice", "orders", "create"),
@@ -166,7 +164,7 @@ def test_a_part_of_a_rule_stays_with_everything_that_others_show_of_it() -> None
         (ALL_OF_IT._replace(operation=AclOperation.WRITE), {"or"}),
     ],
 )
-def test_filters_mean_what_they_mean_to_kafka(wanted: AclFilter, names: set[str]) -> None:
+def test_filters_match_kafka_semantics(wanted: AclFilter, names: set[str]) -> None:
     rules = [
         Permission("alice", "orders", "consume"),
         Permission("bob", "or*", "produce"),
@@ -175,7 +173,7 @@ def test_filters_mean_what_they_mean_to_kafka(wanted: AclFilter, names: set[str]
     assert {acl.name for acl in AclView(Policy(rules)).matching(wanted)} == names
 
 
-# --- Whatever the policy is ---
+# --- Properties of any policy ---------------------------------------------------------------------
 
 SUBJECTS = ("alice", "bob", "writers")
 TOPICS = ("orders", "ord*", "topic:*", "group:jobs", "group:j*", "group:*", "cluster:*", "*")
@@ -203,7 +201,7 @@ def powers(policy: Policy, subject: str) -> set[tuple[str, str]]:
 
 @settings(max_examples=25)
 @given(st.lists(RULES, max_size=4))
-def test_the_acls_of_a_policy_make_a_policy_that_allows_the_same(rules: list[Permission]) -> None:
+def test_policy_round_trips_through_acls(rules: list[Permission]) -> None:
     view = AclView(Policy(rules))
     empty = AclView(Policy())
     made = Policy(filter(None, (empty.rule_for(acl, view.acls) for acl in view.acls)))
@@ -212,9 +210,7 @@ def test_the_acls_of_a_policy_make_a_policy_that_allows_the_same(rules: list[Per
 
 
 @given(st.lists(RULES, min_size=1, max_size=4), st.data())
-def test_a_removal_takes_away_what_was_meant_and_nothing_else(
-    rules: list[Permission], data: st.DataObject
-) -> None:
+def test_removal_revokes_only_its_target(rules: list[Permission], data: st.DataObject) -> None:
     view = AclView(Policy(rules))
     meant = data.draw(st.sets(st.sampled_from(list(view.acls))))
     gone, kept = view.removal(meant)

@@ -1,4 +1,4 @@
-"""The policy as Kafka's tools change it: by hand, byte by byte, and by their admin clients."""
+"""Changing the policy through Kafka's ACL requests, raw and with admin clients."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_acls_are_created_described_and_deleted(version: int) -> None:
     serve(body)
 
 
-def test_what_cannot_be_said_is_refused_and_the_rest_is_done() -> None:
+def test_unsupported_acl_fails_alone() -> None:
     async def body(server: Serving) -> None:
         server.fake.policy.put(Policy([ROOT]))
         client = await server.connect()
@@ -123,7 +123,7 @@ def test_what_cannot_be_said_is_refused_and_the_rest_is_done() -> None:
     serve(body)
 
 
-def test_the_last_administrator_stays_and_the_first_rule_makes_one() -> None:
+def test_policy_always_has_an_administrator() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         (refused,) = await created(client, creation(Operation.READ))
@@ -134,7 +134,7 @@ def test_the_last_administrator_stays_and_the_first_rule_makes_one() -> None:
         assert result.error_code == Code.INVALID_REQUEST
         assert "administer" in result.error_message
         assert len(server.fake.policy.current) == 2
-        # Only a part of the one rule.
+        # Delete only a part of the single rule.
         (result,) = await deleted(client, wanted(resource_type_filter=Resource.GROUP))
         (acl,) = result.matching_acls
         assert acl.error_code == Code.INVALID_REQUEST
@@ -156,10 +156,10 @@ def test_limits_hold() -> None:
     serve(body)
 
 
-# --- Admin clients of others ---
+# --- Third-party admin clients --------------------------------------------------------------------
 
 
-def test_confluent_kafka_looks_after_the_policy() -> None:
+def test_confluent_kafka_manages_acls() -> None:
     def story(address: str) -> None:
         admin = AdminClient({"bootstrap.servers": address})
 
@@ -182,7 +182,7 @@ def test_confluent_kafka_looks_after_the_policy() -> None:
     serve(body)
 
 
-def test_kafka_python_looks_after_the_policy() -> None:
+def test_kafka_python_manages_acls() -> None:
     def story(address: str) -> None:
         admin = KafkaAdminClient(bootstrap_servers=address)
         allowed = ACLPermissionType.ALLOW

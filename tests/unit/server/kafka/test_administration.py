@@ -1,4 +1,4 @@
-"""Creating, growing and deleting topics by Kafka's own requests: what is refused, and why."""
+"""Creating, growing and deleting topics with Kafka's requests: refusals and their reasons."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def setting(name: str, value: str | None) -> dict[str, Any]:
     ],
 )
 @pytest.mark.parametrize("validate_only", [False, True])
-def test_a_topic_that_cannot_be_is_refused_in_words(
+def test_invalid_topic_is_refused_with_reason(
     values: dict[str, Any], code: Code, problem: str, validate_only: bool
 ) -> None:
     async def body(server: Serving) -> None:
@@ -57,7 +57,7 @@ def test_a_topic_that_cannot_be_is_refused_in_words(
     serve(body)
 
 
-def test_settings_of_kafka_become_the_retention() -> None:
+def test_kafka_configs_set_retention() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         settings = {
@@ -74,7 +74,7 @@ def test_settings_of_kafka_become_the_retention() -> None:
     serve(body)
 
 
-def test_a_topic_that_is_named_twice_is_not_created() -> None:
+def test_topic_named_twice_is_not_created() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         topics = await create(client, new_topic("orders", 1), new_topic("orders", 2))
@@ -84,7 +84,7 @@ def test_a_topic_that_is_named_twice_is_not_created() -> None:
     serve(body)
 
 
-def test_a_topic_has_no_id_to_delete_it_by() -> None:
+def test_delete_by_topic_id_is_refused() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         values = {"topics": [{"name": None, "topic_id": None}], "timeout": SECOND}
@@ -94,7 +94,7 @@ def test_a_topic_has_no_id_to_delete_it_by() -> None:
     serve(body)
 
 
-def test_only_the_leader_changes_topics_and_clients_look_for_it() -> None:
+def test_follower_redirects_topic_changes() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         server.fake.change_role(is_leader=False, has_leader=True)

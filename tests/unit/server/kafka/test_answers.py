@@ -1,4 +1,4 @@
-"""Every version of every answer is what kio reads, and says what the request asked for."""
+"""kio parses every version of every response, and the content matches the request."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_fetch(version: int) -> None:
         (default, other) = answer.responses
         good, missing = default.partitions
         assert (good.partition_index, good.error_code, good.high_watermark) == (0, Code.NONE, 2)
-        # The whole batch, though it begins before what was asked for.
+        # The whole batch is returned, although it begins before the requested offset.
         assert good.records == BATCH[:12] + b"\0\0\0\1" + BATCH[16:]
         assert not good.aborted_transactions
         assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
@@ -74,7 +74,7 @@ def test_list_offsets(version: int) -> None:
         await client.produce("default", kafka_batch([b"a", b"b", b"c"], [1000, 2000, 3000]))
         times = {0: -1, 1: -2, 2: 1500, 3: 9999}
         if version >= 7:
-            # The latest record, the start on the nodes' own disks, and what is elsewhere.
+            # The special timestamps: the latest record, the local start, and tiered storage.
             times |= {4: -3, 5: -4, 6: -5, 7: -6}
         for partition in range(1, len(times)):
             server.fake.topics[f"default:{partition}"] = server.fake.topics["default"]
@@ -209,7 +209,7 @@ def test_create_topics(version: int) -> None:
 
 
 def new_topic(name: str, count: int = -1, **values: Any) -> dict[str, Any]:
-    """Return what CreateTopics takes for one topic."""
+    """Return the CreateTopics entry for one topic."""
     fields = {"replication_factor": -1, "assignments": (), "configs": ()}
     return {"name": name, "num_partitions": count, **fields, **values}
 
@@ -265,7 +265,7 @@ def test_delete_records(version: int) -> None:
         good, missing = answer.topics[0].partitions
         assert (good.partition_index, good.error_code, good.low_watermark) == (0, Code.NONE, 2)
         assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
-        # -1 is the end, and one behind it is nowhere.
+        # -1 means the end.  An offset beyond the end is out of range.
         for offset, expected in ((4, (Code.OFFSET_OUT_OF_RANGE, -1)), (-1, (Code.NONE, 3))):
             asked[:] = [{"partition_index": 0, "offset": offset}]
             answer = await client.call(apis.DELETE_RECORDS, version, {"topics": topics, **TIMEOUT})
@@ -346,7 +346,7 @@ def test_describe_log_dirs(version: int) -> None:
         (apis.LIST_CONFIG_RESOURCES, 1, {"resource_types": (32,)}, "config_resources"),
     ],
 )
-def test_what_distlog_does_not_have_is_answered_with_nothing(
+def test_unsupported_features_give_empty_responses(
     key: int, version: int, values: dict[str, Any], empty: str
 ) -> None:
     async def body(server: Serving) -> None:

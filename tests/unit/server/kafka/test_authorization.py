@@ -1,4 +1,4 @@
-"""The Kafka port is no way around the policy: the same subjects, the same rules, the same audit log as for gRPC."""
+"""The Kafka port enforces the policy with the same subjects, rules and audit log as gRPC."""
 
 from __future__ import annotations
 
@@ -106,14 +106,14 @@ def serve(directory: Path, body: Callable[[Secured], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-def test_each_request_needs_what_the_same_call_of_grpc_needs(tmp_path: Path) -> None:
+def test_requests_need_same_rights_as_grpc(tmp_path: Path) -> None:
     async def body(server: Secured) -> None:
         writer, reader = await server.client("writer"), await server.client("reader")
         produced = [await code_of_produce(client, "orders-1") for client in (writer, reader)]
         assert produced == [Code.NONE, Code.TOPIC_AUTHORIZATION_FAILED]
         fetched = [await code_of_fetch(client, "orders-1") for client in (writer, reader)]
         assert fetched == [Code.TOPIC_AUTHORIZATION_FAILED, Code.NONE]
-        # Whether there is such a topic is nobody's business who may do nothing to it.
+        # A client without any right to a topic must not learn whether it exists.
         assert await code_of_fetch(reader, "missing") == Code.TOPIC_AUTHORIZATION_FAILED
         assert await code_of_produce(reader, "default") == Code.TOPIC_AUTHORIZATION_FAILED
         assert server.denied() == [
@@ -139,7 +139,7 @@ async def code_of_fetch(client: Client, topic: str) -> int:
     return int(answer.responses[0].partitions[0].error_code)
 
 
-def test_metadata_names_the_topics_that_a_client_may_know_and_creates_those_it_administers(
+def test_metadata_lists_and_creates_by_rights(
     tmp_path: Path,
 ) -> None:
     async def body(server: Secured) -> None:
@@ -154,7 +154,7 @@ def test_metadata_names_the_topics_that_a_client_may_know_and_creates_those_it_a
         found = await metadata(reader, "orders-1", "orders-2")
         codes = [found[name].error_code for name in ("orders-1", "orders-2")]
         assert codes == [Code.NONE, Code.TOPIC_AUTHORIZATION_FAILED]
-        # Who may write to a topic that does not exist may not create it.
+        # The right to write to a missing topic does not allow creating it.
         created = [(await metadata(each, "orders-3"))["orders-3"] for each in (writer, admin)]
         assert [each.error_code for each in created] == [
             Code.TOPIC_AUTHORIZATION_FAILED,
@@ -168,7 +168,7 @@ def test_metadata_names_the_topics_that_a_client_may_know_and_creates_those_it_a
     serve(tmp_path, body)
 
 
-def test_topics_are_administered_by_administrators(tmp_path: Path) -> None:
+def test_topic_changes_need_administrator(tmp_path: Path) -> None:
     async def body(server: Secured) -> None:
         writer, admin = await server.client("writer"), await server.client("admin")
         codes = []
@@ -186,7 +186,7 @@ def test_topics_are_administered_by_administrators(tmp_path: Path) -> None:
     serve(tmp_path, body)
 
 
-def test_producer_ids_are_for_those_who_may_produce_anywhere(tmp_path: Path) -> None:
+def test_producer_id_needs_any_produce_right(tmp_path: Path) -> None:
     async def body(server: Secured) -> None:
         codes = []
         for subject in ("writer", "reader"):
@@ -198,7 +198,7 @@ def test_producer_ids_are_for_those_who_may_produce_anywhere(tmp_path: Path) -> 
     serve(tmp_path, body)
 
 
-def test_offsets_are_told_to_whoever_may_do_anything_to_the_topic(tmp_path: Path) -> None:
+def test_list_offsets_needs_any_right_to_topic(tmp_path: Path) -> None:
     async def body(server: Secured) -> None:
         reader = await server.client("reader")
         topics = [
@@ -213,7 +213,7 @@ def test_offsets_are_told_to_whoever_may_do_anything_to_the_topic(tmp_path: Path
     serve(tmp_path, body)
 
 
-def test_groups_are_for_those_who_have_a_rule_for_them(tmp_path: Path) -> None:
+def test_groups_need_a_group_rule(tmp_path: Path) -> None:
     async def body(server: Secured) -> None:
         server.server.fake.policy.put(
             Policy(
@@ -255,7 +255,7 @@ def test_groups_are_for_those_who_have_a_rule_for_them(tmp_path: Path) -> None:
     serve(tmp_path, body)
 
 
-def test_a_fetch_that_waited_is_not_told_what_its_client_may_not_read_any_more(
+def test_waiting_fetch_obeys_revoked_right(
     tmp_path: Path,
 ) -> None:
     async def body(server: Secured) -> None:
@@ -271,7 +271,7 @@ def test_a_fetch_that_waited_is_not_told_what_its_client_may_not_read_any_more(
     serve(tmp_path, body)
 
 
-# --- Who somebody is ---
+# --- Authentication -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -285,13 +285,11 @@ def test_a_fetch_that_waited_is_not_told_what_its_client_may_not_read_any_more(
         ([], ""),
     ],
 )
-def test_a_certificate_has_the_same_subject_as_with_grpc(
-    names: Sequence[str], subject: str
-) -> None:
+def test_certificate_subject_matches_grpc(names: Sequence[str], subject: str) -> None:
     assert subject_of(names_as_grpc_has_them(names)) == subject
 
 
-def test_who_shows_no_certificate_or_speaks_no_tls_is_logged(
+def test_missing_certificate_or_tls_is_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def body(server: Secured) -> None:
@@ -307,9 +305,9 @@ def test_who_shows_no_certificate_or_speaks_no_tls_is_logged(
     assert "does not speak TLS" in line
 
 
-def test_a_client_without_a_certificate_is_not_let_in(tmp_path: Path) -> None:
+def test_client_without_certificate_is_refused(tmp_path: Path) -> None:
     async def body(server: Secured) -> None:
-        # With TLS 1.3 it finds out when it reads.
+        # With TLS 1.3, the client notices the refusal only when it reads.
         client = await server.client(None)
         client.send(apis.API_VERSIONS, 0, {})
         assert await client.is_closed()

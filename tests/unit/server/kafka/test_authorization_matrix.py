@@ -27,7 +27,7 @@ from tests.support.secured_server import AUTHORITY, END, NOW
 from tests.unit.server.kafka.test_authorization import write
 from tests.unit.server.kafka.test_login import PASSWORD, Guarded, run, said
 
-# Who may do everything, who may do nothing, by a certificate and by a password; and who is nobody.
+# Callers with all rights and with none, by certificate and by password; and an anonymous caller.
 CALLERS = ("root", "guest", "alice", "bob", "")
 ALLOWED = ("root", "alice")
 RULES = (Permission("root", "*", "*"), Permission("alice", "*", "*"))
@@ -36,7 +36,7 @@ REFUSALS = {
     Code.GROUP_AUTHORIZATION_FAILED,
     Code.CLUSTER_AUTHORIZATION_FAILED,
 }
-# silent: the answer leaves out what the caller may not know.
+# silent: the response omits what the caller may not see.
 TABLE = """
 everybody  FindCoordinator ApiVersions DescribeCluster SaslHandshake SaslAuthenticate ListPartitionReassignments
 everybody  DescribeClientQuotas ListTransactions
@@ -49,7 +49,7 @@ denied     JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch Off
 """
 WORDS = [line.split() for line in TABLE.strip().splitlines()]
 OUTCOMES = {name: outcome for outcome, *names in WORDS for name in names}
-# What a request says where any value would do.
+# Values for the fields that do not matter.
 SAMPLES: dict[str, Any] = {
     "transactional_id": None,
     "key_type": 0,
@@ -97,7 +97,7 @@ def _value(kind: Any) -> Any:
 
 
 def codes_in(answer: Any) -> Iterator[int]:
-    """Yield every error code of an answer."""
+    """Yield every error code of a response."""
     if isinstance(answer, tuple):
         for each in answer:
             yield from codes_in(each)
@@ -125,7 +125,7 @@ async def connect(server: Guarded, directory: Path, name: str) -> Client:
 
 
 @pytest.mark.parametrize("name", CALLERS)
-def test_every_request_is_allowed_or_denied_as_the_table_says(name: str, tmp_path: Path) -> None:
+def test_every_request_follows_table(name: str, tmp_path: Path) -> None:
     async def body(server: Guarded) -> None:
         server.fake.users.add("bob", PASSWORD)
         server.fake.policy.put(Policy(RULES))

@@ -1,4 +1,4 @@
-"""Members as brokers: numbers that all nodes agree on, and addresses that a client can use."""
+"""Members as Kafka brokers: ids that all nodes agree on, and addresses that clients can use."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from distlog.server.kafka.metadata import BROKER_ID_MAX, NOBODY, broker_ids, bro
         (["n10", "n9"], [9, 10]),
     ],
 )
-def test_a_broker_has_the_number_of_its_node(names: list[str], ids: list[int]) -> None:
+def test_broker_id_is_number_in_node_id(names: list[str], ids: list[int]) -> None:
     assert sorted(broker_ids(names).values()) == ids
 
 
 @pytest.mark.parametrize("names", [["a1", "b1"], ["n1", "second"], ["n1", "n99999999999"]])
-def test_otherwise_all_have_checksums(names: list[str]) -> None:
+def test_broker_ids_fall_back_to_checksums(names: list[str]) -> None:
     ids = broker_ids(names)
     assert len(set(ids.values())) == len(names)
     assert all(100 < each <= BROKER_ID_MAX for each in ids.values())
 
 
 @given(st.sets(st.text("ab0123456789-", min_size=1, max_size=12), min_size=1, max_size=20))
-def test_numbers_are_different_and_the_same_on_all_nodes(names: set[str]) -> None:
+def test_broker_ids_are_unique_and_consistent(names: set[str]) -> None:
     ids = broker_ids(names)
     assert ids.keys() == names
     assert len(set(ids.values())) == len(names)
@@ -46,7 +46,7 @@ def nodes(*addresses: str, leader: str = "n1") -> ClusterNodes:
     return ClusterNodes(leader, 7, members)
 
 
-def test_those_without_an_address_are_members_and_not_reachable() -> None:
+def test_member_without_address_is_unreachable() -> None:
     brokers = brokers_of(nodes("h1:9092", "", "[::1]:9094"), "n1")
     assert [(each.broker_id, each.host, each.port) for each in brokers.reachable] == [
         (1, "h1", 9092),
@@ -56,12 +56,12 @@ def test_those_without_an_address_are_members_and_not_reachable() -> None:
     assert (brokers.leader_id, brokers.leader_epoch) == (1, 7)
 
 
-def test_a_leader_that_no_client_could_reach_is_none() -> None:
+def test_unreachable_leader_is_reported_as_none() -> None:
     assert brokers_of(nodes("h1:9092", "", leader="n2"), "n1").leader_id == NOBODY
     assert brokers_of(nodes("h1:9092", leader=""), "n1").leader_id == NOBODY
 
 
-def test_the_loopback_of_another_machine_is_no_address_for_a_client_of_this_one() -> None:
+def test_remote_loopback_is_not_advertised() -> None:
     everybody_on_loopback = nodes("127.0.0.1:9092", "127.0.0.1:9092", leader="n2")
     for node_id, broker_id, leader_id in (("n1", 1, NOBODY), ("n2", 2, 2)):
         brokers = brokers_of(everybody_on_loopback, node_id)

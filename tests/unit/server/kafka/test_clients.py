@@ -1,4 +1,4 @@
-"""Unmodified Kafka clients, each with a thread of its own, at a listener over a fake log."""
+"""Unmodified Kafka clients, each in its own thread, against a listener over a fake log."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def need(client: KafkaClient) -> None:
 
 
 @each_client
-def test_a_client_reads_back_what_it_has_written(client: KafkaClient) -> None:
+def test_client_reads_back_its_records(client: KafkaClient) -> None:
     need(client)
 
     async def body(server: Serving) -> None:
@@ -38,7 +38,7 @@ def test_a_client_reads_back_what_it_has_written(client: KafkaClient) -> None:
 
 
 @each_client
-def test_a_client_reads_what_was_written_by_grpc(client: KafkaClient) -> None:
+def test_client_reads_grpc_records(client: KafkaClient) -> None:
     need(client)
 
     async def body(server: Serving) -> None:
@@ -64,7 +64,7 @@ def problem_of_one_record(address: str, topic: str, **settings: object) -> Kafka
 @pytest.mark.parametrize(
     ("topic", "settings", "code"),
     [
-        # A client of the time before record batches had their format.
+        # A client that predates the record batch format.
         (
             "default",
             {"api_version_request": False, "broker_version_fallback": "0.9.0"},
@@ -78,7 +78,7 @@ def problem_of_one_record(address: str, topic: str, **settings: object) -> Kafka
         ),
     ],
 )
-def test_librdkafka_gives_up_where_that_is_right(
+def test_librdkafka_gives_up_on_permanent_errors(
     topic: str, settings: dict[str, object], code: int
 ) -> None:
     async def body(server: Serving) -> None:
@@ -89,7 +89,7 @@ def test_librdkafka_gives_up_where_that_is_right(
     serve(body, creates_topics=False)
 
 
-def test_librdkafka_that_wants_tls_says_what_is_wrong_and_so_does_the_log(
+def test_tls_mismatch_is_reported_on_both_sides(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def body(server: Serving) -> None:

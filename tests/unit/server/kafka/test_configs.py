@@ -1,4 +1,4 @@
-"""Settings of topics by Kafka's names: what they are here, which values are refused, and what tools are told."""
+"""Kafka's topic configs: how they map to distlog, which values are refused, and what tools see."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def describe(
 
 
 async def values_of(client: Client, name: str = "default", *, are_stated: bool = False) -> Any:
-    """Return the settings of a topic; are_stated: those that somebody has set."""
+    """Return a topic's configs.  `are_stated` selects the explicitly set ones."""
     configs = (await describe(client, name)).configs
     return {each.name: each.value for each in configs if not are_stated or each.config_source == 1}
 
@@ -52,7 +52,7 @@ async def values_of(client: Client, name: str = "default", *, are_stated: bool =
 async def alter(
     client: Client, changes: dict[str, Any], name: str = "default", **values: Any
 ) -> Any:
-    """Change settings; None: as they usually are."""
+    """Change configs; None resets one to its default."""
     configs = [
         {"name": key, "config_operation": DELETE if value is None else SET, "value": value}
         for key, value in changes.items()
@@ -70,7 +70,7 @@ async def alter_by(
 
 
 @versions_of(apis.DESCRIBE_CONFIGS)
-def test_a_topic_has_the_usual_settings_until_somebody_sets_them(version: int) -> None:
+def test_new_topic_has_default_configs(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         found = await describe(client, version=version)
@@ -88,8 +88,8 @@ def test_a_topic_has_the_usual_settings_until_somebody_sets_them(version: int) -
     serve(body)
 
 
-def test_what_is_set_is_shown_as_set_also_where_it_is_usual() -> None:
-    """Terraform and others compare what is set with what they want."""
+def test_explicit_default_is_shown_as_set() -> None:
+    """Tools such as Terraform compare the explicit configs with the desired ones."""
     wanted = USUAL | {"retention.ms": "604800000", "segment.bytes": "1048576"}
 
     async def body(server: Serving) -> None:
@@ -102,7 +102,7 @@ def test_what_is_set_is_shown_as_set_also_where_it_is_usual() -> None:
         topic = server.fake.topic("default")
         assert topic.retention == Retention(0, 604800000)
         assert topic.limits == SegmentLimits(store_size_max=1 << 20)
-        # One goes back, the others stay.
+        # One config is reset, and the others stay.
         await alter(client, {"retention.ms": None, "cleanup.policy": None})
         del wanted["retention.ms"], wanted["cleanup.policy"]
         assert await values_of(client, are_stated=True) == wanted
@@ -110,7 +110,7 @@ def test_what_is_set_is_shown_as_set_also_where_it_is_usual() -> None:
     serve(body)
 
 
-def test_settings_by_grpc_are_shown_as_set() -> None:
+def test_grpc_settings_are_shown_as_set() -> None:
     async def body(server: Serving) -> None:
         await server.fake.create_topic("orders", SegmentLimits(4096), Retention(5, 0))
         client = await server.connect()
@@ -121,7 +121,7 @@ def test_settings_by_grpc_are_shown_as_set() -> None:
 
 
 @versions_of(apis.ALTER_CONFIGS)
-def test_the_older_request_sets_what_it_names_and_resets_the_rest(version: int) -> None:
+def test_legacy_alter_resets_unnamed_configs(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         await alter(client, {"retention.ms": "5", "retention.bytes": "6"})
@@ -156,7 +156,7 @@ def test_the_older_request_sets_what_it_names_and_resets_the_rest(version: int) 
         ("retention.ms", None, "needs a value"),
     ],
 )
-def test_a_value_that_distlog_does_not_have_is_refused_with_the_reason(
+def test_unsupported_value_is_refused_with_reason(
     name: str, value: str | None, problem: str
 ) -> None:
     async def body(server: Serving) -> None:
@@ -171,7 +171,7 @@ def test_a_value_that_distlog_does_not_have_is_refused_with_the_reason(
     serve(body)
 
 
-def test_what_tools_always_send_changes_nothing_and_is_not_shown() -> None:
+def test_boilerplate_configs_are_ignored() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         found = await alter(client, dict.fromkeys(IGNORED, "1"))
@@ -182,7 +182,7 @@ def test_what_tools_always_send_changes_nothing_and_is_not_shown() -> None:
     serve(body)
 
 
-def test_everything_is_kept_where_a_tool_says_the_largest_number() -> None:
+def test_maximum_number_means_unlimited_retention() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         found = await alter(client, {"retention.ms": str((1 << 63) - 1)})
@@ -192,7 +192,7 @@ def test_everything_is_kept_where_a_tool_says_the_largest_number() -> None:
     serve(body)
 
 
-def test_a_request_names_a_topic_and_a_setting_once() -> None:
+def test_duplicate_topic_or_config_is_refused() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         change = {"name": "retention.ms", "config_operation": SET, "value": "5"}
@@ -221,7 +221,7 @@ def test_a_node_shows_its_own_settings() -> None:
         assert shown["log.retention.ms"] == "-1"
         assert shown["offsets.retention.minutes"] == str(45 * 24 * 60)
         assert all(each.read_only for each in found.configs)
-        # Of all nodes together there are none, and another one is asked itself.
+        # There are no cluster-wide configs, and a node describes only itself.
         assert (await describe(client, "", BROKER)).configs == ()
         assert (await describe(client, "2", BROKER)).error_code == Code.INVALID_REQUEST
         assert (await describe(client, "g", GROUP)).error_code == Code.INVALID_REQUEST
@@ -229,7 +229,7 @@ def test_a_node_shows_its_own_settings() -> None:
     serve(body, creates_topics=False)
 
 
-def test_without_a_leader_nobody_tells_what_may_be_outdated() -> None:
+def test_describe_needs_a_leader() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         server.fake.change_role(is_leader=False, has_leader=False)
@@ -237,7 +237,7 @@ def test_without_a_leader_nobody_tells_what_may_be_outdated() -> None:
         refused = await alter(client, {"retention.ms": "5"})
         assert refused.error_code == Code.NOT_CONTROLLER
         server.fake.change_role(is_leader=False, has_leader=True)
-        # A follower has the leader do it.
+        # A follower delegates the change to the leader.
         assert (await alter(client, {"retention.ms": "5"})).error_code == Code.NONE
         server.fake.failure = NoLeader("an election", 0.1)
         assert (await describe(client)).error_code == Code.LEADER_NOT_AVAILABLE
@@ -245,7 +245,7 @@ def test_without_a_leader_nobody_tells_what_may_be_outdated() -> None:
     serve(body)
 
 
-def test_a_topic_says_how_large_its_batches_may_be() -> None:
+def test_topic_reports_maximum_batch_size() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         large = kafka_batch([bytes(2 << 20)])
@@ -259,5 +259,5 @@ def test_a_topic_says_how_large_its_batches_may_be() -> None:
     serve(body)
 
 
-def test_what_has_an_effect_is_not_ignored() -> None:
+def test_effective_configs_are_not_ignored() -> None:
     assert not IGNORED & set(CONFIGS)

@@ -1,4 +1,4 @@
-"""Settings, sizes and the deletion of records need the same permissions as by gRPC, and who changes them is in the audit log."""
+"""Configs, sizes and record deletion need the same permissions as in gRPC, and changes are audited."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DENIED = Code.TOPIC_AUTHORIZATION_FAILED
 TIMEOUT = {"timeout": timedelta(seconds=1)}
 
 
-def test_settings_are_told_to_who_may_use_the_topic_and_changed_by_administrators(
+def test_users_describe_and_admins_alter_configs(
     tmp_path: Path,
 ) -> None:
     async def body(server: Secured) -> None:
@@ -53,7 +53,7 @@ def test_settings_are_told_to_who_may_use_the_topic_and_changed_by_administrator
     serve(tmp_path, body)
 
 
-def test_a_request_with_a_thousand_topics_ends_in_time() -> None:
+def test_request_for_1000_topics_ends_in_time() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         names = [f"missing-{number}" for number in range(1000)]

@@ -1,4 +1,4 @@
-"""A connection: requests in pieces and in heaps, answers in order, and an end to everything that a client should not do."""
+"""Kafka connections: split and pipelined requests, ordered responses, and limits on misbehaving clients."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def base_offset(client: Client) -> int:
 # --- Order ---
 
 
-def test_a_request_may_arrive_in_pieces_and_several_in_one() -> None:
+def test_requests_may_be_split_or_coalesced() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         data = API_VERSIONS * 3
@@ -49,7 +49,7 @@ def test_a_request_may_arrive_in_pieces_and_several_in_one() -> None:
     serve(body)
 
 
-def test_a_request_that_is_larger_than_the_buffer_of_all_connections() -> None:
+def test_request_may_exceed_shared_buffer() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         values = [b"x" * 300_000, b"y" * 900_000, b"z"]
@@ -63,7 +63,7 @@ def test_a_request_that_is_larger_than_the_buffer_of_all_connections() -> None:
     serve(body)
 
 
-def test_produces_wait_together_and_are_answered_in_order() -> None:
+def test_pipelined_produces_are_answered_in_order() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
@@ -80,7 +80,7 @@ def test_produces_wait_together_and_are_answered_in_order() -> None:
     serve(body)
 
 
-def test_large_batches_keep_their_place_among_small_ones() -> None:
+def test_large_and_small_batches_keep_order() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         values = [bytes([each]) * (200_000 if each % 2 else 10) for each in range(10)]
@@ -93,7 +93,7 @@ def test_large_batches_keep_their_place_among_small_ones() -> None:
     serve(body)
 
 
-def test_a_long_fetch_holds_up_only_what_is_behind_it() -> None:
+def test_long_fetch_delays_only_later_requests() -> None:
     async def body(server: Serving) -> None:
         client, other = await server.connect(), await server.connect()
         before = client.send(apis.PRODUCE, 9, produce(b"a"))
@@ -109,7 +109,7 @@ def test_a_long_fetch_holds_up_only_what_is_behind_it() -> None:
     serve(body)
 
 
-def test_a_request_sees_what_those_before_it_have_done() -> None:
+def test_request_sees_effects_of_earlier_ones() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
@@ -124,7 +124,7 @@ def test_a_request_sees_what_those_before_it_have_done() -> None:
     serve(body)
 
 
-def test_somebody_who_sends_no_more_is_still_answered() -> None:
+def test_half_closed_client_gets_responses() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
@@ -138,7 +138,7 @@ def test_somebody_who_sends_no_more_is_still_answered() -> None:
     serve(body)
 
 
-# --- What is no request ---
+# --- Invalid requests -----------------------------------------------------------------------------
 
 TLS_HELLO = bytes.fromhex("16030100c8010000c4")
 
@@ -165,7 +165,7 @@ TLS_HELLO = bytes.fromhex("16030100c8010000c4")
     ],
     ids=lambda value: value[:24].strip("a ") if isinstance(value, str) else "",
 )
-def test_what_cannot_be_answered_ends_the_connection_and_is_logged(
+def test_invalid_request_closes_and_is_logged(
     data: bytes, problem: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def body(server: Serving) -> None:
@@ -182,7 +182,7 @@ def test_what_cannot_be_answered_ends_the_connection_and_is_logged(
     assert problem in line
 
 
-def test_a_version_of_api_versions_that_is_too_new_is_answered_in_the_oldest() -> None:
+def test_too_new_api_versions_gets_version_0() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         for _ in range(2):
@@ -198,7 +198,7 @@ def test_a_version_of_api_versions_that_is_too_new_is_answered_in_the_oldest() -
 # --- Limits ---
 
 
-def test_more_connections_than_the_limit_are_closed() -> None:
+def test_excess_connections_are_closed() -> None:
     async def body(server: Serving) -> None:
         first = await server.connect()
         await first.call(apis.API_VERSIONS, 3, SOFTWARE)
@@ -220,14 +220,14 @@ def test_more_connections_than_the_limit_are_closed() -> None:
         KafkaLimits(in_flight_size_max=2 * len(request(apis.PRODUCE, 9, produce(b"0"))) - 7),
     ],
 )
-def test_a_connection_has_only_so_many_produces_in_flight(limits: KafkaLimits) -> None:
+def test_produces_in_flight_are_limited(limits: KafkaLimits) -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
         for each in range(10):
             client.send(apis.PRODUCE, 9, produce(b"%d" % each))
         await server.fake.until(lambda: len(server.fake.held) == 3)
-        # The node was asked something else afterwards, and has not taken more.
+        # The node has handled a later request, and still has not accepted more produces.
         await (await server.connect()).call(apis.API_VERSIONS, 3, SOFTWARE)
         assert len(server.fake.held) == 3
         server.fake.holding = False
@@ -237,7 +237,7 @@ def test_a_connection_has_only_so_many_produces_in_flight(limits: KafkaLimits) -
     serve(body, limits=limits)
 
 
-def test_large_requests_wait_for_room_and_small_ones_do_not() -> None:
+def test_only_large_requests_wait_for_memory() -> None:
     async def body(server: Serving) -> None:
         large = request(apis.PRODUCE, 9, produce(b"x" * 600_000))
         first, second, third = [await server.connect() for _ in range(3)]
@@ -255,7 +255,7 @@ def test_large_requests_wait_for_room_and_small_ones_do_not() -> None:
     serve(body, room=WriteBudget(1_000_000, 1_000_000))
 
 
-def test_the_room_of_a_connection_that_ends_is_free_again() -> None:
+def test_closed_connection_frees_its_memory() -> None:
     async def body(server: Serving) -> None:
         large = request(apis.PRODUCE, 9, produce(b"x" * 600_000))
         first, second = await server.connect(), await server.connect()
@@ -270,7 +270,7 @@ def test_the_room_of_a_connection_that_ends_is_free_again() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_every_request_is_answered_however_little_room_there_is(seed: int) -> None:
+def test_tiny_memory_budget_starves_no_request(seed: int) -> None:
     random = Random(seed)
     sizes = [[random.choice([10, 30_000, 70_000, 200_000]) for _ in range(10)] for _ in range(20)]
 
@@ -315,13 +315,13 @@ QUICK = KafkaLimits(request_timeout_s=0, idle_timeout_s=0, unread_timeout_s=0)
 @pytest.mark.parametrize(
     ("limits", "data", "refusals"),
     [
-        # It says nothing at all, sends half of a request, and has nothing more to ask.
+        # The client sends nothing, sends half a request, or goes idle.
         (KafkaLimits(request_timeout_s=0), b"", {"late": 1}),
         (KafkaLimits(request_timeout_s=0), API_VERSIONS + API_VERSIONS[:9], {"late": 1}),
         (KafkaLimits(idle_timeout_s=0), API_VERSIONS, {}),
     ],
 )
-def test_a_connection_that_nothing_comes_from_is_closed(
+def test_silent_connection_is_closed(
     limits: KafkaLimits, data: bytes, refusals: dict[str, int]
 ) -> None:
     async def body(server: Serving) -> None:
@@ -335,7 +335,7 @@ def test_a_connection_that_nothing_comes_from_is_closed(
     serve(body, limits=limits)
 
 
-def test_a_client_that_does_not_read_its_answers_is_disconnected() -> None:
+def test_client_that_never_reads_is_disconnected() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         for _ in range(8):
@@ -352,12 +352,12 @@ def test_a_client_that_does_not_read_its_answers_is_disconnected() -> None:
     serve(body, limits=replace(KafkaLimits(), unread_timeout_s=0))
 
 
-# --- The end ---
+# --- Shutdown -------------------------------------------------------------------------------------
 
 
-def test_a_stop_answers_what_was_taken_and_closes() -> None:
+def test_stop_answers_accepted_requests() -> None:
     async def body(server: Serving) -> None:
-        # There were clients before, and then none.
+        # An earlier client has come and gone.
         before = await server.connect()
         await before.call(apis.API_VERSIONS, 3, SOFTWARE)
         before.writer.close()
@@ -380,7 +380,7 @@ def test_a_stop_answers_what_was_taken_and_closes() -> None:
     serve(body)
 
 
-def test_a_stop_does_not_wait_for_ever() -> None:
+def test_stop_has_a_timeout() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()

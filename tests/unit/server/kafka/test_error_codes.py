@@ -1,4 +1,4 @@
-"""Every error of distlog has a Kafka error, and the ones that matter are those that clients act upon."""
+"""Every distlog error maps to a Kafka error code, and clients react correctly to the important ones."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from distlog.server.kafka.error_codes import (
     coordinator_code_of,
 )
 
-# What each kind of client does when it is told so (librdkafka, Java, aiokafka and kafka-python agree).
+# The codes, grouped by how clients react (librdkafka, Java, aiokafka and kafka-python agree).
 REFRESH = {Code.NOT_LEADER_OR_FOLLOWER, Code.NOT_CONTROLLER, Code.KAFKA_STORAGE_ERROR}
 REPEAT = {Code.REQUEST_TIMED_OUT, Code.NOT_ENOUGH_REPLICAS, Code.COORDINATOR_LOAD_IN_PROGRESS}
 
@@ -26,11 +26,11 @@ def test_every_error_has_a_code(error: type[DistlogError]) -> None:
     assert error in CODES
 
 
-def test_nothing_else_has_one() -> None:
+def test_only_errors_have_codes() -> None:
     assert set(CODES) == set(all_errors())
 
 
-def test_codes_have_kafka_s_numbers() -> None:
+def test_codes_match_kafkas_numbers() -> None:
     for code in Code:
         assert ErrorCode(code).name.replace("_exception", "") == code.name.lower()
 
@@ -43,7 +43,7 @@ def test_codes_have_kafka_s_numbers() -> None:
         errors.ShuttingDown(1.0),
     ],
 )
-def test_where_another_node_leads_clients_look_for_it(error: DistlogError) -> None:
+def test_leader_errors_refresh_metadata(error: DistlogError) -> None:
     assert code_of(error) in REFRESH
     assert controller_code_of(error) in REFRESH
     assert coordinator_code_of(error) in REPEAT
@@ -58,12 +58,12 @@ def test_where_another_node_leads_clients_look_for_it(error: DistlogError) -> No
         # UN errors.UpgradeNeeded("f", "n2"),
     ],
 )
-def test_what_passes_is_tried_again(error: DistlogError) -> None:
+def test_transient_errors_are_retriable(error: DistlogError) -> None:
     codes = {code_of(error), controller_code_of(error), coordinator_code_of(error)}
     assert codes <= REFRESH | REPEAT
 
 
-def test_a_batch_is_refused_with_a_code_that_is_known_here() -> None:
+def test_batch_errors_use_known_codes() -> None:
     refusals = BatchRefused.__subclasses__()
     assert refusals
     for refusal in refusals:

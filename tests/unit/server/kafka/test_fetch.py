@@ -1,4 +1,4 @@
-"""Fetch: how much is returned, how long it waits, and what a consumer is told of offsets that are not there."""
+"""Fetch: size limits, waiting, and offsets out of range."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BATCH = kafka_batch([b"a", b"b"])
 
 
 async def fetch(client: Client, offset: int = 0, **values: Any) -> Any:
-    """Fetch from partition 0 of the default topic; return what there is of it."""
+    """Fetch from partition 0 of the default topic; return that partition's response."""
     answer = await client.call(apis.FETCH, 12, fetch_values({"default": {0: offset}}, **values))
     assert answer.error_code == Code.NONE
     return answer.responses[0].partitions[0]
@@ -41,7 +41,7 @@ def filled(count: int) -> Any:
     return of
 
 
-# --- How much ---
+# --- Size limits ----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -50,14 +50,12 @@ def filled(count: int) -> Any:
         ({}, 5),
         ({"partition_max_bytes": 3 * len(BATCH)}, 3),
         ({"max_bytes": 3 * len(BATCH) + 1}, 3),
-        # One batch always is, so that a consumer never stops at a large one.
+        # One batch is always returned, so that a large batch never blocks a consumer.
         ({"partition_max_bytes": 1}, 1),
         ({"max_bytes": 0}, 1),
     ],
 )
-def test_an_answer_has_whole_batches_up_to_the_limits(
-    values: dict[str, Any], batch_count: int
-) -> None:
+def test_response_has_whole_batches_up_to_limits(values: dict[str, Any], batch_count: int) -> None:
     @filled(5)
     async def body(server: Serving, client: Client) -> None:
         found = await fetch(client, **values)
@@ -66,7 +64,7 @@ def test_an_answer_has_whole_batches_up_to_the_limits(
     serve(body)
 
 
-def test_the_limit_of_a_request_is_for_all_its_partitions() -> None:
+def test_request_limit_spans_all_partitions() -> None:
     async def body(server: Serving) -> None:
         await server.fake.add_partitions("default", 3)
         client = await server.connect()
@@ -91,10 +89,10 @@ def test_a_fetch_may_begin_within_a_batch() -> None:
     serve(body)
 
 
-def test_records_that_came_by_grpc_are_there_too() -> None:
+def test_grpc_records_are_fetched_too() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        # Enough of them that they are converted in the worker.
+        # Enough records for the conversion to run in the worker.
         server.fake.append(*[b"x" * 100] * 2000)
         server.fake.append(b"y")
         found = await fetch(client)
@@ -104,7 +102,7 @@ def test_records_that_came_by_grpc_are_there_too() -> None:
     serve(body)
 
 
-def test_while_clients_leave_much_unread_answers_are_small() -> None:
+def test_responses_shrink_while_much_is_unread() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         for _ in range(3):
@@ -117,7 +115,7 @@ def test_while_clients_leave_much_unread_answers_are_small() -> None:
     serve(body)
 
 
-# --- How long ---
+# --- Waiting --------------------------------------------------------------------------------------
 
 
 def test_a_fetch_at_the_end_waits_for_more() -> None:
@@ -133,7 +131,7 @@ def test_a_fetch_at_the_end_waits_for_more() -> None:
     serve(body)
 
 
-def test_a_fetch_waits_for_as_many_bytes_as_it_wants_and_reads_each_once() -> None:
+def test_fetch_awaits_min_bytes_and_reads_once() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         values = fetch_values({"default": {0: 0}}, max_wait_s=20, min_bytes=3 * len(BATCH))
@@ -149,7 +147,7 @@ def test_a_fetch_waits_for_as_many_bytes_as_it_wants_and_reads_each_once() -> No
     serve(body)
 
 
-def test_a_fetch_that_waits_in_vain_is_answered_with_what_there_is() -> None:
+def test_timed_out_fetch_returns_available_data() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         found = await fetch(client, 0, max_wait_s=0.01, min_bytes=1 << 20)
@@ -160,7 +158,7 @@ def test_a_fetch_that_waits_in_vain_is_answered_with_what_there_is() -> None:
     serve(body)
 
 
-def test_what_does_not_fit_is_no_reason_to_wait() -> None:
+def test_full_response_does_not_wait() -> None:
     @filled(5)
     async def body(server: Serving, client: Client) -> None:
         size = 3 * len(BATCH) - 1
@@ -186,10 +184,10 @@ def test_a_fetch_waits_for_any_of_its_partitions() -> None:
     serve(body)
 
 
-# --- Offsets that are not there ---
+# --- Offsets out of range -------------------------------------------------------------------------
 
 
-def test_out_of_range_is_said_only_after_it_was_confirmed() -> None:
+def test_out_of_range_needs_confirmed_leader() -> None:
     @filled(2)
     async def body(server: Serving, client: Client) -> None:
         server.fake.topics["default"].start_offset = 2
@@ -198,14 +196,14 @@ def test_out_of_range_is_said_only_after_it_was_confirmed() -> None:
             found = await fetch(client, offset, max_wait_s=20)
             assert found.error_code == Code.OFFSET_OUT_OF_RANGE
             assert server.fake.asked["confirmed_refusal"] == 1
-        # A leader that was cut off sends the client to its successor, and does not make it jump.
+        # A partitioned leader sends the client to its successor, instead of causing an offset reset.
         server.fake.successor = NotLeader(leader_id="n2", leader_address="h:1")
         assert (await fetch(client, 99)).error_code == Code.NOT_LEADER_OR_FOLLOWER
 
     serve(body)
 
 
-def test_a_follower_sends_consumers_to_the_leader_also_those_that_wait() -> None:
+def test_follower_redirects_new_and_waiting_fetches() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         client.send(apis.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
@@ -213,7 +211,7 @@ def test_a_follower_sends_consumers_to_the_leader_also_those_that_wait() -> None
         server.fake.change_role(is_leader=False, has_leader=True)
         answer = await client.receive(apis.FETCH, 12)
         codes = [answer.responses[0].partitions[0].error_code]
-        # It lags: the client is ahead of what it has.
+        # The follower lags, so the client's offset is beyond its end.
         codes += [(await fetch(client, offset)).error_code for offset in (0, 2, 99)]
         assert codes == [Code.NOT_LEADER_OR_FOLLOWER] * 4
 
@@ -221,7 +219,7 @@ def test_a_follower_sends_consumers_to_the_leader_also_those_that_wait() -> None
 
 
 @pytest.mark.parametrize("turn_count", range(5))
-def test_the_role_may_change_while_a_fetch_wakes_up(turn_count: int) -> None:
+def test_role_may_change_while_fetch_wakes(turn_count: int) -> None:
     """A deposed leader learns the new term first, and its successor a moment later.  An exception here stops the node."""
 
     @filled(1)
@@ -238,7 +236,7 @@ def test_the_role_may_change_while_a_fetch_wakes_up(turn_count: int) -> None:
     serve(body)
 
 
-def test_a_node_that_stops_to_lead_sends_no_records_with_the_error() -> None:
+def test_deposed_leader_sends_error_without_records() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         values = fetch_values({"default": {0: 0}}, max_wait_s=20, min_bytes=1 << 20)
@@ -251,7 +249,7 @@ def test_a_node_that_stops_to_lead_sends_no_records_with_the_error() -> None:
     serve(body)
 
 
-def test_a_topic_that_is_deleted_while_a_fetch_waits_is_missing() -> None:
+def test_topic_deleted_during_fetch_is_missing() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         await server.fake.create_topic_by_leader("orders")
@@ -270,7 +268,7 @@ def test_a_topic_that_is_deleted_while_a_fetch_waits_is_missing() -> None:
 # --- Sessions ---
 
 
-def test_there_are_no_sessions_so_clients_send_everything_each_time() -> None:
+def test_fetch_sessions_are_not_offered() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         answer = await client.call(
@@ -284,7 +282,7 @@ def test_there_are_no_sessions_so_clients_send_everything_each_time() -> None:
     serve(body)
 
 
-def test_many_partitions_let_others_take_their_turn() -> None:
+def test_many_partitions_yield_to_other_tasks() -> None:
     async def body(server: Serving) -> None:
         await server.fake.add_partitions("default", 3000)
         client = await server.connect()

@@ -1,4 +1,4 @@
-"""Consumer groups by Kafka's protocol: every version of every request, and what clients are told when something is wrong."""
+"""Consumer groups in Kafka's protocol: every version of every request, and the errors that clients get."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def joining(group: str = "workers", member_id: str = "", **values: Any) -> dict[
 
 
 def member(group: str, member_id: str, generation: int, **values: Any) -> dict[str, Any]:
-    """Return what a member says of itself in all other requests."""
+    """Return the fields that identify a member in all other requests."""
     return {
         "group_id": group,
         "generation_id": generation,
@@ -51,7 +51,7 @@ def member(group: str, member_id: str, generation: int, **values: Any) -> dict[s
 
 
 async def join(client: Client, group: str = "workers", version: int = 9, **values: Any) -> Any:
-    """Join as clients do: from version 4 on they are told their id first."""
+    """Join as clients do: from version 4 on, they get their member id first."""
     answer = await client.call(apis.JOIN_GROUP, version, joining(group, **values))
     if answer.error_code == Code.MEMBER_ID_REQUIRED:
         values["member_id"] = answer.member_id
@@ -60,7 +60,7 @@ async def join(client: Client, group: str = "workers", version: int = 9, **value
 
 
 async def join_alone(client: Client, group: str = "workers", **values: Any) -> Any:
-    """Join a group that nobody else is in, and assign everything."""
+    """Join an empty group and assign all partitions."""
     joined = await join(client, group, **values)
     assert joined.error_code == Code.NONE
     share = [{"member_id": joined.member_id, "assignment": ASSIGNMENT}]
@@ -103,7 +103,7 @@ async def commit(client: Client, topics: dict[str, dict[int, int]], **values: An
 
 
 async def committed(client: Client, group: str = "workers") -> tuple[int, dict[Any, int]]:
-    """Return the error of a group, and all that it has committed."""
+    """Return a group's error code and all its committed offsets."""
     wanted = {"group_id": group, "member_id": None, "member_epoch": -1, "topics": None}
     answer = await client.call(apis.OFFSET_FETCH, 9, {"groups": [wanted], "require_stable": False})
     (found,) = answer.groups
@@ -144,7 +144,7 @@ def test_the_leader_coordinates_every_group(version: int) -> None:
 
 @versions_of(apis.JOIN_GROUP)
 def test_two_members_join_share_and_leave(version: int) -> None:
-    """The other requests have the versions of the same time."""
+    """The other requests use versions from the same Kafka release."""
 
     async def body(server: Serving) -> None:
         clients = [await server.connect() for _ in range(2)]
@@ -216,7 +216,7 @@ def test_offsets_are_committed(version: int) -> None:
 
 
 @versions_of(apis.OFFSET_FETCH)
-def test_committed_offsets_are_told(version: int) -> None:
+def test_committed_offsets_are_fetched(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         await client.produce("default", kafka_batch([b"a", b"b"]))
@@ -243,7 +243,7 @@ def test_committed_offsets_are_told(version: int) -> None:
         if version >= 2:
             everything = await fetch("workers", None)
             assert [each.partition_index for each in everything.topics[0].partitions] == [0]
-        # A client that sees no error here would begin at the start or the end.
+        # Without an error here, the client would reset to the start or the end.
         server.fake.is_leader = False
         moved = await fetch("workers", named)
         assert {each.error_code for each in moved.topics[0].partitions} == {Code.NOT_COORDINATOR}
@@ -252,7 +252,7 @@ def test_committed_offsets_are_told(version: int) -> None:
     serve(body)
 
 
-def test_offsets_are_deleted_unless_members_read_the_topic() -> None:
+def test_only_unsubscribed_offsets_are_deleted() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         await server.fake.create_topic_by_leader("other")
@@ -278,7 +278,7 @@ def test_offsets_are_deleted_unless_members_read_the_topic() -> None:
     serve(body)
 
 
-def test_offsets_of_partitions_that_do_not_exist_are_not_deleted() -> None:
+def test_delete_refuses_unknown_partitions() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         assert await commit(client, {"default": {0: 0}}) == [Code.NONE]
@@ -311,7 +311,7 @@ def test_groups_are_listed(version: int) -> None:
         if version >= 5:
             assert await names(types=["Classic"]) == ["readers", "workers"]
             assert await names(types=["share"]) == []
-        # Tools ask every node, and add up what they hear.
+        # Tools ask every node and merge the results.
         server.fake.is_leader, server.fake.leader_id = False, "n2"
         assert await names() == []
 
@@ -355,7 +355,7 @@ def test_groups_are_deleted(version: int) -> None:
     serve(body)
 
 
-# --- What is wrong, and what clients are told of it ---
+# --- Errors ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -374,7 +374,7 @@ def test_groups_are_deleted(version: int) -> None:
     ],
     ids=str,
 )
-def test_who_cannot_join_is_told_why(values: dict[str, Any], code: Code) -> None:
+def test_failed_join_gives_reason(values: dict[str, Any], code: Code) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         assert (await join(client, **values)).error_code == code
@@ -383,7 +383,7 @@ def test_who_cannot_join_is_told_why(values: dict[str, Any], code: Code) -> None
     serve(body)
 
 
-def test_strange_names_are_names() -> None:
+def test_unusual_names_are_accepted() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         names = ["a b", "*", "group:x", "../../etc", "'; --", "ὦ", "x" * 255]
@@ -395,7 +395,7 @@ def test_strange_names_are_names() -> None:
     serve(body)
 
 
-def test_members_without_a_protocol_in_common_are_not_in_one_group() -> None:
+def test_members_need_a_common_protocol() -> None:
     async def body(server: Serving) -> None:
         first, other = await server.connect(), await server.connect()
         await join_alone(first)
@@ -409,7 +409,7 @@ def test_members_without_a_protocol_in_common_are_not_in_one_group() -> None:
     serve(body)
 
 
-def test_commits_that_make_no_sense_are_refused_one_by_one() -> None:
+def test_invalid_commits_fail_individually() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         assert await commit(client, {"default": {0: 1}}) == [Code.OFFSET_OUT_OF_RANGE]
@@ -425,7 +425,7 @@ def test_commits_that_make_no_sense_are_refused_one_by_one() -> None:
     serve(body)
 
 
-def test_only_members_of_the_generation_commit() -> None:
+def test_only_current_generation_commits() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         joined = await join_alone(client)
@@ -437,7 +437,7 @@ def test_only_members_of_the_generation_commit() -> None:
         ]
         assert await commit(client, at, who=member("workers", "x", 1)) == [Code.UNKNOWN_MEMBER_ID]
         assert await commit(client, at, who=OUTSIDE) == [Code.UNKNOWN_MEMBER_ID]
-        # This node was cut off, and the members have joined elsewhere: they must not join anew.
+        # This node was partitioned and the members have joined elsewhere, so they must not rejoin.
         server.fake.successor = NoLeader(problem="cut off", retry_delay_s=1)
         assert await commit(client, at, who=member("workers", "x", 1)) == [Code.NOT_COORDINATOR]
         beaten = await client.call(apis.HEARTBEAT, 4, member("workers", "x", 1))
@@ -446,7 +446,7 @@ def test_only_members_of_the_generation_commit() -> None:
     serve(body)
 
 
-def test_a_cluster_that_cannot_store_a_commit_says_so() -> None:
+def test_failed_commit_storage_is_reported() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         server.fake.stored_groups.refusing = InvalidRequest("group", "too many")
@@ -455,7 +455,7 @@ def test_a_cluster_that_cannot_store_a_commit_says_so() -> None:
     serve(body)
 
 
-def test_a_member_that_waits_holds_up_nobody_and_ends_with_its_connection() -> None:
+def test_waiting_join_blocks_nobody_and_can_drop() -> None:
     async def body(server: Serving) -> None:
         first, other = await server.connect(), await server.connect()
         await join_alone(first)
@@ -466,13 +466,13 @@ def test_a_member_that_waits_holds_up_nobody_and_ends_with_its_connection() -> N
         await until(lambda: len(group.members) == 2)
         assert (await committed(first))[0] == Code.NONE
         other.writer.close()
-        # Its session is over soon, and the group goes on without it.
+        # The member's session expires soon, and the group continues without it.
         await until(lambda: len(group.members) == 1)
 
     serve(body)
 
 
-def test_a_node_that_stops_keeps_nobody_waiting() -> None:
+def test_stop_releases_waiting_members() -> None:
     async def body(server: Serving) -> None:
         first, other = await server.connect(), await server.connect()
         await join_alone(first)

@@ -1,4 +1,4 @@
-"""The port as a whole: the address that clients are told, a port that is taken, and what is counted."""
+"""The Kafka listener: its advertised address, a port in use, and its metrics."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from tests.support.kafka_server import INCIDENT_BYTES, Serving, serve
 MIB = 1 << 20
 
 
-# --- Which address ---
+# --- The advertised address -----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("flags", "address"),
     [
         ({}, "127.0.0.1:9092"),
-        # The name is for other machines, and those do not reach this port.
+        # The name is for other machines, which cannot reach this port.
         ({"listen": "0.0.0.0:8400", "advertise": "n1.example:8400"}, "127.0.0.1:9092"),
         (
             {"kafka_listen": "0.0.0.0:9093", "advertise": "n1.example:8400"},
@@ -44,20 +44,20 @@ MIB = 1 << 20
         ({"kafka_listen": "0.0.0.0:1", "kafka_advertise": "k.example:19092"}, "k.example:19092"),
     ],
 )
-def test_clients_are_told_an_address_that_they_can_use(flags: dict[str, str], address: str) -> None:
+def test_advertised_address_is_usable(flags: dict[str, str], address: str) -> None:
     config = load({"insecure": "true", **flags}, {})
     assert config.kafka_listen is not None
     assert str(advertised(config, config.kafka_listen, config.kafka_listen.port)) == address
 
 
-def test_the_largest_record_of_grpc_is_one_of_kafka_s_too() -> None:
+def test_largest_grpc_record_fits_kafka_limit() -> None:
     assert kafka_limits(ServerLimits()).batch_size_max > 1_048_588
     large = kafka_limits(ServerLimits(record_size_max=32 * MIB))
     assert large.batch_size_max > 32 * MIB
     assert large.request_size_max > large.batch_size_max
 
 
-# --- A port that is taken ---
+# --- A port in use --------------------------------------------------------------------------------
 
 
 class Taken:
@@ -88,7 +88,7 @@ def start(config: ServeConfig, network: Network) -> str:
     return asyncio.run(run())
 
 
-def test_without_the_flag_a_node_runs_although_the_port_is_taken(
+def test_taken_default_port_does_not_stop_node(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     assert start(load({}, {}), Taken()) == ""  # type: ignore[arg-type]
@@ -98,17 +98,17 @@ def test_without_the_flag_a_node_runs_although_the_port_is_taken(
     assert "address=127.0.0.1:9092 problem=Address already in use" in line
 
 
-def test_an_address_that_somebody_has_asked_for_must_be_had() -> None:
+def test_taken_explicit_address_fails_start() -> None:
     with pytest.raises(AddressUnavailable, match="--kafka-listen"):
         start(load({"kafka_listen": "127.0.0.1:9092"}, {}), Taken())  # type: ignore[arg-type]
 
 
-def test_a_node_may_have_no_such_port() -> None:
+def test_kafka_port_can_be_disabled() -> None:
     config = load({"kafka_listen": "none"}, {})
     assert start(config, Taken()) == ""  # type: ignore[arg-type]
 
 
-def test_port_0_is_the_one_that_the_system_chooses() -> None:
+def test_port_0_picks_a_free_port() -> None:
     config = dataclasses.replace(ServeConfig(), kafka_listen=Address("localhost", 0))
     host, _, port = start(config, TcpNetwork()).partition(":")
     assert host == "localhost"
@@ -129,7 +129,7 @@ def test_all_metrics_of_the_port_have_values() -> None:
         _kafka(samples, server.listener)
         values = samples.values
         of_port = {name for name in METRICS if name.startswith("distlog_kafka_")}
-        # These are state of the cluster.
+        # These metrics describe the cluster's state, not the port.
         of_port -= {"distlog_kafka_producer_windows", "distlog_kafka_producer_windows_max"}
         assert set(values) == of_port
         assert values["distlog_kafka_requests_total"] == [

@@ -1,4 +1,4 @@
-"""Logins of Kafka clients: each mechanism by each client, over TLS and without, and everything that is no login."""
+"""Kafka logins: each mechanism with each client, with and without TLS, and failed logins."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def guarded(
     takes_open_passwords: bool = False,
     limits: KafkaLimits | None = None,
 ) -> AsyncIterator[Guarded]:
-    """Serve a log in which alice may read orders.  directory: for certificates; None: nothing is encrypted."""
+    """Serve a log in which alice may read orders.  `directory` holds the certificates; None disables TLS."""
     fake, audit, worker = FakeReplicatedLog(), RecordedAudit(), ThreadWorker("passwords")
     fake.users.add("alice", PASSWORD)
     fake.policy.put(Policy(RULES))
@@ -121,7 +121,7 @@ def test_user_removed_while_the_node_lagged_changes_nothing() -> None:
     run(body, None, takes_open_passwords=True)
 
 
-# --- Clients that people use.  Each returns the topics that it sees ---
+# --- Popular clients.  Each returns the topics that it sees ---------------------------------------
 
 
 def by_librdkafka(server: Guarded, mechanism: str, password: str) -> Sequence[str]:
@@ -191,7 +191,7 @@ def test_each_client_logs_in_with_each_mechanism(tmp_path: Path) -> None:
                 found = await asyncio.to_thread(client, server, mechanism, PASSWORD)
                 assert found == ["orders"], (client, mechanism)
         assert server.logins.counts[REFUSED] == 0
-        # kafka-python goes on trying.
+        # kafka-python is left out because it keeps retrying.
         for client in (by_librdkafka, by_aiokafka):
             for mechanism in MECHANISMS[:2]:
                 with pytest.raises(PermissionError):
@@ -201,7 +201,7 @@ def test_each_client_logs_in_with_each_mechanism(tmp_path: Path) -> None:
     run(body, tmp_path)
 
 
-# --- Byte by byte ---
+# --- Raw requests ---------------------------------------------------------------------------------
 
 
 async def shaken(server: Guarded, mechanism: str) -> tuple[Client, Any]:
@@ -235,7 +235,7 @@ def test_plain_without_tls_needs_a_flag() -> None:
             assert (answer.error_code, answer.mechanisms) == (Code.NONE, MECHANISMS)
             answer = await said(client, GOOD, version)
             assert (answer.error_code, answer.auth_bytes) == (Code.NONE, b"")
-        # Who has logged in does so once.
+        # A connection cannot log in twice.
         again = await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
         assert again.error_code == Code.ILLEGAL_SASL_STATE
 
@@ -255,7 +255,7 @@ NO_LOGINS = (
 )
 
 
-def test_who_does_not_log_in_is_told_and_disconnected() -> None:
+def test_unauthenticated_client_is_disconnected() -> None:
     async def refuse(server: Guarded, message: bytes) -> None:
         client, _ = await shaken(server, "PLAIN")
         answer = await said(client, message)
@@ -272,7 +272,7 @@ def test_who_does_not_log_in_is_told_and_disconnected() -> None:
     run(body, None, takes_open_passwords=True)
 
 
-def test_a_wrong_password_holds_up_nobody_else() -> None:
+def test_wrong_password_delays_no_other_client() -> None:
     async def body(server: Guarded) -> None:
         server.logins.refusal_delay_s = 3600.0
         guessing, _ = await shaken(server, "PLAIN")
@@ -285,7 +285,7 @@ def test_a_wrong_password_holds_up_nobody_else() -> None:
     run(body, None, takes_open_passwords=True)
 
 
-def test_a_node_that_cannot_check_hangs_up_so_that_the_client_goes_to_another() -> None:
+def test_node_unable_to_verify_disconnects() -> None:
     async def body(server: Guarded) -> None:
         server.fake.users.unknown = NoLeader("an election is under way", 0.2)
         client, _ = await shaken(server, "PLAIN")
@@ -296,7 +296,7 @@ def test_a_node_that_cannot_check_hangs_up_so_that_the_client_goes_to_another() 
     run(body, None, takes_open_passwords=True)
 
 
-def test_nothing_else_is_taken_before_the_login_has_ended() -> None:
+def test_other_requests_are_refused_during_login() -> None:
     async def body(server: Guarded) -> None:
         client, _ = await shaken(server, "SCRAM-SHA-256")
         client.send(apis.METADATA, 9, ALL_TOPICS)
@@ -314,7 +314,7 @@ def test_nothing_else_is_taken_before_the_login_has_ended() -> None:
     run(body, None)
 
 
-def test_a_thousand_half_open_logins_end_by_themselves() -> None:
+def test_half_open_logins_time_out() -> None:
     async def body(server: Guarded) -> None:
         clients = [await server.server.connect() for _ in range(1000)]
         for client in clients:
@@ -330,7 +330,7 @@ def test_a_thousand_half_open_logins_end_by_themselves() -> None:
     run(body, None, limits=KafkaLimits(login_timeout_s=1.0))
 
 
-def test_a_user_who_is_removed_or_gets_another_password_is_disconnected() -> None:
+def test_removal_or_new_password_disconnects_user() -> None:
     async def body(server: Guarded) -> None:
         server.fake.users.add("bob", PASSWORD)
         clients = []

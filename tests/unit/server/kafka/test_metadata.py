@@ -1,4 +1,4 @@
-"""Metadata: topics that are there, topics that are created when somebody asks for them, and a cluster without a leader."""
+"""Metadata: existing topics, automatic topic creation, and a cluster without a leader."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.kafka_server import Client, Serving, serve
 
 
 async def metadata(client: Client, *names: str | None, creates: bool = True) -> dict[Any, Any]:
-    """Ask for topics; return what there is of each."""
+    """Request topics; return the metadata of each."""
     values = {
         "topics": [{"name": name, "topic_id": None} for name in names],
         "allow_auto_topic_creation": creates,
@@ -24,7 +24,7 @@ async def metadata(client: Client, *names: str | None, creates: bool = True) -> 
     return {topic.name: topic for topic in answer.topics}
 
 
-def test_a_topic_is_created_when_a_client_first_asks_for_it() -> None:
+def test_topic_is_created_on_first_request() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         for _ in range(2):
@@ -36,21 +36,19 @@ def test_a_topic_is_created_when_a_client_first_asks_for_it() -> None:
 
 
 @pytest.mark.parametrize(("creates_topics", "client_wants"), [(False, True), (True, False)])
-def test_unless_the_operator_or_the_client_does_not_want_it(
-    creates_topics: bool, client_wants: bool
-) -> None:
+def test_operator_or_client_can_disable_creation(creates_topics: bool, client_wants: bool) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         topic = (await metadata(client, "orders", creates=client_wants))["orders"]
         assert topic.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
-        # This node has asked the leader before it said so.
+        # The node confirmed with the leader before it answered.
         assert server.fake.asked["confirm"] == 1
         assert "orders" not in server.fake.topics
 
     serve(body, creates_topics=creates_topics)
 
 
-def test_a_name_that_no_topic_can_have_creates_nothing() -> None:
+def test_invalid_topic_name_creates_nothing() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         found = await metadata(client, "a:1", "", "good", None)
@@ -74,7 +72,7 @@ def test_a_name_that_no_topic_can_have_creates_nothing() -> None:
         (NoLeader("an election", 0.1), Code.LEADER_NOT_AVAILABLE),
     ],
 )
-def test_a_topic_that_cannot_be_created_has_an_error(failure: Exception, code: Code) -> None:
+def test_failed_creation_returns_error(failure: Exception, code: Code) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         server.fake.creation_failure = failure
@@ -87,7 +85,7 @@ def test_a_topic_that_cannot_be_created_has_an_error(failure: Exception, code: C
     serve(body)
 
 
-def test_only_so_many_topics_are_created_for_one_request() -> None:
+def test_creations_per_request_are_limited() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         names = [f"t{number}" for number in range(CREATED_COUNT_MAX + 1)]
@@ -99,7 +97,7 @@ def test_only_so_many_topics_are_created_for_one_request() -> None:
     serve(body)
 
 
-def test_without_a_leader_partitions_have_none_and_clients_ask_again() -> None:
+def test_no_leader_makes_clients_retry() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         server.fake.change_role(is_leader=False, has_leader=False)

@@ -1,4 +1,4 @@
-"""Produce: which batches are taken, and what a producer is told of the others."""
+"""Produce: accepted batches, and the errors for the others."""
 
 from __future__ import annotations
 
@@ -87,10 +87,10 @@ def test_timestamps_are_checked_against_the_later_clock(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-def test_the_formats_before_kafka_0_11_are_refused_in_words_of_their_time(version: int) -> None:
+def test_pre_0_11_formats_get_old_error_code(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        # Version 3 with one field less; kio knows no older one.
+        # Version 3 without one field, because kio has no older version.
         values = produce_values({"default": {0: b"an old message"}})
         frame = bytearray(request_of_version_3(values))
         frame[6:8] = version.to_bytes(2, "big")
@@ -105,7 +105,7 @@ def test_the_formats_before_kafka_0_11_are_refused_in_words_of_their_time(versio
 
 
 def request_of_version_3(values: dict[str, object]) -> bytes:
-    """Return a Produce 3 without the transactional id that its predecessors do not have."""
+    """Return a Produce of version 3 without the transactional id, which older versions lack."""
     whole = request(apis.PRODUCE, 3, values)
     start = 4 + 10 + len(CLIENT_ID)
     assert whole[start : start + 2] == b"\xff\xff"
@@ -135,7 +135,7 @@ def test_a_whole_request_can_be_refused(values: dict[str, object], code: Code) -
         ("missing", 0, Code.UNKNOWN_TOPIC_OR_PARTITION),
         ("default", 5, Code.UNKNOWN_TOPIC_OR_PARTITION),
         ("default", -1, Code.UNKNOWN_TOPIC_OR_PARTITION),
-        # The name of a partition's log is no way to it, and that of no topic none to the default one.
+        # Neither a partition's log name nor the empty name of the default topic is a valid topic name.
         ("default:1", 0, Code.INVALID_TOPIC),
         (":1", 0, Code.INVALID_TOPIC),
         ("", 0, Code.INVALID_TOPIC),
@@ -143,7 +143,7 @@ def test_a_whole_request_can_be_refused(values: dict[str, object], code: Code) -
         ("x" * 250, 0, Code.INVALID_TOPIC),
     ],
 )
-def test_there_must_be_such_a_partition(topic: str, partition: int, code: Code) -> None:
+def test_partition_must_exist(topic: str, partition: int, code: Code) -> None:
     async def body(server: Serving) -> None:
         await server.fake.add_partitions("default", 2)
         client = await server.connect()
@@ -162,9 +162,7 @@ def test_there_must_be_such_a_partition(topic: str, partition: int, code: Code) 
         (ProducerUnknown(producer_id=1), Code.UNKNOWN_PRODUCER_ID),
     ],
 )
-def test_a_deposed_leader_says_nothing_that_its_successor_may_know_better(
-    refusal: DistlogError, code: Code
-) -> None:
+def test_deposed_leader_redirects_instead_of_refusing(refusal: DistlogError, code: Code) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
 
@@ -182,7 +180,7 @@ def test_a_deposed_leader_says_nothing_that_its_successor_may_know_better(
     serve(body)
 
 
-def test_a_refusal_says_where_the_log_begins() -> None:
+def test_refusal_includes_log_start_offset() -> None:
     async def body(server: Serving) -> None:
         server.fake.topics["default"].start_offset = 7
         server.fake.refusing = ProducerUnknown(producer_id=1)
@@ -192,7 +190,7 @@ def test_a_refusal_says_where_the_log_begins() -> None:
     serve(body)
 
 
-def test_a_write_whose_outcome_is_unknown_is_one_that_clients_repeat() -> None:
+def test_unknown_outcome_is_retriable() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
@@ -207,13 +205,13 @@ def test_a_write_whose_outcome_is_unknown_is_one_that_clients_repeat() -> None:
     serve(body)
 
 
-def test_a_write_without_a_majority_is_given_up_in_time() -> None:
+def test_write_without_majority_times_out() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
         refused = await client.produce("default", BATCH)
         assert refused.error_code == Code.REQUEST_TIMED_OUT
-        # What becomes of it afterwards disturbs nobody.
+        # The write's later outcome has no effect on the client.
         server.fake.release()
         server.fake.holding = False
         assert (await client.produce("default", BATCH)).base_offset == 2
@@ -221,7 +219,7 @@ def test_a_write_without_a_majority_is_given_up_in_time() -> None:
     serve(body, limits=KafkaLimits(write_timeout_s=0))
 
 
-def test_an_internal_error_is_logged_and_not_told(caplog: pytest.LogCaptureFixture) -> None:
+def test_internal_error_is_logged_not_exposed(caplog: pytest.LogCaptureFixture) -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
@@ -238,10 +236,10 @@ def test_an_internal_error_is_logged_and_not_told(caplog: pytest.LogCaptureFixtu
     assert "a secret" in caplog.text
 
 
-# --- Producers that want no answer ---
+# --- Producers with acks=0 ------------------------------------------------------------------------
 
 
-def test_acks_0_gets_no_answer_and_what_it_sends_is_committed_all_the_same() -> None:
+def test_acks_0_commits_without_response() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         for _ in range(3):
@@ -251,7 +249,7 @@ def test_acks_0_gets_no_answer_and_what_it_sends_is_committed_all_the_same() -> 
     serve(body)
 
 
-def test_acks_0_learns_from_the_end_of_the_connection_that_something_is_wrong() -> None:
+def test_acks_0_error_closes_connection() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         client.send(apis.PRODUCE, 9, produce_values({"missing": {0: BATCH}}, acks=0))
@@ -263,7 +261,7 @@ def test_acks_0_learns_from_the_end_of_the_connection_that_something_is_wrong() 
 # --- Idempotent producers ---
 
 
-def test_a_repeated_batch_gets_the_offset_of_the_first_time() -> None:
+def test_retried_batch_gets_original_offset() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         batches = [kafka_batch([b"x", b"y"], producer=(7, 0, sequence)) for sequence in (0, 2)]

@@ -1,4 +1,4 @@
-"""Requests are read as another implementation writes them, and nothing is believed of what they claim."""
+"""distlog parses the requests that kio writes, and trusts none of their sizes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PRODUCED = st.dictionaries(
 
 
 class Service:
-    """As much of a ProduceService as reading takes."""
+    """The part of a ProduceService that parsing needs."""
 
     limits = KafkaLimits(element_count_max=ELEMENT_COUNT_MAX)
 
@@ -87,7 +87,7 @@ def test_fetch(version: int) -> None:
 
 
 @pytest.mark.parametrize("version", [3, 12])
-def test_a_request_that_ends_early_is_refused(version: int) -> None:
+def test_truncated_request_is_refused(version: int) -> None:
     frame = request(apis.PRODUCE, version, produce_values({"t": {0: b"records", 1: None}}))[4:]
     read(frame)
     for end in range(len(frame)):
@@ -96,14 +96,14 @@ def test_a_request_that_ends_early_is_refused(version: int) -> None:
 
 
 @pytest.mark.parametrize(("topic_count", "partition_count"), [(1, 50), (51, 0)])
-def test_a_request_has_only_so_many_elements(topic_count: int, partition_count: int) -> None:
+def test_element_count_is_limited(topic_count: int, partition_count: int) -> None:
     topics = {f"t{each}": dict.fromkeys(range(partition_count)) for each in range(topic_count)}
     with pytest.raises(MalformedRequest, match="more topics and partitions"):
         read(request(apis.PRODUCE, 9, produce_values(topics))[4:])
 
 
 @pytest.mark.parametrize("key", [key for key, api in APIS.items() if api.first < api.flexible_from])
-def test_an_array_that_claims_to_have_billions_takes_no_memory(key: int) -> None:
+def test_huge_array_length_allocates_nothing(key: int) -> None:
     api = APIS[key]
     for version in range(api.first, min(api.last + 1, api.flexible_from)):
         for zeros in range(0, 40, 2):
@@ -116,7 +116,7 @@ def test_an_array_that_claims_to_have_billions_takes_no_memory(key: int) -> None
                     continue
 
 
-def test_times_are_seconds() -> None:
+def test_times_are_converted_to_seconds() -> None:
     values = produce_values({}, timeout_s=1.5)
     assert values["timeout"] == timedelta(seconds=1.5)
     assert read(request(apis.PRODUCE, 9, values)[4:]).timeout_s == 1.5

@@ -1,4 +1,4 @@
-"""Requests of Kafka clients that write or administer are traced, and what they propose is a part of that."""
+"""Kafka write and admin requests are traced, and their proposals belong to the same trace."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.unit.server.kafka.test_configs import alter, describe
 
 
 class Watched(FakeReplicatedLog):
-    """Notes within which span something is proposed."""
+    """Records the span in which each proposal is made."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -26,13 +26,13 @@ class Watched(FakeReplicatedLog):
             self.served.append(SERVED.get())
 
 
-def test_what_writes_or_administers_has_a_span() -> None:
+def test_write_and_admin_requests_have_spans() -> None:
     tracer, log = FakeTracer(), Watched()
 
     async def body(server: Serving) -> None:
         client = await server.connect()
         await client.produce("default", kafka_batch([b"a"]))
-        # Checked by a worker, and proposed later.
+        # A worker checks this batch, so it is proposed later.
         await client.produce("default", kafka_batch([bytes(1 << 19)]))
         await alter(client, {"retention.ms": "5"})
         await alter(client, {"retention.ms": "never"})

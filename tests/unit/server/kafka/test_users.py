@@ -1,4 +1,4 @@
-"""Users as Kafka's tools look after them."""
+"""Managing users with Kafka's requests."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def described(client: Client, *names: str) -> dict[str, Any]:
     }
 
 
-def test_passwords_are_set_and_removed_for_each_mechanism() -> None:
+def test_passwords_are_managed_per_mechanism() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         changes = upsertion("alice", SHA_512), upsertion("alice", SHA_256), upsertion("bob", 1)
@@ -60,7 +60,7 @@ def test_passwords_are_set_and_removed_for_each_mechanism() -> None:
         alice = server.fake.users.find("alice")
         assert alice is not None
         assert all(is_password_of("secret", each) for each in alice.credentials)
-        # One goes and the other comes, in one request.
+        # One request deletes one credential and adds the other.
         assert await altered(client, deletion("bob", 1), upsertion("bob", 2)) == {"bob": 0}
         assert await altered(client, deletion("alice", 1), deletion("alice", 2)) == {"alice": 0}
         assert await described(client) == {"bob": [2]}
@@ -85,7 +85,7 @@ def test_passwords_are_set_and_removed_for_each_mechanism() -> None:
         ([upsertion("bob", 1), upsertion("bob", 1)], Code.DUPLICATE_RESOURCE),
     ],
 )
-def test_what_cannot_be_is_refused(changes: list[dict[str, Any]], code: Code) -> None:
+def test_invalid_changes_are_refused(changes: list[dict[str, Any]], code: Code) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         (found,) = (await altered(client, *changes)).values()
@@ -95,7 +95,7 @@ def test_what_cannot_be_is_refused(changes: list[dict[str, Any]], code: Code) ->
     serve(body)
 
 
-def test_another_node_leads() -> None:
+def test_follower_redirects_to_leader() -> None:
     async def body(server: Serving) -> None:
         server.fake.users.refusal = NotLeader(leader_id="n2", leader_address="127.0.0.1:1")
         client = await server.connect()

@@ -1,4 +1,4 @@
-"""Who reads which partitions: a fair share for everybody, and few partitions move."""
+"""Partition assignment is balanced and moves few partitions."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ owners = st.dictionaries(
 )
 
 
-def test_two_members_have_four_of_eight_partitions_each() -> None:
+def test_two_members_split_eight_partitions_evenly() -> None:
     first = assign({"jobs": 8}, {"a": ["jobs"]}, {})
     assert Counter(first.values()) == {"a": 8}
     both = assign({"jobs": 8}, {"a": ["jobs"], "b": ["jobs"]}, first)
@@ -38,7 +38,7 @@ def test_two_members_have_four_of_eight_partitions_each() -> None:
     assert sum(first[each] != both[each] for each in both) == 4
 
 
-def test_many_topics_are_shared_in_a_few_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_topics_balance_in_few_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     balance, looks = assignment._balance, list[str]()
 
     def counted(topic: str, *others: Any) -> bool:
@@ -66,9 +66,7 @@ def test_every_partition_has_one_subscriber(partition_counts, subscribed, owned)
 
 
 @given(counts, st.sets(st.sampled_from(MEMBERS), min_size=1), topics, owners)
-def test_members_with_the_same_topics_share_them_evenly(
-    counted, members, subscribed, owned
-) -> None:
+def test_equal_subscriptions_are_balanced(counted, members, subscribed, owned) -> None:
     assigned = assign(counted, dict.fromkeys(members, subscribed), owned)
     loads = Counter(dict.fromkeys(members, 0)) + Counter()
     loads.update(dict.fromkeys(members, 0))
@@ -77,7 +75,7 @@ def test_members_with_the_same_topics_share_them_evenly(
 
 
 @given(counts, subscriptions)
-def test_nothing_moves_without_a_reason(partition_counts, subscribed) -> None:
+def test_nothing_moves_without_cause(partition_counts, subscribed) -> None:
     assigned = assign(partition_counts, subscribed, {})
     assert assign(partition_counts, subscribed, assigned) == assigned
 
@@ -86,13 +84,13 @@ def test_nothing_moves_without_a_reason(partition_counts, subscribed) -> None:
     st.lists(st.text(max_size=5), max_size=4),
     st.sets(st.builds(Partition, st.text(max_size=5), st.integers(0, 99))),
 )
-def test_what_members_say_makes_the_round_trip(named, partitions) -> None:
+def test_member_data_round_trips(named, partitions) -> None:
     assert decode_subscription(encode_subscription(named)) == tuple(named)
     assert set(decode_assignment(encode_assignment(partitions))) == partitions
 
 
 @given(st.binary(max_size=60))
-def test_anything_else_is_no_partition_at_all(data: bytes) -> None:
+def test_invalid_member_data_has_no_partitions(data: bytes) -> None:
     decode_subscription(data)
     decode_assignment(data)
     assert decode_subscription(data[:5]) == ()

@@ -1,4 +1,4 @@
-"""A group whose members speak Kafka's protocol: what they are told, and what strange members cannot do to it."""
+"""Groups that use Kafka's protocol: the responses, and protection against misbehaving members."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SESSION_S, REBALANCE_S = 10.0, 60.0
 
 
 class Leader:
-    """Runs the group, and stores what it wants stored at once."""
+    """Runs the group and stores its changes at once."""
 
     def __init__(self, limits: StoredLimits | None = None) -> None:
         numbers = count(1)
@@ -39,7 +39,7 @@ class Leader:
             self.group.stored(stored, self.now)
 
     def wait(self, duration_s: float) -> None:
-        """Let time pass, and do what is due meanwhile."""
+        """Advance the time and run the timers that are due."""
         ends_at = self.now + duration_s
         while (due := max(self.now, self.group.deadline_s)) <= ends_at:
             self.now = due
@@ -48,7 +48,7 @@ class Leader:
         self.now = ends_at
 
     def join(self, member_id: str = "", instance_id: str = "", **values: Any) -> list[JoinResponse]:
-        """Return where the answer appears."""
+        """Send a join; return the holder of its response."""
         protocols = values.pop("protocols", (("range", b"jobs"),))
         request = JoinRequest(
             member_id,
@@ -81,7 +81,7 @@ class Leader:
         return problem
 
     def formed(self, member_count: int) -> list[JoinResponse]:
-        """Have so many members join, and the leader of the group give each a share."""
+        """Join the given number of members, and let the group's leader assign partitions."""
         answers = [self.join() for _ in range(member_count)]
         self.wait(5)
         joined = [answer for (answer,) in answers]
@@ -94,7 +94,7 @@ class Leader:
         return joined
 
 
-def test_a_thousand_members_are_a_group_and_one_more_is_refused() -> None:
+def test_member_count_is_limited_to_1000() -> None:
     leader = Leader()
     joined = leader.formed(1000)
     assert {each.generation for each in joined} == {1}
@@ -104,7 +104,7 @@ def test_a_thousand_members_are_a_group_and_one_more_is_refused() -> None:
     assert leader.group.state is GroupState.STABLE
 
 
-def test_a_member_that_sends_no_heartbeat_is_taken_out() -> None:
+def test_member_without_heartbeat_is_evicted() -> None:
     leader = Leader()
     silent, alive = leader.formed(2)
     for _ in range(3):
@@ -119,7 +119,7 @@ def test_a_member_that_sends_no_heartbeat_is_taken_out() -> None:
     assert (again.generation, len(again.members)) == (2, 1)
 
 
-def test_a_member_that_joins_and_leaves_in_a_loop_leaves_nothing_behind() -> None:
+def test_join_leave_loop_leaks_nothing() -> None:
     leader = Leader()
     (steady,) = leader.formed(1)
     for _ in range(100):
@@ -132,7 +132,7 @@ def test_a_member_that_joins_and_leaves_in_a_loop_leaves_nothing_behind() -> Non
     assert leader.group.is_idle
 
 
-def test_ids_that_nobody_joins_with_are_taken_back() -> None:
+def test_unused_member_ids_expire() -> None:
     leader = Leader(StoredLimits(member_count_max=3))
     told = [leader.join(needs_id_first=True)[0].problem for _ in range(4)]
     assert told == [*[GroupProblem.MEMBER_ID_REQUIRED] * 3, GroupProblem.GROUP_MAX_SIZE_REACHED]
@@ -141,13 +141,13 @@ def test_ids_that_nobody_joins_with_are_taken_back() -> None:
 
 
 @pytest.mark.parametrize("protocols", [(("x" * 101, b""),), (("range", b"x" * 96),)])
-def test_what_members_say_of_themselves_is_limited(protocols: Any) -> None:
+def test_member_metadata_is_limited(protocols: Any) -> None:
     leader = Leader(StoredLimits(group_size_max=100))
     (refused,) = leader.join(protocols=protocols)
     assert refused.problem is GroupProblem.GROUP_MAX_SIZE_REACHED
 
 
-def test_a_static_member_comes_back_without_a_rebalance_and_its_old_self_is_fenced() -> None:
+def test_static_member_rejoins_without_rebalance() -> None:
     leader = Leader()
     answers = leader.join(instance_id="one")
     leader.wait(5)
@@ -162,7 +162,7 @@ def test_a_static_member_comes_back_without_a_rebalance_and_its_old_self_is_fenc
     assert told is GroupProblem.FENCED_INSTANCE_ID
 
 
-def test_a_new_leader_goes_on_with_the_members() -> None:
+def test_new_leader_keeps_members() -> None:
     leader = Leader()
     joined = leader.formed(3)
     other = Leader()
@@ -173,32 +173,32 @@ def test_a_new_leader_goes_on_with_the_members() -> None:
     assert other.group.state is GroupState.STABLE
 
 
-def test_who_commits_while_a_rebalance_begins_anew_is_told_to_join_again() -> None:
+def test_commit_in_restarted_rebalance_must_rejoin() -> None:
     leader = Leader()
     (first,) = leader.formed(1)
     others = leader.join()
     (again,) = leader.join(first.member_id)
     assert (again.generation, others[0].generation) == (2, 2)
-    # A third one comes before the partitions are assigned: nobody has stored generation 2.
+    # A third member joins before the assignment, so generation 2 is never stored.
     leader.join()
     told = leader.group.check_commit(first.member_id, "", 2, leader.now)
     assert told is GroupProblem.REBALANCE_IN_PROGRESS
 
 
-def test_a_rebalance_that_was_refused_is_not_stored_half_finished() -> None:
+def test_refused_rebalance_is_not_half_stored() -> None:
     leader = Leader()
     (joined,) = leader.formed(1)
     leader.join(joined.member_id)
     leader.replica.sync(joined.member_id, "", 2, {joined.member_id: b"share"}, 0.0, lambda _: None)
     storing = leader.group.take_to_store()
     assert storing is not None
-    # Somebody comes meanwhile, and has no share yet.
+    # Another member joins meanwhile, and has no assignment yet.
     leader.join()
     leader.group.not_stored(storing, leader.now)
     assert leader.group.take_to_store() is None
 
 
-def test_a_static_member_that_comes_back_twice_is_answered_twice() -> None:
+def test_static_member_gets_response_to_each_rejoin() -> None:
     leader = Leader()
     answers = leader.join(instance_id="one")
     leader.wait(5)
@@ -214,7 +214,7 @@ def test_a_static_member_that_comes_back_twice_is_answered_twice() -> None:
     assert [each.problem for each in told] == [GroupProblem.FENCED_INSTANCE_ID, GroupProblem.NONE]
 
 
-def test_a_group_that_could_never_be_stored_is_given_up_with_its_last_member() -> None:
+def test_unstorable_group_ends_with_last_member() -> None:
     leader = Leader()
     answers = leader.join()
     leader.group.tick(leader.group.deadline_s)

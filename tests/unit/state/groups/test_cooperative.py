@@ -1,4 +1,4 @@
-"""A group of distlog's own clients, with members that come, go, work slowly and die at any time."""
+"""Groups of distlog's own clients, whose members join, leave, work slowly and die at any time."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ TOPICS = {"jobs": 8, "mail": 3}
 
 
 class Worker:
-    """A member: it attends, and lets go of a partition when it has finished its record."""
+    """A member that sends heartbeats, and releases a partition once it has finished its record."""
 
     def __init__(self, name: str, topics: tuple[str, ...] = ("jobs",)) -> None:
         self.name, self.topics = name, topics
         self.generation = self.number = 0
-        # What it reads, and what it still works on.
+        # The partitions that it reads, and those that it is still processing.
         self.reads: frozenset[Partition] = frozenset()
         self.finishing: frozenset[Partition] = frozenset()
         self.is_waiting = self.is_at_end = self.is_finished = False
@@ -78,7 +78,7 @@ class Worker:
 
 
 class Leader:
-    """Runs the group, stores what it wants stored, and checks it."""
+    """Runs the group, stores its changes, and checks them."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -99,7 +99,7 @@ class Leader:
         return found
 
     def store(self) -> None:
-        """A majority has what was to be stored."""
+        """Commit the pending change."""
         group, self.storing = self.storing, None
         if group is not None:
             assert group.generation > self.stored.generation
@@ -111,7 +111,7 @@ class Leader:
             self.call(self.group.stored, group, self.now)
 
     def replace(self) -> None:
-        """Another node leads from now on.  What was on its way may have been stored, or not."""
+        """Change the leader.  A change in flight may or may not have been stored."""
         self.group.abandon(GroupMemberUnknown("workers", "nobody"))
         self.storing = None
         self.group = self._new()
@@ -133,41 +133,41 @@ class Leader:
         }
 
     def is_sound_answer(self, worker: Worker, answer: HeartbeatResponse) -> None:
-        """Nobody is told to read what is not stored as its own."""
+        """Check that a member is assigned only partitions that are stored as its own."""
         assert answer.generation == self.stored.generation
         owners = self.owners()
         assert all(owners[partition] == worker.name for partition in answer.partitions)
 
 
 def run(leader: Leader, *workers: Worker) -> None:
-    """Let everything settle: members finish what they work on, and attend again."""
+    """Let the group settle: members finish their records and send heartbeats."""
     for _ in range(20):
         for worker in workers:
             worker.finishing = frozenset()
             if not worker.is_waiting or worker.finishing:
                 worker.member_heartbeat(leader)
         leader.settle()
-        # Those that have let go of something say so at once.
+        # Members that have released a partition report it at once.
         for worker in workers:
             if worker.is_waiting and worker.finishing:
                 worker.member_heartbeat(leader)
 
 
-def test_a_second_member_gets_half_and_a_dead_one_is_replaced_within_its_session() -> None:
+def test_joiner_gets_half_and_dead_one_is_replaced() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b")
     run(leader, a)
     assert len(a.reads) == 8
     run(leader, a, b)
     assert (len(a.reads), len(b.reads)) == (4, 4)
     assert not a.reads & b.reads
-    # a dies.  b attends often enough.
+    # a dies, and b keeps sending heartbeats.
     for _ in range(4):
         leader.advance(SESSION_S / 3)
         run(leader, b)
     assert len(b.reads) == 8
 
 
-def test_a_partition_moves_only_after_its_owner_has_finished() -> None:
+def test_partition_moves_after_owner_finishes() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b")
     run(leader, a)
     b.member_heartbeat(leader)
@@ -185,7 +185,7 @@ def test_a_partition_moves_only_after_its_owner_has_finished() -> None:
     assert b.reads == leaving
 
 
-def test_a_partition_that_is_not_let_go_of_moves_after_the_timeout() -> None:
+def test_unreleased_partition_moves_after_timeout() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b")
     run(leader, a)
     b.member_heartbeat(leader)
@@ -199,7 +199,7 @@ def test_a_partition_that_is_not_let_go_of_moves_after_the_timeout() -> None:
     assert b.reads == leaving
 
 
-def test_a_timeout_during_a_store_is_not_due_again_at_once() -> None:
+def test_timeout_during_store_does_not_spin() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b")
     run(leader, a)
     b.member_heartbeat(leader)
@@ -207,14 +207,14 @@ def test_a_timeout_during_a_store_is_not_due_again_at_once() -> None:
     a.member_heartbeat(leader)
     leader.now += RELEASE_S - 1
     a.member_heartbeat(leader)
-    # Another generation is on its way when the time to let go is over.
+    # Another generation is in flight when the release timeout expires.
     Worker("c").member_heartbeat(leader)
     assert leader.storing is not None
     leader.advance(2.0)
     assert leader.group.deadline_s > leader.now
 
 
-def test_a_new_leader_of_the_cluster_changes_nothing() -> None:
+def test_cluster_leader_change_changes_nothing() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b")
     run(leader, a, b)
     before, stored = (a.reads, b.reads), leader.stored
@@ -226,7 +226,7 @@ def test_a_new_leader_of_the_cluster_changes_nothing() -> None:
     assert ((a.reads, b.reads), leader.stored) == (before, stored)
 
 
-def test_members_that_are_not_known_and_bad_requests_are_told_so() -> None:
+def test_unknown_members_and_bad_requests_fail() -> None:
     leader, a = Leader(), Worker("a")
     a.generation = 3
     a.member_heartbeat(leader)
@@ -246,7 +246,7 @@ def test_members_that_are_not_known_and_bad_requests_are_told_so() -> None:
         assert words in str(answers[0])
 
 
-def test_new_partitions_are_read_and_a_deleted_topic_is_named() -> None:
+def test_new_partitions_are_read_deleted_topic_fails() -> None:
     leader, a = Leader(), Worker("a", ("jobs", "mail"))
     run(leader, a)
     a.member_heartbeat(leader)
@@ -260,7 +260,7 @@ def test_new_partitions_are_read_and_a_deleted_topic_is_named() -> None:
     assert isinstance(a.error, TopicNotFound)
 
 
-def test_offsets_of_a_topic_are_not_committed_for_another_one_of_its_name() -> None:
+def test_offsets_skip_recreated_topic() -> None:
     leader, a, b = Leader(), Worker("a"), Worker("b", ("mail",))
     ids = {"jobs": 1, "mail": 2}
     leader.group.topic_id = ids.__getitem__
@@ -272,7 +272,7 @@ def test_offsets_of_a_topic_are_not_committed_for_another_one_of_its_name() -> N
     ids["jobs"] = 3
     assert isinstance(leader.group.check_commit(*at), PartitionNotAssigned)
     leader.call(leader.group.topics_changed, leader.now)
-    # It joins again, and asks where to begin.
+    # The member rejoins and asks where to start.
     assert isinstance(a.error, GroupMemberUnknown)
     assert b.error is None
     run(leader, a, b)
@@ -282,7 +282,7 @@ def test_offsets_of_a_topic_are_not_committed_for_another_one_of_its_name() -> N
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_no_partition_has_two_readers_and_none_stays_without_one(seed: int) -> None:
+def test_each_partition_has_exactly_one_reader(seed: int) -> None:
     random, leader = Random(seed), Leader()
     workers = [Worker(f"m{number}") for number in range(4)]
     alive = set(workers[:1])
@@ -299,7 +299,7 @@ def test_no_partition_has_two_readers_and_none_stays_without_one(seed: int) -> N
             case x if x < 0.9:
                 leader.advance(random.random() * SESSION_S / 6)
                 for each in alive:
-                    # A living member attends in time.
+                    # A live member sends its heartbeat in time.
                     if random.random() < 0.9:
                         each.member_heartbeat(leader)
             case x if x < 0.94:
@@ -313,7 +313,7 @@ def test_no_partition_has_two_readers_and_none_stays_without_one(seed: int) -> N
         readers = [partition for each in workers for partition in each.reads if each in alive]
         owners = leader.owners()
         for each in alive:
-            # Who believes that it reads a partition has it, or has been silent, or was too slow.
+            # A member that reads a partition owns it, unless the member was silent or too slow.
             current = each.generation == leader.stored.generation
             assert not current or all(
                 owners.get(partition) == each.name for partition in each.reads
@@ -322,7 +322,7 @@ def test_no_partition_has_two_readers_and_none_stays_without_one(seed: int) -> N
             if partition in readers:
                 waits_since.pop(partition, None)
             since = waits_since.setdefault(partition, leader.now)
-            # Its owner may die, and the next one may be told to let go of it at once.
+            # The owner may die, and the next owner may have to release the partition at once.
             assert leader.now - since <= 3 * (SESSION_S + RELEASE_S)
 
 

@@ -1,4 +1,4 @@
-"""Groups in the replicated state: who may commit, what is forgotten, and that a restart changes nothing."""
+"""Groups in the replicated state: who may commit, when offsets expire, and restarts."""
 
 from __future__ import annotations
 
@@ -72,21 +72,21 @@ def refusal(of: Replica, command: Command) -> type[DistlogError]:
     return type(error)
 
 
-def test_only_members_of_the_last_generation_commit() -> None:
+def test_only_current_generation_commits() -> None:
     workers = replica()
     assert workers.apply(group(1, "a", "b")) == [GroupStored(1)]
     assert workers.apply(commit(5, "a", 1)) == [OffsetsCommitted()]
     assert refusal(workers, commit(6, "c", 1)) is GroupMemberUnknown
     assert refusal(workers, commit(6)) is GroupNotEmpty
     workers.apply(group(2, "b"))
-    # It was replaced, and does not know it yet.
+    # The member was replaced and does not know it yet.
     assert refusal(workers, commit(6, "a", 1)) is GroupMemberUnknown
     assert refusal(workers, commit(6, "b", 1)) is GroupGenerationOld
     assert refusal(workers, group(1, "a")) is GroupGenerationOld
     assert committed(workers) == 5
 
 
-def test_a_group_without_members_takes_offsets_from_outside_and_can_be_deleted() -> None:
+def test_empty_group_allows_reset_and_delete() -> None:
     workers = replica()
     workers.apply(commit(3))
     workers.apply(group(1, "a"))
@@ -100,7 +100,7 @@ def test_a_group_without_members_takes_offsets_from_outside_and_can_be_deleted()
     assert refusal(workers, DeleteOffsets("workers")) is GroupNotFound
 
 
-def test_offsets_go_with_their_topic() -> None:
+def test_offsets_are_deleted_with_topic() -> None:
     workers = replica()
     workers.apply(CreateTopic("orders", SMALL))
     (topic,) = [each for each in workers.machine.topics() if each.name == "orders"]
@@ -109,7 +109,7 @@ def test_offsets_go_with_their_topic() -> None:
     assert workers.machine.groups.offset_count == 4
     workers.apply(DeleteTopic(topic.topic_id))
     assert list(workers.machine.groups.offsets_of("workers")) == [CommittedOffset(1, 0, 1)]
-    # A commit that was on its way meanwhile.
+    # This commit was in flight during the deletion.
     assert workers.apply(CommitOffsets("workers", "", -1, offsets)) == [OffsetsCommitted()]
     assert workers.machine.groups.offset_count == 1
 
@@ -125,7 +125,7 @@ def test_level_3_expires_idle_groups_after_a_week() -> None:
     assert workers.machine.groups.names() == ["other", "alive", "third"]
 
 
-def test_a_commit_for_a_deleted_topic_alone_keeps_a_group_alive_on_every_node() -> None:
+def test_commit_for_deleted_topic_keeps_group_alive() -> None:
     steady, restarted = replica(), replica()
     for each in (steady, restarted):
         each.apply(commit(1), timestamp_ms=0)
@@ -139,7 +139,7 @@ def test_a_commit_for_a_deleted_topic_alone_keeps_a_group_alive_on_every_node() 
     assert steady.state() == restarted.state()
 
 
-def test_what_members_say_of_themselves_is_limited_in_all_groups_together() -> None:
+def test_total_member_metadata_is_limited() -> None:
     table = GroupTable(StoredLimits(rows_size_max=100))
     first = StoredGroup("workers", 1, "consumer", "range", "", (member("a"),))
     assert table.check_store(first) is None
@@ -148,7 +148,7 @@ def test_what_members_say_of_themselves_is_limited_in_all_groups_together() -> N
     for refused in (table.check_store(larger), table.check_store(replace(first, name="others"))):
         assert isinstance(refused, Overloaded)
         assert "delete unused groups" in str(refused)
-    # What takes no more room goes on.
+    # A change that needs no more room is still allowed.
     assert table.check_store(replace(first, generation=2)) is None
     assert table.check_store(StoredGroup("workers", 2)) is None
     table.commit("workers", [CommittedOffset(1, 0, 5, metadata="here")], 0)
@@ -159,7 +159,7 @@ def test_what_members_say_of_themselves_is_limited_in_all_groups_together() -> N
         assert isinstance(refusal, InvalidRequest) is is_refused
 
 
-def test_every_limit_names_itself() -> None:
+def test_every_limit_error_names_its_limit() -> None:
     table = GroupTable(StoredLimits(group_count_max=1, offset_count_max=2, metadata_size_max=3))
     table.commit("workers", [CommittedOffset(1, 0, 5), CommittedOffset(1, 1, 5)], 0)
     for name, offset, words in (
@@ -180,7 +180,7 @@ def test_every_limit_names_itself() -> None:
     st.lists(st.tuples(group_commands() | st.just(RaiseLevel(4)), st.integers(0, 9)), max_size=25),
     st.randoms(use_true_random=False),
 )
-def test_a_restart_at_any_place_changes_nothing(
+def test_restart_at_any_point_changes_nothing(
     commands: list[tuple[Command, int]], random: Random
 ) -> None:
     steady, other = replica(), replica()

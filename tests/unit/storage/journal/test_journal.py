@@ -1,4 +1,4 @@
-"""The journal in use: what it holds, what is durable when, and which files it keeps."""
+"""The journal in normal use: its contents, when they become durable, and its files."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from tests.support.simulated_disk import SimulatedDisk
 FIRST_FILE = f"{DIRECTORY}/00000000000000000001.journal"
 VOTE_SIZE = operation_size(2)
 
-# Sequence by sequence: what an empty journal writes for term 3 and a vote for n1, entries 1 ("hello") and 2 (empty), a
-# sync, and the removal of entry 2.
+# The bytes, by sequence, that an empty journal writes for term 3 and a vote for n1, entries 1 ("hello") and 2 (empty), a sync, and the
+# removal of entry 2.
 GOLDEN = """
 32000000 a3d369d8 00000000 03000000 0100000000000000 0000000000000000 0000000000000000 0000000000000000 ffff 000000000000
 34000000 950c41a1 a3d369d8 03000000 0200000000000000 0000000000000000 0000000000000000 0300000000000000 02006e31 00000000
@@ -30,7 +30,7 @@ GOLDEN = """
 """
 
 
-def test_each_kind_of_operation_is_written_to_the_byte_as_documented() -> None:
+def test_operation_bytes_match_golden() -> None:
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY)
     journal.set_term_vote(3, "n1")
@@ -44,7 +44,7 @@ def test_each_kind_of_operation_is_written_to_the_byte_as_documented() -> None:
     assert file.read_at(0, file.size()) == bytes.fromhex(GOLDEN)
 
 
-def test_the_example_in_the_description_of_the_format_is_what_is_written() -> None:
+def test_format_example_in_docs_is_correct() -> None:
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY)
     journal.set_term_vote(3, "n1")
@@ -58,7 +58,7 @@ def test_the_example_in_the_description_of_the_format_is_what_is_written() -> No
     assert file.read_at(0, file.size()) == bytes.fromhex(example)
 
 
-def test_a_new_journal_makes_its_directory_and_is_empty() -> None:
+def test_new_journal_is_empty_and_makes_directory() -> None:
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY)
     assert disk.exists(DIRECTORY)
@@ -70,7 +70,7 @@ def test_a_new_journal_makes_its_directory_and_is_empty() -> None:
     assert journal.size == 0
 
 
-def test_entries_are_there_at_once_and_compare_equal_to_plain_tuples() -> None:
+def test_entries_are_readable_at_once_as_tuples() -> None:
     journal = Journal.open(SimulatedDisk(), DIRECTORY)
     journal.append(b"a", 7, 1)
     journal.append(b"b", 8, 2)
@@ -81,7 +81,7 @@ def test_entries_are_there_at_once_and_compare_equal_to_plain_tuples() -> None:
     assert [journal.term_at(index) for index in (6, 7, 8, 9)] == [None, 1, 2, None]
 
 
-def test_entries_term_and_vote_are_there_after_reopening(tmp_path: Path) -> None:
+def test_entries_term_and_vote_survive_reopening(tmp_path: Path) -> None:
     directory = str(tmp_path / "journal")
     history = History(Journal.open(RealDisk(), directory, file_size_max=2000))
     for number in range(100):
@@ -102,7 +102,7 @@ def test_entries_term_and_vote_are_there_after_reopening(tmp_path: Path) -> None
     reopened.close()
 
 
-def test_opening_writes_no_file_and_the_first_operation_after_it_begins_one() -> None:
+def test_first_operation_not_open_creates_file() -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY))
     history.append(b"before")
@@ -142,7 +142,7 @@ def test_a_payload_has_up_to_64_mib() -> None:
     assert len(disk.list_directory(DIRECTORY)) == 2
 
 
-def test_setting_the_same_term_and_vote_writes_nothing() -> None:
+def test_unchanged_term_and_vote_write_nothing() -> None:
     journal = Journal.open(SimulatedDisk(), DIRECTORY)
     journal.set_term_vote(0, None)
     assert journal.sequence == 0
@@ -164,7 +164,7 @@ def begin(journal: Journal) -> SyncTicket:
     return ticket
 
 
-def test_nothing_is_durable_before_its_sync_has_finished() -> None:
+def test_nothing_is_durable_before_sync_ends() -> None:
     journal = Journal.open(SimulatedDisk(), DIRECTORY)
     journal.append(b"a", 1, 1)
     ticket = begin(journal)
@@ -179,7 +179,7 @@ def test_nothing_is_durable_before_its_sync_has_finished() -> None:
     assert (journal.durable_sequence, journal.durable_index) == (journal.sequence, 2)
 
 
-def test_one_sync_is_under_way_at_a_time() -> None:
+def test_syncs_never_overlap() -> None:
     journal = Journal.open(SimulatedDisk(), DIRECTORY)
     journal.append(b"a", 1, 1)
     ticket = begin(journal)
@@ -192,7 +192,7 @@ def test_one_sync_is_under_way_at_a_time() -> None:
         journal.finish_sync(ticket)
 
 
-def test_an_entry_replaced_during_a_sync_is_not_durable_when_that_sync_ends() -> None:
+def test_entry_replaced_during_sync_is_not_durable() -> None:
     journal = Journal.open(SimulatedDisk(), DIRECTORY)
     for raft_index in (1, 2, 3):
         journal.append(b"old", raft_index, 1)
@@ -207,7 +207,7 @@ def test_an_entry_replaced_during_a_sync_is_not_durable_when_that_sync_ends() ->
     assert journal.durable_index == 3
 
 
-def test_truncation_lowers_what_is_durable_at_once() -> None:
+def test_truncation_lowers_durable_index_at_once() -> None:
     journal = Journal.open(SimulatedDisk(), DIRECTORY)
     for raft_index in (1, 2, 3):
         journal.append(b"old", raft_index, 1)
@@ -220,7 +220,7 @@ def test_truncation_lowers_what_is_durable_at_once() -> None:
     assert (len(journal), journal.last_index, journal.durable_index) == (0, 0, 0)
 
 
-def test_only_entries_that_exist_are_truncated() -> None:
+def test_only_existing_entries_can_be_truncated() -> None:
     journal = Journal.open(SimulatedDisk(), DIRECTORY)
     with pytest.raises(AssertionError):
         journal.truncate_from(1)
@@ -230,13 +230,13 @@ def test_only_entries_that_exist_are_truncated() -> None:
             journal.truncate_from(raft_index)
 
 
-def test_an_emptied_journal_takes_any_index_and_older_files_bring_nothing_back() -> None:
+def test_emptied_journal_restarts_at_any_index() -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY))
     for _ in range(10):
         history.append(b"x")
     history.sync()
-    # Entries 1 to 5 are forgotten, but their file stays.
+    # Entries 1 to 5 are compacted, but their file stays.
     assert history.journal.compact(6) is None
     history.truncate_from(6)
     history.append(b"far on", raft_index=500)
@@ -247,7 +247,7 @@ def test_an_emptied_journal_takes_any_index_and_older_files_bring_nothing_back()
 # --- Files --------------------------------------------------------------------------------------
 
 
-def test_each_operation_begins_on_eight_bytes_and_each_file_with_term_and_vote() -> None:
+def test_operations_align_and_files_restate_vote() -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY, file_size_max=400))
     history.set_term_vote(3, "n1")
@@ -267,7 +267,7 @@ def test_each_operation_begins_on_eight_bytes_and_each_file_with_term_and_vote()
     assert history.journal.size == sum(sizes)
 
 
-def test_a_restated_vote_holds_nothing_up() -> None:
+def test_restated_vote_delays_nothing() -> None:
     journal = Journal.open(SimulatedDisk(), DIRECTORY, file_size_max=1)
     journal.set_term_vote(3, "n1")
     sequence = journal.vote_sequence
@@ -292,7 +292,7 @@ def test_one_ticket_writes_once_and_syncs_once() -> None:
     assert operations == ["write", "sync"]
 
 
-def test_a_file_is_synced_and_the_next_has_a_durable_name_before_it_is_written() -> None:
+def test_roll_syncs_old_file_and_new_name_first() -> None:
     operations: list[str] = []
     disk = SimulatedDisk(hook=lambda operation, path: operations.append(operation))
     journal = Journal.open(disk, DIRECTORY, file_size_max=VOTE_SIZE + 1)
@@ -304,7 +304,7 @@ def test_a_file_is_synced_and_the_next_has_a_durable_name_before_it_is_written()
 
 
 @pytest.mark.parametrize("operation_number", range(1, 5))
-def test_after_a_refused_disk_operation_nothing_can_be_synced_any_more(
+def test_disk_error_fails_all_later_syncs(
     operation_number: int,
 ) -> None:
     disk = SimulatedDisk()
@@ -320,7 +320,7 @@ def test_after_a_refused_disk_operation_nothing_can_be_synced_any_more(
     journal.close()
 
 
-def test_a_full_disk_is_said_and_what_was_durable_stays() -> None:
+def test_full_disk_raises_and_keeps_durable_data() -> None:
     disk = SimulatedDisk(capacity=10_000)
     journal = Journal.open(disk, DIRECTORY)
     journal.append(bytes(5000), 1, 1)
@@ -334,8 +334,8 @@ def test_a_full_disk_is_said_and_what_was_durable_stays() -> None:
 
 
 @pytest.mark.parametrize("left", range(0, 12_000, 500))
-def test_a_sync_that_found_no_space_goes_on_where_it_was(left: int) -> None:
-    """Wherever it stopped: between two files, or before a part of one."""
+def test_sync_resumes_after_full_disk(left: int) -> None:
+    """The sync may have stopped between two files, or before a part of one."""
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY, file_size_max=4000)
     history = History(journal)
@@ -360,8 +360,8 @@ def test_a_sync_that_found_no_space_goes_on_where_it_was(left: int) -> None:
 
 
 @pytest.mark.parametrize("refused", ["open", "sync directory"])
-def test_a_sync_that_found_no_descriptor_goes_on_where_it_was(refused: str) -> None:
-    """Also the name of the new file is durable then, whichever of the two was refused."""
+def test_sync_resumes_after_descriptor_shortage(refused: str) -> None:
+    """The new file's name becomes durable too, whether the open or the directory sync failed."""
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY, file_size_max=4000)
     history = History(journal)
@@ -401,7 +401,7 @@ def filled(disk: SimulatedDisk, count: int) -> Journal:
     return journal
 
 
-def test_compaction_keeps_the_entry_that_it_names_and_removes_whole_files_before_it() -> None:
+def test_compaction_removes_only_earlier_files() -> None:
     disk = SimulatedDisk()
     journal = filled(disk, 20)
     files = disk.list_directory(DIRECTORY)
@@ -422,7 +422,7 @@ def test_compaction_keeps_the_entry_that_it_names_and_removes_whole_files_before
     assert journal.compact(11) is None
 
 
-def test_compaction_removes_no_file_before_the_entry_that_it_names_is_durable() -> None:
+def test_compaction_waits_for_durable_entry() -> None:
     disk = SimulatedDisk()
     journal = filled(disk, 1)
     for raft_index in range(2, 10):
@@ -436,7 +436,7 @@ def test_compaction_removes_no_file_before_the_entry_that_it_names_is_durable() 
     assert Journal.open(disk, DIRECTORY).entry(9) == (b"x", 9, 2)
 
 
-def test_compaction_keeps_what_a_truncation_removed_until_the_truncation_is_durable() -> None:
+def test_compaction_waits_for_durable_truncation() -> None:
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY, file_size_max=1)
     for raft_index in (1, 2, 3):
@@ -448,7 +448,7 @@ def test_compaction_keeps_what_a_truncation_removed_until_the_truncation_is_dura
     assert Journal.open(disk.kill(), DIRECTORY).entry(2) == (b"old", 2, 1)
 
 
-def test_removals_go_in_order_and_one_that_failed_is_taken_up_again() -> None:
+def test_removals_are_ordered_and_retried() -> None:
     disk = SimulatedDisk()
     journal = filled(disk, 20)
     first, second = journal.compact(11), journal.compact(15)
@@ -462,7 +462,7 @@ def test_removals_go_in_order_and_one_that_failed_is_taken_up_again() -> None:
     assert Journal.open(disk.kill(), DIRECTORY).first_index in (14, 15)
 
 
-def test_only_an_entry_that_exists_can_be_compacted_to() -> None:
+def test_compaction_needs_existing_entry() -> None:
     journal = filled(SimulatedDisk(), 3)
     for raft_index in (0, 4):
         with pytest.raises(AssertionError):

@@ -1,4 +1,4 @@
-"""What the journal keeps in memory, and how the rest comes back from its files."""
+"""The journal's cache, and reading evicted entries back from its files."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FIRST_FILE = f"{DIRECTORY}/00000000000000000001.journal"
 VOTE_SIZE = operation_size(2)
 
 
-def test_payloads_that_left_the_cache_are_read_back() -> None:
+def test_evicted_payloads_are_read_back() -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY, file_size_max=5000, cache_size_max=3000))
     for number in range(310):
@@ -38,7 +38,7 @@ def test_payloads_that_left_the_cache_are_read_back() -> None:
     assert reads == [], "the newest entries are in memory"
 
 
-def test_entries_that_are_not_durable_never_leave_memory() -> None:
+def test_unsynced_entries_are_never_evicted() -> None:
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY, cache_size_max=0)
     for raft_index in range(1, 100):
@@ -57,7 +57,7 @@ def test_entries_that_are_not_durable_never_leave_memory() -> None:
         journal.entry(1)
 
 
-def test_a_payload_that_rotted_on_the_disk_is_not_handed_out() -> None:
+def test_corrupt_payload_is_not_returned() -> None:
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY, cache_size_max=0)
     journal.append(b"abcdefgh", 1, 1)
@@ -67,7 +67,7 @@ def test_a_payload_that_rotted_on_the_disk_is_not_handed_out() -> None:
         journal.entry(1)
 
 
-def test_an_entry_in_the_place_of_another_is_not_handed_out() -> None:
+def test_misplaced_entry_is_not_returned() -> None:
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY, cache_size_max=0)
     for raft_index in (1, 2):
@@ -79,7 +79,7 @@ def test_an_entry_in_the_place_of_another_is_not_handed_out() -> None:
         journal.entry(1)
 
 
-def test_few_files_are_open_however_many_are_read_back() -> None:
+def test_open_file_count_is_bounded() -> None:
     disk = SimulatedDisk()
     journal = Journal.open(disk, DIRECTORY, file_size_max=1, cache_size_max=0)
     for raft_index in range(1, 51):
@@ -91,14 +91,14 @@ def test_few_files_are_open_however_many_are_read_back() -> None:
     assert disk.open_count == 0
 
 
-def test_memory_stays_flat_over_200_000_entries_appended_and_compacted(tmp_path: Path) -> None:
+def test_memory_stays_flat_over_200_000_entries(tmp_path: Path) -> None:
     disk = RealDisk()
     journal = Journal.open(
         disk, str(tmp_path / "journal"), file_size_max=1 << 20, cache_size_max=1 << 16
     )
     try:
         for raft_index in range(1, 200_001):
-            # What lives at the end was allocated in the last fifth, and the rest of it is gone.
+            # Everything still alive at the end was allocated in the last fifth of the run.
             if raft_index == 160_001:
                 tracemalloc.start()
             journal.append(b"%0100d" % raft_index, raft_index, 1)
@@ -111,7 +111,7 @@ def test_memory_stays_flat_over_200_000_entries_appended_and_compacted(tmp_path:
         size = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
-    # The cache, three chunks of columns and the files: not 24 bytes more for an entry that went.
+    # Only the cache, three chunks of columns and the files remain, not 24 bytes for each compacted entry.
     assert size < 40_000 * 12
     assert journal.size < 3 << 20
     assert len(disk.list_directory(str(tmp_path / "journal"))) < 4

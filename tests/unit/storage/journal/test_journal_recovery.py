@@ -1,4 +1,4 @@
-"""What opening makes of a damaged journal: a torn tail is the end, anything that was promised is corruption."""
+"""Recovery of a damaged journal: a torn tail ends it, and damage to acknowledged data is corruption."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.simulated_disk import SimulatedDisk
 
 @dataclass
 class Sample:
-    """A journal at rest, and what it went through."""
+    """A closed journal and its history."""
 
     disk: SimulatedDisk
     history: History
@@ -39,7 +39,7 @@ class Sample:
         return self.disk.kill()
 
     def expected(self, damaged: SimulatedDisk) -> int | None:
-        """Return the sequence up to which recovery must come, None for CorruptJournal: by comparing bytes."""
+        """Compare bytes to find the sequence that recovery must reach; None means CorruptJournal."""
         contents = {
             name: (old, contents_of(damaged)[name]) for name, old in contents_of(self.disk).items()
         }
@@ -75,7 +75,7 @@ def is_intact(operation: Operation, old: bytes, new: bytes) -> bool:
 
 
 def sample(*, ticket_sizes: list[int], file_size_max: int = 300) -> Sample:
-    """Return a journal of entries of many sizes, votes and truncations, in tickets of so many calls."""
+    """Return a journal with entries of many sizes, votes and truncations, in tickets of the given number of calls."""
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY, file_size_max=file_size_max))
     number = 0
@@ -106,7 +106,7 @@ def journal(request: pytest.FixtureRequest) -> Sample:
 
 
 def check_opened(journal: Sample, damaged: SimulatedDisk, sequence: int | None) -> Journal | None:
-    """Open a damaged journal, and hold it against what must come out."""
+    """Open a damaged journal and check the expected result."""
     before = contents_of(damaged)
     if sequence is None:
         with pytest.raises(CorruptJournal):
@@ -120,7 +120,7 @@ def check_opened(journal: Sample, damaged: SimulatedDisk, sequence: int | None) 
 
 
 def check_goes_on(opened: Journal, disk: SimulatedDisk) -> None:
-    """Append, and find it behind what was there."""
+    """Check that a new entry follows the recovered ones."""
     history = History(opened)
     for payload in (b"after", b"the crash"):
         history.append(payload)
@@ -133,7 +133,7 @@ def check_goes_on(opened: Journal, disk: SimulatedDisk) -> None:
 # --- Every byte, every bit ----------------------------------------------------------------------
 
 
-def test_the_last_file_cut_at_any_byte_ends_with_its_last_whole_operation(journal: Sample) -> None:
+def test_cut_last_file_ends_at_intact_operation(journal: Sample) -> None:
     path = file_path(DIRECTORY, journal.last_file)
     for size in range(journal.disk.open(path).size() + 1):
         damaged = journal.copy()
@@ -148,9 +148,7 @@ def test_the_last_file_cut_at_any_byte_ends_with_its_last_whole_operation(journa
 
 
 @pytest.mark.parametrize("filler", [0x00, 0xFF], ids=["zeros", "ones"])
-def test_the_last_file_overwritten_from_any_byte_on_ends_with_its_last_whole_operation(
-    journal: Sample, filler: int
-) -> None:
+def test_overwritten_tail_ends_at_intact_operation(journal: Sample, filler: int) -> None:
     path = file_path(DIRECTORY, journal.last_file)
     size = journal.disk.open(path).size()
     for position in range(size):
@@ -159,7 +157,7 @@ def test_the_last_file_overwritten_from_any_byte_on_ends_with_its_last_whole_ope
         check_opened(journal, damaged, journal.expected(damaged))
 
 
-def test_a_file_with_a_successor_was_durable_to_its_end() -> None:
+def test_file_with_successor_must_be_intact() -> None:
     journal = SAMPLES["many files"]
     for name, content in contents_of(journal.disk).items():
         if name == journal.last_file:
@@ -170,7 +168,7 @@ def test_a_file_with_a_successor_was_durable_to_its_end() -> None:
             check_opened(journal, damaged, journal.expected(damaged))
 
 
-def test_any_flipped_bit_is_found_and_what_was_proven_durable_is_never_dropped(
+def test_bit_flips_never_drop_proven_data(
     journal: Sample,
 ) -> None:
     outcomes = set()
@@ -188,7 +186,7 @@ def test_any_flipped_bit_is_found_and_what_was_proven_durable_is_never_dropped(
     assert journal.operations[-1].sequence in outcomes, "padding holds nothing"
 
 
-def test_any_operation_wiped_out_in_the_middle_is_judged_by_what_lies_beyond(
+def test_wiped_operation_is_judged_by_later_ones(
     journal: Sample,
 ) -> None:
     for operation in journal.operations:
@@ -199,13 +197,13 @@ def test_any_operation_wiped_out_in_the_middle_is_judged_by_what_lies_beyond(
         check_opened(journal, damaged, journal.expected(damaged))
 
 
-def test_a_wiped_operation_is_corruption_if_a_later_ticket_says_that_it_was_durable() -> None:
+def test_wiped_durable_operation_is_corruption() -> None:
     journal = SAMPLES["small tickets in one file"]
     durable = journal.operations[-1].durable_sequence
     for operation in journal.operations:
         damaged = journal.copy()
         damaged.open(file_path(DIRECTORY, 1)).write_at(operation.position + 8, [b"\xff" * 8])
-        # The last operation cannot prove anything of itself, nor of its own ticket.
+        # The last operation proves nothing about itself or its own ticket.
         if operation.sequence <= durable:
             with pytest.raises(CorruptJournal, match=f"operation {operation.sequence}, which was"):
                 Journal.open(damaged, DIRECTORY)
@@ -216,7 +214,7 @@ def test_a_wiped_operation_is_corruption_if_a_later_ticket_says_that_it_was_dura
 # --- Proof from elsewhere -----------------------------------------------------------------------
 
 
-def test_what_the_checkpoint_proves_must_be_there(journal: Sample) -> None:
+def test_data_proven_by_checkpoint_must_exist(journal: Sample) -> None:
     last = journal.operations[-1].sequence
     assert Journal.open(journal.copy(), DIRECTORY, known_durable_sequence=last).sequence == last
     with pytest.raises(CorruptJournal, match=f"operation {last + 1}, which was durable"):
@@ -233,12 +231,12 @@ def test_what_the_checkpoint_proves_must_be_there(journal: Sample) -> None:
         Journal.open(damaged, DIRECTORY, known_durable_sequence=last)
 
 
-def test_a_journal_without_files_is_corrupt_if_a_checkpoint_knows_of_one() -> None:
+def test_no_files_despite_checkpoint_is_corruption() -> None:
     with pytest.raises(CorruptJournal, match="files are missing"):
         Journal.open(SimulatedDisk(), DIRECTORY, known_durable_sequence=1)
 
 
-def test_a_missing_file_is_corruption_unless_it_is_the_first_or_the_last() -> None:
+def test_missing_middle_file_is_corruption() -> None:
     journal = SAMPLES["many files"]
     names = list(contents_of(journal.disk))
     assert len(names) > 2
@@ -249,7 +247,7 @@ def test_a_missing_file_is_corruption_unless_it_is_the_first_or_the_last() -> No
             Journal.open(damaged, DIRECTORY)
 
 
-def test_the_first_operation_behind_removed_files_was_durable() -> None:
+def test_first_operation_after_removal_was_durable() -> None:
     journal = SAMPLES["many files"]
     damaged = journal.copy()
     for name in contents_of(damaged):
@@ -265,7 +263,7 @@ def test_the_first_operation_behind_removed_files_was_durable() -> None:
 
 
 def torn(operation_count: int) -> tuple[SimulatedDisk, History]:
-    """Return a journal whose last ticket, of so many entries, lost its first operation."""
+    """Return a journal whose last ticket has the given number of entries and has lost its first operation."""
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY))
     history.append(b"promised")
@@ -278,7 +276,7 @@ def torn(operation_count: int) -> tuple[SimulatedDisk, History]:
     return disk, history
 
 
-def test_a_torn_tail_is_told_and_left_where_it_is_and_never_read_again() -> None:
+def test_torn_tail_is_reported_kept_and_skipped() -> None:
     disk, _ = torn(3)
     before = contents_of(disk)[1]
     opened = Journal.open(disk, DIRECTORY)
@@ -296,7 +294,7 @@ def test_a_torn_tail_is_told_and_left_where_it_is_and_never_read_again() -> None
     assert contents_of(disk)[1] == before
 
 
-def test_a_last_file_without_a_whole_operation_is_removed_and_its_name_used_again() -> None:
+def test_fully_torn_last_file_is_replaced() -> None:
     disk = SimulatedDisk()
     disk.make_directory(DIRECTORY)
     disk.open(file_path(DIRECTORY, 1), create=True).write_at(0, [b"\x32\0\0\0torn"])
@@ -309,7 +307,7 @@ def test_a_last_file_without_a_whole_operation_is_removed_and_its_name_used_agai
 
 
 @pytest.mark.seeds(10)
-def test_what_a_killed_process_left_in_the_page_cache_is_durable_after_opening(seed: int) -> None:
+def test_open_syncs_data_of_killed_process(seed: int) -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY))
     history.append(bytes(20_000))
@@ -331,7 +329,7 @@ def kill_before_sync(operation: str, path: str) -> None:
         raise Killed
 
 
-def test_other_files_in_the_directory_are_left_alone_and_told() -> None:
+def test_foreign_files_are_kept_and_reported() -> None:
     disk = SimulatedDisk()
     disk.make_directory(DIRECTORY)
     for name in ("1.journal", "00000000000000000000.journal", "notes.txt"):
@@ -344,7 +342,7 @@ def test_other_files_in_the_directory_are_left_alone_and_told() -> None:
     assert len(disk.list_directory(DIRECTORY)) == 3
 
 
-def test_reading_the_operations_changes_nothing_and_stops_at_the_torn_tail() -> None:
+def test_scan_is_read_only_and_stops_at_torn_tail() -> None:
     disk, _ = torn(2)
     calls: set[str] = set()
     disk.hook = lambda operation, path: calls.add(operation)
@@ -352,12 +350,12 @@ def test_reading_the_operations_changes_nothing_and_stops_at_the_torn_tail() -> 
     assert calls == {"open", "read"}
 
 
-def test_operations_are_read_whole_wherever_a_read_ends() -> None:
+def test_operations_span_read_boundaries() -> None:
     disk = SimulatedDisk()
     history = History(Journal.open(disk, DIRECTORY))
     size = operation_size(2)
     for gap in range(0, 2 * HEADER.size, 8):
-        # The next header starts `gap` bytes before a multiple of what is read at once.
+        # The next header starts `gap` bytes before a multiple of the read size.
         filler = -(size + HEADER.size + gap) % READ_SIZE
         history.append(bytes(filler))
         size += operation_size(filler)
@@ -369,7 +367,7 @@ def test_operations_are_read_whole_wherever_a_read_ends() -> None:
     assert state(Journal.open(disk, DIRECTORY)) == history.now
 
 
-# --- Whole operations that do not fit -----------------------------------------------------------
+# --- Intact but inconsistent operations -----------------------------------------------------------
 
 
 def written(*operations: tuple[int, int, int, int, int, bytes], previous: int = 0) -> SimulatedDisk:
@@ -403,7 +401,7 @@ VOTE = (3, 1, 0, 0, 1, encode_vote("n1"))
         ([(3, 1, 0, 0, 1, b"\x01\0\xff")], "invalid start byte"),
     ],
 )
-def test_a_whole_operation_that_does_not_fit_is_corruption(
+def test_inconsistent_operation_is_corruption(
     operations: list[tuple[int, int, int, int, int, bytes]], problem: str
 ) -> None:
     disk = written(*operations)
@@ -413,12 +411,12 @@ def test_a_whole_operation_that_does_not_fit_is_corruption(
     assert contents_of(disk) == before
 
 
-def test_an_operation_with_another_predecessor_is_corruption() -> None:
+def test_wrong_predecessor_is_corruption() -> None:
     with pytest.raises(CorruptJournal, match="checksum of the previous operation"):
         Journal.open(written(VOTE, previous=5), DIRECTORY)
 
 
-def test_an_operation_larger_than_the_limit_is_not_believed() -> None:
+def test_oversized_operation_is_rejected() -> None:
     header = bytearray(encode_header(1, 2, 0, 1, 1, b"", 0)[0])
     header[0:4] = (1 << 31).to_bytes(4, "little")
     disk = written(VOTE)
@@ -437,7 +435,7 @@ def encoded(sequence: int, durable_sequence: int, payload: bytes) -> bytes:
     return header + payload + padding(len(payload))
 
 
-def test_a_tail_proves_what_its_whole_operations_carry() -> None:
+def test_intact_operations_in_tail_are_proof() -> None:
     torn_one = bytes(operation_size(0))
     assert durable_sequence_in(b"", 10) == 0
     assert durable_sequence_in(torn_one, 10) == 0
@@ -448,13 +446,13 @@ def test_a_tail_proves_what_its_whole_operations_carry() -> None:
     assert durable_sequence_in(two, 10) == 13
 
 
-def test_what_looks_like_an_operation_inside_a_payload_proves_nothing() -> None:
+def test_operation_inside_payload_proves_nothing() -> None:
     imitation = encoded(12, 11, b"")
     tail = bytes(operation_size(0)) + encoded(12, 10, b"12345678" + imitation)
     assert durable_sequence_in(tail, 10) == 10
 
 
-def test_a_sequence_that_the_bytes_before_cannot_hold_proves_nothing() -> None:
+def test_impossible_sequence_proves_nothing() -> None:
     gap = bytes(operation_size(0))
     assert durable_sequence_in(gap + encoded(13, 11, b""), 10) == 0
     assert durable_sequence_in(2 * gap + encoded(13, 11, b""), 10) == 11

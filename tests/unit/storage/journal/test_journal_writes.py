@@ -1,4 +1,4 @@
-"""Small writes of the journal: on the loop, with the sync left to the kernel or to a worker."""
+"""Small journal writes run on the event loop, and leave the sync to the kernel or a worker."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def begin(journal: Journal) -> SyncTicket:
     return ticket
 
 
-def test_what_is_little_is_written_on_the_loop_and_only_its_sync_is_left() -> None:
+def test_small_write_runs_on_loop_without_sync() -> None:
     disk, twin = SimulatedDisk(), SimulatedDisk()
     for each, by_loop in ((disk, True), (twin, False)):
         journal = Journal.open(each, DIRECTORY)
@@ -46,7 +46,7 @@ def test_what_is_little_is_written_on_the_loop_and_only_its_sync_is_left() -> No
     assert found[0] == found[1]
 
 
-def test_a_write_on_the_loop_that_found_no_space_is_repeated() -> None:
+def test_loop_write_is_retried_after_full_disk() -> None:
     disk = SimulatedDisk(capacity=8000)
     journal = Journal.open(disk, DIRECTORY)
     journal.append(b"first", 1, 1)

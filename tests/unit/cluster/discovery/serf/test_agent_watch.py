@@ -1,4 +1,4 @@
-"""How an agent is started, watched and started again: on virtual time, with programs that run nothing."""
+"""Starting, supervising and restarting an agent, on virtual time and with fake processes."""
 
 from __future__ import annotations
 
@@ -43,17 +43,17 @@ class FakeProgram:
 
 
 class FakeMachine:
-    """Programs and a network: an agent answers at the port that its configuration names, unless it is told not to."""
+    """Fake processes and network.  By default, an agent answers at the port in its configuration."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
         self.files: dict[str, bytes] = {}
         self.started: list[tuple[float, FakeProgram]] = []
         self.ports = 1000
-        # What becomes of each agent that is started: how long it lives, None for ever.
+        # The lifetime of each started agent; None means forever.
         self.lifetime_s: float | None = None
         self.answers = True
-        # Ports at which somebody else answers, who does not know our key.
+        # Ports where a foreign agent answers, which does not know our key.
         self.strangers: set[int] = set()
 
     # Programs
@@ -108,7 +108,7 @@ class FakeMachine:
 
 
 class FakeTransport(asyncio.Transport):
-    """The agent's end of a connection, which knows a handshake and its key."""
+    """The agent's end of a connection.  It handles the handshake and checks the key."""
 
     def __init__(self, machine: FakeMachine, protocol: asyncio.Protocol, port: int) -> None:
         super().__init__()
@@ -157,7 +157,7 @@ def starts_of(machine: FakeMachine) -> list[float]:
     return [after - before for before, after in pairwise(times)]
 
 
-def test_keys_are_in_the_file_and_not_on_the_command_line() -> None:
+def test_keys_are_in_file_not_on_command_line() -> None:
     async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
         await agent.start({"distlog.id": "n1"})
         configuration = machine.configuration
@@ -172,7 +172,7 @@ def test_keys_are_in_the_file_and_not_on_the_command_line() -> None:
     with_agent(story)
 
 
-def test_a_seed_that_is_the_agent_itself_is_left_out_and_peers_of_before_are_tried_too() -> None:
+def test_seeds_omit_self_and_add_earlier_peers() -> None:
     async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
         machine.files["data/serf/peers.json"] = b'["10.0.0.3:7946", "127.0.0.1:7946"]'
         await agent.start({})
@@ -185,7 +185,7 @@ def test_a_seed_that_is_the_agent_itself_is_left_out_and_peers_of_before_are_tri
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"{}", b"[1]", b"\xff", b'"text"', b"[" * 100_000])
-def test_a_damaged_file_of_peers_is_as_good_as_none(content: bytes) -> None:
+def test_damaged_peers_file_is_ignored(content: bytes) -> None:
     async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
         machine.files["data/serf/peers.json"] = content
         await agent.start({})
@@ -194,7 +194,7 @@ def test_a_damaged_file_of_peers_is_as_good_as_none(content: bytes) -> None:
     with_agent(story)
 
 
-def test_an_agent_that_ends_again_and_again_is_started_more_and_more_seldom() -> None:
+def test_crashing_agent_restarts_with_backoff() -> None:
     async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
         machine.lifetime_s = 0.05
         await agent.start({})
@@ -208,7 +208,7 @@ def test_an_agent_that_ends_again_and_again_is_started_more_and_more_seldom() ->
     with_agent(story)
 
 
-def test_an_agent_that_has_lived_for_a_while_is_back_at_once() -> None:
+def test_long_lived_agent_restarts_at_once() -> None:
     async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
         machine.lifetime_s = 40.0
         await agent.start({})
@@ -225,7 +225,7 @@ def test_an_agent_that_has_lived_for_a_while_is_back_at_once() -> None:
     with_agent(story)
 
 
-def test_an_agent_that_does_not_answer_any_more_is_killed_and_started_again() -> None:
+def test_hung_agent_is_killed_and_restarted() -> None:
     async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
         await agent.start({})
         await pass_time(100)
@@ -241,7 +241,7 @@ def test_an_agent_that_does_not_answer_any_more_is_killed_and_started_again() ->
     with_agent(story)
 
 
-def test_a_port_at_which_somebody_else_answers_is_left_for_another() -> None:
+def test_taken_rpc_port_is_replaced() -> None:
     async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
         machine.strangers = {machine.ports + 1}
         await agent.start({})
@@ -252,7 +252,7 @@ def test_a_port_at_which_somebody_else_answers_is_left_for_another() -> None:
     with_agent(story)
 
 
-def test_an_agent_that_never_comes_up_keeps_the_node_from_starting_and_nothing_runs() -> None:
+def test_failed_agent_start_fails_node_cleanly() -> None:
     async def story(machine: FakeMachine, agent: ManagedAgent) -> None:
         machine.lifetime_s = 0.0
         with pytest.raises(AgentFailed, match="has ended with status 1, its last line: 'its last"):
@@ -265,7 +265,7 @@ def test_an_agent_that_never_comes_up_keeps_the_node_from_starting_and_nothing_r
     with_agent(story)
 
 
-def test_a_program_that_is_not_there_is_said_with_what_to_do() -> None:
+def test_missing_program_is_reported_with_remedy() -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
@@ -282,6 +282,6 @@ def test_a_program_that_is_not_there_is_said_with_what_to_do() -> None:
         runner.run(run())
 
 
-def test_no_key_is_in_a_description_of_the_settings() -> None:
+def test_settings_repr_hides_keys() -> None:
     settings = AgentSettings("serf", "n1.7", "127.0.0.1", 7946, [], "data/serf", KEY)
     assert KEY not in repr(settings) + str(settings)

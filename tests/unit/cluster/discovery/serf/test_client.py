@@ -1,4 +1,4 @@
-"""The client of the agent's RPC, against an agent that is late, silent, hasty, gone, or no agent at all."""
+"""The RPC client against an agent that is late, silent, too early, gone, or not an agent."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def answers(command: str, seq: int, body: object) -> bytes:
     return header(seq) + known.get(command, b"")
 
 
-def test_answers_are_matched_by_number_in_whatever_order_they_come() -> None:
+def test_responses_match_by_seq_in_any_order() -> None:
     async def story(agent: FakeAgent) -> None:
         client = await agent.client()
         members = asyncio.create_task(client.members())
@@ -58,7 +58,7 @@ def test_answers_are_matched_by_number_in_whatever_order_they_come() -> None:
     with_agent(story)
 
 
-def test_a_late_answer_is_never_taken_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_late_response_is_never_mismatched(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(agent: FakeAgent) -> None:
         client = await agent.client()
         monkeypatch.setattr("distlog.cluster.discovery.serf.client.SLOW_TIMEOUT_S", 0.05)
@@ -76,7 +76,7 @@ def test_a_late_answer_is_never_taken_for_another(monkeypatch: pytest.MonkeyPatc
     with_agent(story)
 
 
-def test_a_request_that_is_cancelled_leaves_the_others_in_step() -> None:
+def test_cancelled_request_does_not_affect_others() -> None:
     async def story(agent: FakeAgent) -> None:
         client = await agent.client()
         given_up = asyncio.create_task(client.members())
@@ -91,7 +91,7 @@ def test_a_request_that_is_cancelled_leaves_the_others_in_step() -> None:
     with_agent(story)
 
 
-def test_too_many_requests_without_an_answer_are_refused_at_once() -> None:
+def test_too_many_pending_requests_are_refused() -> None:
     async def story(agent: FakeAgent) -> None:
         client = await agent.client()
         waiting = [asyncio.create_task(client.members()) for _ in range(IN_FLIGHT_COUNT_MAX)]
@@ -106,7 +106,7 @@ def test_too_many_requests_without_an_answer_are_refused_at_once() -> None:
     with_agent(story)
 
 
-def test_a_request_that_is_too_large_is_refused_before_it_is_sent() -> None:
+def test_oversized_request_is_not_sent() -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = answers
         client = await agent.client()
@@ -118,7 +118,7 @@ def test_a_request_that_is_too_large_is_refused_before_it_is_sent() -> None:
     with_agent(story)
 
 
-def test_a_lost_connection_ends_everything_that_waits_and_every_later_call() -> None:
+def test_lost_connection_fails_all_calls() -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda command, seq, body: header(seq) if command == "stream" else b""
         client = await agent.client()
@@ -137,7 +137,7 @@ def test_a_lost_connection_ends_everything_that_waits_and_every_later_call() -> 
     with_agent(story)
 
 
-def test_an_error_is_raised_in_words_and_the_connection_goes_on() -> None:
+def test_agent_error_keeps_connection_open() -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda command, seq, body: (
             header(seq, "2 errors:\n\t* refused\n") + packed({"Num": 0})
@@ -154,7 +154,7 @@ def test_an_error_is_raised_in_words_and_the_connection_goes_on() -> None:
 
 
 @pytest.mark.parametrize("error", ["Authentication required", "Unsupported command"])
-def test_an_answer_before_the_body_was_read_ends_the_connection(error: str) -> None:
+def test_response_before_body_closes_connection(error: str) -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda command, seq, body: header(seq, error)
         client = await agent.client()
@@ -171,7 +171,7 @@ def test_an_answer_before_the_body_was_read_ends_the_connection(error: str) -> N
     [b"\xff\xff", packed({"Seq": 99, "Error": ""}), packed("hello"), b"\x91" * 10_000],
     ids=["no map", "nobody asked", "text", "nested"],
 )
-def test_garbage_is_an_error_in_words_and_ends_the_connection(answer: bytes) -> None:
+def test_garbage_raises_and_closes_connection(answer: bytes) -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda *_: answer
         client = await agent.client()
@@ -182,7 +182,7 @@ def test_garbage_is_an_error_in_words_and_ends_the_connection(answer: bytes) -> 
     with_agent(story)
 
 
-def test_a_body_that_is_no_list_of_members_ends_the_connection() -> None:
+def test_invalid_member_list_closes_connection() -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda command, seq, body: header(seq) + packed({"Members": [{"Name": 1}]})
         client = await agent.client()
@@ -193,7 +193,7 @@ def test_a_body_that_is_no_list_of_members_ends_the_connection() -> None:
     with_agent(story)
 
 
-def test_a_stream_that_is_not_read_is_bounded_and_says_how_much_is_missing() -> None:
+def test_unread_stream_is_bounded_and_counts_drops() -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda command, seq, body: (
             header(seq) if command == "monitor" else answers(command, seq, body)
@@ -203,7 +203,7 @@ def test_a_stream_that_is_not_read_is_bounded_and_says_how_much_is_missing() -> 
         seq = await agent.until_asked("monitor")
         for number in range(WAITING_COUNT_MAX + 500):
             agent.say(header(seq) + packed({"Log": str(number)}))
-        # What was said before it has come when this is answered.
+        # Once this call returns, all earlier messages have arrived.
         await client.members()
         read = [await anext(stream) for _ in range(WAITING_COUNT_MAX + 1)]
         assert read[:-1] == [AgentLogLine(str(number)) for number in range(WAITING_COUNT_MAX)]
@@ -215,7 +215,7 @@ def test_a_stream_that_is_not_read_is_bounded_and_says_how_much_is_missing() -> 
     with_agent(story)
 
 
-def test_records_that_come_after_the_stop_of_a_stream_are_dropped() -> None:
+def test_records_after_stream_stop_are_dropped() -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda command, seq, body: (
             header(seq) if command in ("monitor", "stop") else answers(command, seq, body)
@@ -232,8 +232,8 @@ def test_records_that_come_after_the_stop_of_a_stream_are_dropped() -> None:
     with_agent(story)
 
 
-def test_answers_of_nobody_to_a_query_that_is_over_are_dropped() -> None:
-    """A real agent sends them now and then, between the end of its time and the word "done"."""
+def test_anonymous_query_responses_are_dropped() -> None:
+    """A real agent sometimes sends them between the query's timeout and its "done" record."""
 
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda _command, seq, _body: header(seq)
@@ -249,7 +249,7 @@ def test_answers_of_nobody_to_a_query_that_is_over_are_dropped() -> None:
     with_agent(story)
 
 
-def test_who_does_not_listen_is_unreachable() -> None:
+def test_closed_port_is_unreachable() -> None:
     async def story() -> None:
         async with FakeAgent() as agent:
             address = agent.address
@@ -259,7 +259,7 @@ def test_who_does_not_listen_is_unreachable() -> None:
     asyncio.run(story())
 
 
-def test_who_never_answers_the_handshake_is_silent() -> None:
+def test_unanswered_handshake_is_silent_error() -> None:
     async def story() -> None:
         never = asyncio.Event()
 
@@ -277,7 +277,7 @@ def test_who_never_answers_the_handshake_is_silent() -> None:
     asyncio.run(story())
 
 
-def test_no_key_is_in_an_error_or_a_description() -> None:
+def test_errors_and_repr_hide_keys() -> None:
     key = "c2VjcmV0"
 
     async def story(agent: FakeAgent) -> None:

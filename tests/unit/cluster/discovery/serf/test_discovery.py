@@ -1,4 +1,4 @@
-"""The backend against an agent that answers what the test wants: how often it is asked, and how it is closed."""
+"""The Serf backend against a scripted agent: its polling rate, and how it closes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.real_serf_agents import until
 
 
 class Gossip:
-    """What a fake agent knows: answers for a FakeAgent."""
+    """The member state behind a FakeAgent's responses."""
 
     def __init__(self) -> None:
         self.own: dict[str, str] = {}
@@ -42,7 +42,7 @@ class Gossip:
             case "tags":
                 self.own = {**self.own, **body["Tags"]}
             case "force-leave":
-                # It is heard, and nothing becomes of it.
+                # The request is recorded and has no effect.
                 self.forced.append(body["Node"])
         return header(seq)
 
@@ -73,9 +73,9 @@ def with_gossip(story: Callable[[FakeAgent, Gossip, SerfDiscovery], Awaitable[No
     asyncio.run(run())
 
 
-def test_an_agent_is_not_asked_without_a_pause_whatever_wakes_the_node() -> None:
+def test_polling_is_rate_limited() -> None:
     async def story(agent: FakeAgent, gossip: Gossip, n1: SerfDiscovery) -> None:
-        # A name that is to be cleaned up, and stays as it is.
+        # This name needs cleaning up, but never goes away.
         gossip.add("n2", 1, "failed")
         gossip.add("n2", 2, "alive")
         began = asyncio.get_running_loop().time()
@@ -90,7 +90,7 @@ def test_an_agent_is_not_asked_without_a_pause_whatever_wakes_the_node() -> None
     with_gossip(story)
 
 
-def test_what_is_to_be_forgotten_waits_for_the_next_agent() -> None:
+def test_pending_removal_waits_for_next_agent() -> None:
     async def story(agent: FakeAgent, gossip: Gossip, n1: SerfDiscovery) -> None:
         gossip.add("n2", 1, "failed")
         await n1.start()
@@ -104,14 +104,14 @@ def test_what_is_to_be_forgotten_waits_for_the_next_agent() -> None:
     with_gossip(story)
 
 
-def test_a_connection_that_is_lost_while_it_closes_holds_nothing_up() -> None:
+def test_connection_loss_does_not_block_close() -> None:
     async def story(agent: FakeAgent, gossip: Gossip, _: SerfDiscovery) -> None:
         for turns in range(20):
             n1, looks = discovery_at(agent), gossip.look_count
             await n1.start()
             await until(lambda looks=looks: gossip.look_count > looks, "it looks")  # type: ignore[misc]
             agent.hang_up()
-            # Anywhere between the loss and the moment when it is noticed.
+            # Close at any point between the loss and its detection.
             for _ in range(turns):
                 await asyncio.sleep(0)
             async with asyncio.timeout(5):

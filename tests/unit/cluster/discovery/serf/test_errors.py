@@ -1,4 +1,4 @@
-"""The errors about an agent are such as all errors of distlog are."""
+"""Errors about the agent follow the conventions of all distlog errors."""
 
 from __future__ import annotations
 

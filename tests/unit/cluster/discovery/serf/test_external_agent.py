@@ -1,4 +1,4 @@
-"""Nodes with agents that somebody else runs, among members that are no nodes."""
+"""Nodes with externally managed agents, among Serf members that are not nodes."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def run(story: Callable[[], Awaitable[None]]) -> None:
 
 
 @needs_serf
-def test_nodes_find_each_other_and_a_node_that_goes_leaves_the_agent_alone(tmp_path: Path) -> None:
+def test_nodes_meet_and_leave_agent_running(tmp_path: Path) -> None:
     async def story() -> None:
         with two_agents(tmp_path) as (east, west):
             n1 = await started(description_of("n1"), east)
@@ -89,7 +89,7 @@ def test_nodes_find_each_other_and_a_node_that_goes_leaves_the_agent_alone(tmp_p
 
 
 @needs_serf
-def test_members_that_are_no_nodes_of_this_cluster_are_counted_and_not_shown(
+def test_foreign_members_are_counted_not_shown(
     tmp_path: Path,
 ) -> None:
     async def story() -> None:
@@ -111,7 +111,7 @@ def test_members_that_are_no_nodes_of_this_cluster_are_counted_and_not_shown(
 
 
 @needs_serf
-def test_agents_that_do_not_know_each_other_are_told_to_join(tmp_path: Path) -> None:
+def test_separate_agents_are_told_to_join(tmp_path: Path) -> None:
     async def story() -> None:
         with real_agent(tmp_path, "east") as east, real_agent(tmp_path, "west") as west:
             n1 = await started(description_of("n1"), east)
@@ -124,7 +124,7 @@ def test_agents_that_do_not_know_each_other_are_told_to_join(tmp_path: Path) -> 
 
 
 @needs_serf
-def test_an_agent_that_was_restarted_gets_its_tags_again(tmp_path: Path) -> None:
+def test_restarted_agent_gets_tags_again(tmp_path: Path) -> None:
     async def story() -> None:
         with two_agents(tmp_path) as (east, west):
             n1 = await started(description_of("n1"), east)
@@ -149,9 +149,7 @@ def test_an_agent_that_was_restarted_gets_its_tags_again(tmp_path: Path) -> None
 
 
 @needs_serf
-def test_an_agent_may_come_later_than_its_node(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_agent_may_start_after_node(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def story() -> None:
         with real_agent(tmp_path, "east") as east:
             (await east.client()).close()
@@ -168,7 +166,7 @@ def test_an_agent_may_come_later_than_its_node(
 
 
 @needs_serf
-def test_a_wrong_key_keeps_the_node_from_starting(tmp_path: Path) -> None:
+def test_wrong_key_fails_node_start(tmp_path: Path) -> None:
     async def story() -> None:
         with real_agent(tmp_path, "east") as east:
             (await east.client()).close()
@@ -179,7 +177,7 @@ def test_a_wrong_key_keeps_the_node_from_starting(tmp_path: Path) -> None:
     run(story)
 
 
-def test_a_program_that_is_no_agent_keeps_the_node_from_starting() -> None:
+def test_non_agent_fails_node_start() -> None:
     async def story() -> None:
         async with FakeAgent() as stranger:
             stranger.greeting = packed("220 mail.example ESMTP")
@@ -190,7 +188,7 @@ def test_a_program_that_is_no_agent_keeps_the_node_from_starting() -> None:
     run(story)
 
 
-def test_an_agent_that_lies_costs_the_view_nothing_but_its_age() -> None:
+def test_misbehaving_agent_only_ages_view() -> None:
     async def story() -> None:
         async with FakeAgent() as liar:
             liar.answer = lambda command, seq, body: packed({"Seq": seq, "Error": ""}, [1, 2])

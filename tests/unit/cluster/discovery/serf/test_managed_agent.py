@@ -1,4 +1,4 @@
-"""Nodes with real agents of their own: killed agents, killed nodes, keys, names, and programs that are in the way."""
+"""Nodes that manage real agents: killed agents and nodes, keys, names, and port conflicts."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ ALIVE, FAILED = Liveness.ALIVE, Liveness.FAILED
 
 
 class Nodes:
-    """Nodes with agents, which are all ended at the end."""
+    """Nodes with agents.  All are stopped at the end."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -99,7 +99,7 @@ async def raw_members(node: SerfNode) -> list[AgentMember]:
         client.close()
 
 
-def test_an_agent_that_is_killed_is_back_before_anybody_misses_it(tmp_path: Path) -> None:
+def test_killed_agent_returns_unnoticed(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         n1, n2 = await nodes.pair()
         seen: list[Liveness | None] = []
@@ -119,7 +119,7 @@ def test_an_agent_that_is_killed_is_back_before_anybody_misses_it(tmp_path: Path
     with_nodes(tmp_path, story)
 
 
-def test_the_view_stays_and_ages_while_there_is_no_agent(tmp_path: Path) -> None:
+def test_view_persists_and_ages_without_agent(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         n1, _ = await nodes.pair()
         stopped = n1.pid
@@ -161,7 +161,7 @@ def test_a_killed_node_leaves_no_agent_behind(tmp_path: Path) -> None:
     assert readable, "the agent lives on"
 
 
-def test_no_key_is_on_a_command_line_and_all_files_are_this_users_alone(tmp_path: Path) -> None:
+def test_keys_are_hidden_and_files_private(tmp_path: Path) -> None:
     key = base64.b64encode(secrets.token_bytes(32)).decode()
 
     async def story(nodes: Nodes) -> None:
@@ -183,7 +183,7 @@ def command_line(pid: int) -> str:
     return Path(f"/proc/{pid}/cmdline").read_text()
 
 
-def test_only_who_has_the_key_of_the_gossip_is_seen(
+def test_only_nodes_with_gossip_key_are_seen(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     key, other = (base64.b64encode(secrets.token_bytes(32)).decode() for _ in range(2))
@@ -204,9 +204,7 @@ def test_only_who_has_the_key_of_the_gossip_is_seen(
 
 
 @pytest.mark.parametrize("is_missed", [False, True], ids=["at once", "after it was missed"])
-def test_the_name_of_an_earlier_run_has_left_and_no_agent_is_held_up_by_that(
-    tmp_path: Path, is_missed: bool
-) -> None:
+def test_earlier_run_is_marked_left_without_stall(tmp_path: Path, is_missed: bool) -> None:
     async def story(nodes: Nodes) -> None:
         n1, n2 = await nodes.pair()
         port = int(n2.agent.gossip_address.rpartition(":")[2])
@@ -230,7 +228,7 @@ def test_the_name_of_an_earlier_run_has_left_and_no_agent_is_held_up_by_that(
     with_nodes(tmp_path, story)
 
 
-def test_two_agents_of_one_name_harm_nobody_else(tmp_path: Path) -> None:
+def test_duplicate_agent_name_harms_no_others(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         n1, n2 = await nodes.pair()
         twin = SerfNode(
@@ -242,7 +240,7 @@ def test_two_agents_of_one_name_harm_nobody_else(tmp_path: Path) -> None:
         )
         nodes.all.append(twin)
         await twin.start()
-        # It finds its name taken and ends, with status 0.
+        # The agent finds its name taken and exits with status 0.
         await until(lambda: twin.agent.restart_count > 0, "the twin gives up")
         await until(lambda: sees(n1, "n2"), "n2 is seen")
         assert n1.discovery.members()["n2"].description == description_of("n2")
@@ -251,7 +249,7 @@ def test_two_agents_of_one_name_harm_nobody_else(tmp_path: Path) -> None:
     with_nodes(tmp_path, story)
 
 
-def test_a_gossip_port_that_is_taken_keeps_the_node_from_starting_in_words(tmp_path: Path) -> None:
+def test_taken_gossip_port_fails_node_start(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         with socket.socket() as taken:
             taken.bind((HOST, 0))
@@ -263,7 +261,7 @@ def test_a_gossip_port_that_is_taken_keeps_the_node_from_starting_in_words(tmp_p
     with_nodes(tmp_path, story)
 
 
-def test_another_agent_at_the_port_of_the_rpc_is_left_alone(
+def test_foreign_agent_at_rpc_port_is_left_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story(nodes: Nodes) -> None:
@@ -283,7 +281,7 @@ def test_another_agent_at_the_port_of_the_rpc_is_left_alone(
     with_nodes(tmp_path, story)
 
 
-def test_seeds_may_come_later_and_be_gone_after_that(tmp_path: Path) -> None:
+def test_seeds_may_start_late_and_disappear(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         later = free_port()
         n1 = SerfNode(tmp_path / "n1", description_of("n1"), free_port(), [f"{HOST}:{later}"])
@@ -295,7 +293,7 @@ def test_seeds_may_come_later_and_be_gone_after_that(tmp_path: Path) -> None:
         await until(lambda: sees(n1, "n3") and sees(n3, "n1"), "all see all")
         await n2.discovery.close()
         await n1.discovery.close()
-        # Its only seed is gone, and it knows another one by now.
+        # The node's only seed is gone, but it knows another peer by now.
         again = SerfNode(tmp_path / "n1", description_of("n1"), free_port(), [f"{HOST}:{later}"])
         nodes.all.append(again)
         await again.start()
@@ -304,7 +302,7 @@ def test_seeds_may_come_later_and_be_gone_after_that(tmp_path: Path) -> None:
     with_nodes(tmp_path, story)
 
 
-def test_a_seed_that_was_not_there_is_tried_again_although_others_are(tmp_path: Path) -> None:
+def test_absent_seed_is_retried_despite_others(tmp_path: Path) -> None:
     async def story(nodes: Nodes) -> None:
         n2, later = await nodes.start("n2"), free_port()
         seeds = [n2.agent.gossip_address, f"{HOST}:{later}"]
@@ -313,7 +311,7 @@ def test_a_seed_that_was_not_there_is_tried_again_although_others_are(tmp_path: 
         nodes.all.append(n1)
         await n1.start()
         await until(lambda: sees(n1, "n2"), "the seed that is there")
-        # The agent by itself looks for no more, and the newcomer knows nobody.
+        # The agent does not retry by itself, and the newcomer knows no peers.
         await nodes.start("n3", port=later)
         await until(lambda: sees(n1, "n3"), "the seed that came later")
 

@@ -52,7 +52,7 @@ async def status_of(client: SerfClient, name: str) -> AgentStatus | None:
     return next((each.status for each in await client.members() if each.name == name), None)
 
 
-def test_members_with_their_tags_and_addresses(tmp_path: Path) -> None:
+def test_members_have_tags_and_addresses(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         (member,) = await client.members()
         assert (member.name, member.status) == ("one", AgentStatus.ALIVE)
@@ -69,7 +69,7 @@ def test_members_with_their_tags_and_addresses(tmp_path: Path) -> None:
     with_agent(tmp_path, story, tags={"role": "x"})
 
 
-def test_tags_are_set_and_deleted_and_need_not_be_utf_8(tmp_path: Path) -> None:
+def test_tags_can_be_set_deleted_and_non_utf_8(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         await client.set_tags({"a": "1", "b": "\udcff"}, delete=["role"])
         assert (await client.members())[0].tags == {"a": "1", "b": "\udcff"}
@@ -80,7 +80,7 @@ def test_tags_are_set_and_deleted_and_need_not_be_utf_8(tmp_path: Path) -> None:
     with_agent(tmp_path, story, tags={"role": "x"})
 
 
-def test_joining_leaving_and_being_forgotten(tmp_path: Path) -> None:
+def test_join_leave_and_force_leave(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         with pytest.raises(AgentRefused, match="refused join"):
             await client.join(["127.0.0.1:1"])
@@ -108,7 +108,7 @@ async def is_(client: SerfClient, name: str, status: AgentStatus | None) -> bool
     return await status_of(client, name) is status
 
 
-def test_events_come_on_streams_until_they_are_closed(tmp_path: Path) -> None:
+def test_events_stream_until_closed(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         events, log = await client.stream(), await client.monitor("debug")
         await client.send_event("deploy", b"\xff\x00", coalesce=False)
@@ -126,7 +126,7 @@ def test_events_come_on_streams_until_they_are_closed(tmp_path: Path) -> None:
     with_agent(tmp_path, story)
 
 
-def test_queries_are_acknowledged_and_answered_and_end(tmp_path: Path) -> None:
+def test_queries_get_acks_responses_and_end(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         events = await client.stream("query")
         asked = await client.query("uptime", b"\x01", acknowledge=True, timeout_s=2)
@@ -143,7 +143,7 @@ def test_queries_are_acknowledged_and_answered_and_end(tmp_path: Path) -> None:
     with_agent(tmp_path, story)
 
 
-def test_keys_are_rolled_without_an_interruption(tmp_path: Path) -> None:
+def test_keys_rotate_without_interruption(tmp_path: Path) -> None:
     first, second = new_key(), new_key()
 
     async def story(agent: RealAgent, client: SerfClient) -> None:
@@ -159,7 +159,7 @@ def test_keys_are_rolled_without_an_interruption(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("key", ["wrong", ""])
-def test_a_wrong_key_for_the_rpc_is_told_from_everything_else(tmp_path: Path, key: str) -> None:
+def test_wrong_rpc_key_has_its_own_error(tmp_path: Path, key: str) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         address = AgentAddress(agent.address.host, agent.address.port, key)
 
@@ -172,7 +172,7 @@ def test_a_wrong_key_for_the_rpc_is_told_from_everything_else(tmp_path: Path, ke
     with_agent(tmp_path, story)
 
 
-def test_a_filter_that_is_no_expression_costs_the_connection(tmp_path: Path) -> None:
+def test_invalid_filter_closes_connection(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         with pytest.raises(AgentUnreachable):
             await client.members_filtered(name="(")
@@ -181,17 +181,17 @@ def test_a_filter_that_is_no_expression_costs_the_connection(tmp_path: Path) -> 
     with_agent(tmp_path, story)
 
 
-def test_the_gossip_port_is_not_taken_for_the_rpc(tmp_path: Path) -> None:
+def test_gossip_port_is_not_mistaken_for_rpc(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         host, _, port = agent.gossip.rpartition(":")
-        # What it says, or whether it hangs up, depends on how it reads our bytes.
+        # The agent replies with garbage or disconnects, depending on how it parses our bytes.
         with pytest.raises((AgentAnswerInvalid, AgentUnreachable), match="RPC address"):
             await SerfClient.open(TcpNetwork(), AgentAddress(host, int(port), "key"), timeout_s=30)
 
     with_agent(tmp_path, story)
 
 
-def test_many_requests_at_once_get_their_own_answers(tmp_path: Path) -> None:
+def test_concurrent_requests_get_own_responses(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         async def ask(number: int) -> None:
             for _ in range(50):
@@ -205,7 +205,7 @@ def test_many_requests_at_once_get_their_own_answers(tmp_path: Path) -> None:
     with_agent(tmp_path, story)
 
 
-def test_a_killed_agent_ends_what_waits_and_the_next_one_is_another_connection(
+def test_killed_agent_fails_pending_requests(
     tmp_path: Path,
 ) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:

@@ -1,4 +1,4 @@
-"""What the members of a gossip are to a node: nodes of its cluster, earlier runs, twins, and strangers."""
+"""How a node classifies gossip members: nodes of its cluster, earlier runs, duplicates and strangers."""
 
 from __future__ import annotations
 
@@ -45,13 +45,15 @@ def member(
         (AgentStatus.ALIVE, NodeState.LEFT, LEFT),
     ],
 )
-def test_what_becomes_of_a_status(status: AgentStatus, state: NodeState, seen: Liveness) -> None:
+def test_serf_status_maps_to_node_status(
+    status: AgentStatus, state: NodeState, seen: Liveness
+) -> None:
     found = sightings_of([member("n2", 1, status, state=state)], OWN)
     assert found.nodes["n2"].status is seen
     assert found.nodes["n2"].description == description_of("n2")
 
 
-def test_an_agent_of_others_that_leaves_says_nothing_for_its_node() -> None:
+def test_external_agent_leaving_is_not_node_leaving() -> None:
     for state, seen in (
         (NodeState.UP, FAILED),
         (NodeState.STOPPED, FAILED),
@@ -61,7 +63,7 @@ def test_an_agent_of_others_that_leaves_says_nothing_for_its_node() -> None:
         assert sightings_of([left], OWN).nodes["n2"].status is seen
 
 
-def test_of_two_names_of_a_node_the_alive_one_counts_then_that_of_the_later_run() -> None:
+def test_alive_name_wins_then_later_run() -> None:
     old_alive, old_failed = member("n2", 1), member("n2", 1, AgentStatus.FAILED)
     new_alive, new_failed = member("n2", 2), member("n2", 2, AgentStatus.FAILED)
     for members, status, run in (
@@ -76,7 +78,7 @@ def test_of_two_names_of_a_node_the_alive_one_counts_then_that_of_the_later_run(
             assert found.conflicts == {}
 
 
-def test_strangers_and_other_clusters_are_left_out_and_counted() -> None:
+def test_strangers_and_other_clusters_are_counted() -> None:
     stranger = AgentMember("web", "10.0.0.9", 7946, {"role": "web"}, AgentStatus.ALIVE)
     members = [stranger, member("n2", 1, cluster_id="another"), member("n3", 1, cluster_id="")]
     found = sightings_of(members, OWN)
@@ -86,7 +88,7 @@ def test_strangers_and_other_clusters_are_left_out_and_counted() -> None:
     assert list(sightings_of(members, nobody_yet).nodes) == ["n2", "n3"]
 
 
-def test_nodes_with_one_id_and_different_directories_are_a_conflict_while_both_are_up() -> None:
+def test_duplicate_id_conflicts_while_both_are_up() -> None:
     twins = [member("n2", 1), member("n2", 2, place="elsewhere")]
     found = sightings_of(twins, OWN)
     assert "directory-elsewhere" in found.conflicts["n2"]
@@ -94,7 +96,7 @@ def test_nodes_with_one_id_and_different_directories_are_a_conflict_while_both_a
     assert sightings_of(one_down, OWN).conflicts == {}
 
 
-def test_a_node_does_not_see_itself_but_its_twin_and_its_earlier_names() -> None:
+def test_node_sees_twin_and_old_names_not_itself() -> None:
     members = [
         member("n1", 10),
         member("n1", 9),
@@ -111,7 +113,7 @@ def test_a_node_does_not_see_itself_but_its_twin_and_its_earlier_names() -> None
     assert list(twin.conflicts) == ["n1"]
 
 
-def test_failed_names_of_nodes_that_have_a_later_one_are_to_be_cleaned_up() -> None:
+def test_superseded_failed_names_are_cleaned_up() -> None:
     foreign = replace(member("n3", 1, AgentStatus.FAILED), name="west")
     members = [
         member("n2", 1, AgentStatus.FAILED),
@@ -127,7 +129,7 @@ def test_failed_names_of_nodes_that_have_a_later_one_are_to_be_cleaned_up() -> N
         assert sorted(sightings_of(order, OWN).superseded_names) == ["n2.1", "n2.2"]
 
 
-def test_failed_names_and_addresses_of_others_are_kept_for_errands() -> None:
+def test_failed_names_and_addresses_are_kept() -> None:
     members = [member("n2", 1, AgentStatus.FAILED), member("n2", 2), member("n3", 5)]
     found = sightings_of(members, OWN)
     assert found.failed_names == {"n2": ["n2.1"]}

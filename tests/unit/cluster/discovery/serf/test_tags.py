@@ -1,4 +1,4 @@
-"""A node's description as tags: there and back, within what an agent takes, and nothing of what a stranger may write there."""
+"""A node's description round-trips through tags, within the agent's size limit.  Invalid foreign tags are rejected."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ WORDS = st.text(st.characters(min_codepoint=33, max_codepoint=126), max_size=20)
     st.integers(0, 10**14),
     st.sampled_from(NodeState),
 )  # fmt: skip
-def test_a_description_survives_the_way(own: NodeDescription, run: int, state: NodeState) -> None:
+def test_description_round_trips(own: NodeDescription, run: int, state: NodeState) -> None:
     node = TaggedNode(own, run, state)
     assert node_of(tags_of(node)) == node
 
 
-def test_tags_of_others_are_no_matter() -> None:
+def test_foreign_tags_are_ignored() -> None:
     assert node_of({**tags_of(TaggedNode(OWN, 7)), "role": "web", "id": "x"}) == TaggedNode(OWN, 7)
 
 
@@ -69,12 +69,12 @@ def test_tags_of_others_are_no_matter() -> None:
         {"distlog.client": "a\nb"},
     ],
 )
-def test_who_has_tags_that_make_no_sense_is_no_node(changed: dict[str, str]) -> None:
+def test_member_with_invalid_tags_is_not_a_node(changed: dict[str, str]) -> None:
     assert node_of({**tags_of(TaggedNode(OWN, 7)), **changed}) is None
     assert node_of({}) is None
 
 
-def test_a_description_that_no_agent_takes_is_refused_before_the_node_has_a_cluster() -> None:
+def test_oversized_description_is_refused_early() -> None:
     long = replace(OWN, cluster_id="", peer_address="h" * 150 + ":1", client_address="h" * 150)
     shorter = replace(long, client_address="h" * 20)
     check_room(TaggedNode(shorter, 1769860800123))
@@ -82,7 +82,7 @@ def test_a_description_that_no_agent_takes_is_refused_before_the_node_has_a_clus
         check_room(TaggedNode(long, 1769860800123))
 
 
-def test_a_usual_description_has_room_to_spare() -> None:
+def test_typical_description_fits_easily() -> None:
     longest = replace(
         OWN, node_id="n" * 63, peer_address="h" * 53 + ":65535", client_address="h" * 53 + ":65535"
     )
@@ -91,7 +91,7 @@ def test_a_usual_description_has_room_to_spare() -> None:
 
 @needs_serf
 @pytest.mark.parametrize("fixed", [{}, {f"k{n}": "v" * 40 for n in range(8)}, {f"k{n}": "v" for n in range(17)}])  # fmt: skip
-def test_the_size_is_what_the_agent_counts(tmp_path: Path, fixed: dict[str, str]) -> None:
+def test_size_matches_agents_count(tmp_path: Path, fixed: dict[str, str]) -> None:
     async def try_sizes(client: SerfClient) -> None:
         length = 0
         while tags_size({**fixed, "z": "x" * length}) < TAGS_SIZE_MAX:

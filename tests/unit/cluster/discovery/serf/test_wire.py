@@ -1,4 +1,4 @@
-"""The decoder of the agent's RPC: any way of cutting the bytes, and bytes that no agent sends."""
+"""The decoder of the agent's RPC, with any chunking and with invalid bytes."""
 
 from __future__ import annotations
 
@@ -36,18 +36,18 @@ MIB = 1 << 20
 
 
 def decoder() -> ResponseDecoder:
-    """Return one for which answers with an even Seq have a body."""
+    """Return a decoder for which responses with an even Seq have a body."""
     return ResponseDecoder(lambda seq, error: seq % 2 == 0)
 
 
 def decoded(raw: object) -> object:
-    """Return a body as the decoder hands it on."""
+    """Return a body as the decoder yields it."""
     (answer,) = decoder().receive(header(2) + packed(raw))
     return answer.body
 
 
 @given(st.lists(st.integers(1, 60), max_size=40))
-def test_answers_are_the_same_however_their_bytes_are_cut(cuts: list[int]) -> None:
+def test_chunking_does_not_change_responses(cuts: list[int]) -> None:
     data = header(1) + header(2) + packed({"Members": [MEMBER]}) + header(3, "no") + header(4, "x")
     data += packed({})
     reading, answers = decoder(), []
@@ -61,7 +61,7 @@ def test_answers_are_the_same_however_their_bytes_are_cut(cuts: list[int]) -> No
     assert answers[3].body == {}
 
 
-def test_half_an_answer_is_no_answer_yet() -> None:
+def test_partial_response_yields_nothing() -> None:
     reading = decoder()
     assert list(reading.receive(header(2))) == []
     assert list(reading.receive(packed({"a": 1})[:-1])) == []
@@ -101,7 +101,7 @@ def receive_all(reading: ResponseDecoder, data: bytes, step: int) -> None:
 
 @pytest.mark.parametrize("data", HOSTILE.values(), ids=HOSTILE.keys())
 @pytest.mark.parametrize("step", [1 << 18, 4096])
-def test_what_no_agent_sends_is_refused_and_costs_little(data: bytes, step: int) -> None:
+def test_invalid_input_is_refused_cheaply(data: bytes, step: int) -> None:
     reading = decoder()
     tracemalloc.start()
     try:
@@ -110,18 +110,18 @@ def test_what_no_agent_sends_is_refused_and_costs_little(data: bytes, step: int)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    # A list of empty maps, the worst there is: 64 bytes for one.
+    # The worst case is a list of empty maps: 64 bytes of memory for each input byte.
     assert peak < 80 * (ANSWER_SIZE_MAX + step)
 
 
-def test_a_list_may_have_as_many_elements_as_the_limit_says_and_no_more() -> None:
+def test_list_length_limit_is_exact() -> None:
     assert decoded({"Members": [0] * ELEMENT_COUNT_MAX}) == {b"Members": [0] * ELEMENT_COUNT_MAX}
     with pytest.raises(MalformedResponse):
         decoded({"Members": [0] * (ELEMENT_COUNT_MAX + 1)})
 
 
 @given(st.binary(max_size=300))
-def test_no_bytes_raise_anything_else(data: bytes) -> None:
+def test_random_bytes_raise_only_known_errors(data: bytes) -> None:
     reading = decoder()
     try:
         for answer in reading.receive(data):
@@ -147,7 +147,7 @@ ANY_BODY = st.recursive(
 
 
 @given(ANY_BODY)
-def test_a_body_that_is_not_what_it_should_be_is_refused(body: object) -> None:
+def test_body_of_wrong_shape_is_refused(body: object) -> None:
     for read in (members_of, record_of, key_response_of, stats_of, coordinate_of):
         try:
             read(body)
@@ -168,11 +168,11 @@ def member(**changed: object) -> AgentMember:
         (None, ""),
     ],
 )
-def test_an_address_is_read_in_all_its_forms(raw: bytes | None, host: str) -> None:
+def test_all_address_forms_are_parsed(raw: bytes | None, host: str) -> None:
     assert member(Addr=raw).host == host
 
 
-def test_tags_that_are_not_utf_8_survive() -> None:
+def test_non_utf_8_tags_survive() -> None:
     tags = member(Tags={"k": b"\xff\xfe"}).tags
     assert tags["k"].encode("utf-8", "surrogateescape") == b"\xff\xfe"
     request = encode_request("tags", 1, {"Tags": tags})
@@ -183,17 +183,17 @@ def test_tags_that_are_not_utf_8_survive() -> None:
     "changed",
     [{"Status": "dead"}, {"Addr": b"abc"}, {"Port": -1}, {"Port": "1"}, {"Tags": [1]}, {"Name": 1}],
 )
-def test_a_member_that_makes_no_sense_is_refused(changed: dict[str, object]) -> None:
+def test_invalid_member_is_refused(changed: dict[str, object]) -> None:
     with pytest.raises(MalformedResponse):
         member(**changed)
 
 
-def test_no_members_and_no_tags_come_as_nil() -> None:
+def test_nil_means_no_members_or_tags() -> None:
     assert members_of(decoded({"Members": None})) == []
     assert member(Tags=None).tags == {}
 
 
-def test_records_are_told_apart() -> None:
+def test_record_types_are_distinguished() -> None:
     event = record_of(decoded({"Event": "member-join", "Members": [MEMBER]}))
     expected = AgentMember("n1.1", "127.0.0.1", 7946, {"distlog.id": "n1"}, AgentStatus.ALIVE)
     assert event == MemberEvent("member-join", (expected,))
@@ -204,7 +204,7 @@ def test_records_are_told_apart() -> None:
     assert record_of(decoded({"Type": "done", "From": "", "Payload": None})) is None
 
 
-def test_a_request_has_no_type_that_older_agents_do_not_read() -> None:
+def test_request_types_suit_older_agents() -> None:
     data = encode_request("event", 5, {"Name": "x" * 40, "Payload": b"y" * 40})
     unpacker = msgpack.Unpacker(raw=True)
     unpacker.feed(data)
@@ -213,12 +213,12 @@ def test_a_request_has_no_type_that_older_agents_do_not_read() -> None:
         assert newer not in data
 
 
-def test_a_request_that_is_too_long_is_not_sent() -> None:
+def test_oversized_request_is_not_sent() -> None:
     with pytest.raises(ValueError, match="limit"):
         encode_request("event", 1, {"Payload": b"x" * REQUEST_SIZE_MAX})
 
 
-def test_the_answer_about_keys_does_not_show_them() -> None:
+def test_keys_response_hides_keys() -> None:
     raw = {"NumNodes": 2, "NumResp": 2, "NumErr": 0, "Messages": None, "Keys": {"c2VjcmV0": 2}}
     answer = key_response_of(decoded(raw))
     assert answer.counts == {"c2VjcmV0": 2}

@@ -1,7 +1,7 @@
-"""The unmodified library, in a test's hand: every message, tick, broken connection and crash is decided by the test.
+"""The unmodified library, driven by a test that decides every message, tick, broken connection and crash.
 
-Nothing of distlog's rules is here.  A connection is FIFO and loses nothing but its end; journals are durable at once and survive a
-restart, so what goes wrong is the library's own doing.
+None of distlog's rules apply.  Connections are FIFO and lose only their last messages.  Journals are durable at once and survive
+restarts.  So any failure is the library's own.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class KeptJournal(MemoryJournal):  # type: ignore[misc]
 
 
 class QueuedTransport(Transport):  # type: ignore[misc]
-    """Puts what a voter sends into the test's queues."""
+    """Puts a voter's messages into the test's queues."""
 
     def __init__(self, cluster: Cluster, own: str) -> None:
         Transport.__init__(self, None, None, [])
@@ -90,7 +90,7 @@ class Cluster:
         return self.voters[name]
 
     def start(self, name: str, names: str, **conf: Any) -> Voter:
-        """Start a voter of the set `names`, or start it again on the journal that it left."""
+        """Start a voter of the set `names`, or restart it on its old journal."""
         settings = {
             "autoTick": False,
             "raftMinTimeout": FAR_S,
@@ -114,13 +114,13 @@ class Cluster:
         return voter
 
     def tick(self, *names: str) -> None:
-        """Let each of `names` act, a moment later."""
+        """Advance the time slightly and tick each of `names`."""
         for name in names:
             self.now += TICK_S
             self[name].doTick(0)
 
     def deliver(self, sender: str, receiver: str, count: int | None = None) -> list[dict[str, Any]]:
-        """Hand over the oldest `count` messages, all by default; return them."""
+        """Deliver and return the oldest `count` messages, all by default."""
         queue = self.queues[sender, receiver]
         delivered = []
         while queue and (count is None or len(delivered) < count):
@@ -130,14 +130,14 @@ class Cluster:
         return delivered
 
     def exchange(self, one: str, *others: str) -> None:
-        """Hand over everything between `one` and each of the others, and what they answer."""
+        """Deliver all messages between `one` and each of the others, including the replies."""
         for other in others:
             for _ in range(6):
                 self.deliver(one, other)
                 self.deliver(other, one)
 
     def lose(self, *names: str) -> None:
-        """Break the connections of `names`: what is on its way is lost."""
+        """Break the connections of `names` and drop their messages in flight."""
         for (sender, receiver), queue in self.queues.items():
             if sender in names or receiver in names:
                 queue.clear()
@@ -148,7 +148,7 @@ class Cluster:
                 queue.clear()
 
     def elect(self, name: str, *helpers: str) -> bool:
-        """Let the election timer of a voter fire and `helpers` answer; tell whether it leads."""
+        """Fire a voter's election timer and let `helpers` answer; return whether it won."""
         voter = self[name]
         timeout = {"type": "timeout_now", "term": voter.raftCurrentTerm}
         voter.transport.receive(voter._getLeader(), timeout)
@@ -171,7 +171,7 @@ class Cluster:
             )
 
     def acknowledged(self, prefix: str = "") -> list[str]:
-        """Return the values whose callback said SUCCESS."""
+        """Return the values whose callback reported SUCCESS."""
         return [
             value for value, reason in self.outcomes if reason == 0 and value.startswith(prefix)
         ]
@@ -188,7 +188,7 @@ class Cluster:
 
 @contextmanager
 def bare_cluster(names: str, **conf: Any) -> Iterator[Cluster]:
-    """Make a cluster whose time stands still between ticks.  What is replaced in the library is put back at the end."""
+    """Make a cluster whose clock stops between ticks.  The library's patches are undone at the end."""
     cluster: list[Cluster] = []
     replaced: dict[str, Any] = {
         "monotonicTime": lambda: cluster[0].now if cluster else 1000.0,

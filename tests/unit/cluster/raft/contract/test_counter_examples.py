@@ -17,14 +17,14 @@ from tests.unit.cluster.raft.contract.bare_library import Cluster, bare_cluster
 
 
 def led_by_a(cluster: Cluster) -> None:
-    """Let a lead all others, with an entry of its own term committed everywhere."""
+    """Make `a` the leader, with an entry of its own term committed everywhere."""
     others = cluster.names[1:]
     assert cluster.elect("a", *others)
     cluster.settle("a", *others)
 
 
-def test_a_leader_acknowledges_an_entry_that_one_disk_of_three_has() -> None:
-    """Rules: CommitGate, PersistenceGate.  It counts its own copy at once, and nobody is asked what is durable."""
+def test_leader_acknowledges_entry_on_one_disk() -> None:
+    """Rules: CommitGate, PersistenceGate.  The leader counts its own copy at once, and never checks durability."""
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
         cluster.put("a", "x")
@@ -32,13 +32,13 @@ def test_a_leader_acknowledges_an_entry_that_one_disk_of_three_has() -> None:
         cluster.exchange("a", "b")
         cluster.tick("a")
         assert cluster.acknowledged() == ["x"]
-        # A power cut takes what a did not sync.
+        # A power cut loses the entries that `a` did not sync.
         cluster.journals["a"].deleteEntriesFrom(len(cluster.journals["a"]) - 1)
         assert [name for name in "abc" if "x" in cluster.values(name)] == ["b"]
 
 
-def test_entries_that_are_sent_again_delete_acknowledged_ones() -> None:
-    """Rule: AppendFilter.  The first acknowledgement moves the next index back; a follower deletes all behind what comes again."""
+def test_resent_entries_delete_acknowledged_ones() -> None:
+    """Rule: AppendFilter.  The first acknowledgement moves the next index back, and the follower truncates after the resent entries."""
     with bare_cluster("abc", appendEntriesBatchSizeBytes=150) as cluster:
         led_by_a(cluster)
         values = [f"c{number}" + "." * 60 for number in range(6)]
@@ -62,7 +62,7 @@ def test_entries_that_are_sent_again_delete_acknowledged_ones() -> None:
         assert cluster["b"].applied == values[: len(cluster["b"].applied)] != values
 
 
-def test_refusals_of_pipelined_messages_undo_the_rewind_for_ever() -> None:
+def test_pipelined_rejections_undo_rewind_forever() -> None:
     """Rule: AcknowledgementFilter.  A follower whose last entry conflicts never catches up with a leader that is far ahead."""
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
@@ -83,7 +83,7 @@ def test_refusals_of_pipelined_messages_undo_the_rewind_for_ever() -> None:
         assert len(cluster.log("a")) <= before < len(cluster.log("b"))
 
 
-def test_an_acknowledgement_of_an_older_term_counts() -> None:
+def test_acknowledgement_of_older_term_counts() -> None:
     """Rule: AcknowledgementFilter.  Replies carry no term, so an entry that two of five have is committed."""
     with bare_cluster("abcde") as cluster:
         led_by_a(cluster)
@@ -95,7 +95,7 @@ def test_an_acknowledgement_of_an_older_term_counts() -> None:
         assert cluster.elect("c", "d", "e")
         cluster.lose_all_but(slow)
         cluster.tick("c")
-        # The new leader brings a and b in line: the old entries are deleted.
+        # The new leader overwrites the old entries of a and b.
         cluster.deliver("c", "a")
         cluster.deliver("a", "c")
         cluster.tick("c")
@@ -117,7 +117,7 @@ def test_an_acknowledgement_of_an_older_term_counts() -> None:
         assert [name for name in "abcde" if "x3" in cluster.values(name)] == ["a", "d"]
 
 
-def test_a_vote_that_arrives_twice_counts_twice() -> None:
+def test_duplicate_vote_counts_twice() -> None:
     """Rule: VoteFilter.  Two leaders in one term."""
     with bare_cluster("abcde") as cluster:
         cluster.elect("a")
@@ -130,7 +130,7 @@ def test_a_vote_that_arrives_twice_counts_twice() -> None:
         assert cluster["a"].raftCurrentTerm == cluster["c"].raftCurrentTerm
 
 
-def test_a_voter_that_was_cut_off_deposes_the_leader() -> None:
+def test_partitioned_voter_deposes_leader() -> None:
     """Rule: PreVote.  It comes back with a higher term, although it cannot win."""
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
@@ -141,8 +141,8 @@ def test_a_voter_that_was_cut_off_deposes_the_leader() -> None:
         assert not cluster["a"]._isLeader(), "but the leader has stepped down for it"
 
 
-def test_a_paused_follower_is_sent_the_whole_backlog_in_one_tick() -> None:
-    """Rule: SendWindow.  What the transport answers is not looked at."""
+def test_paused_follower_gets_backlog_in_one_tick() -> None:
+    """Rule: SendWindow.  The library ignores the transport's return value."""
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
         cluster.put("a", *[str(number) + "." * 1000 for number in range(2000)])
@@ -156,10 +156,10 @@ def test_a_paused_follower_is_sent_the_whole_backlog_in_one_tick() -> None:
         assert sum(map(len, cluster.queues["a", "b"])) > 2_000_000
 
 
-# --- Why snapshots and files of the library are not used (docs/decisions/0005) ----------------------
+# --- Why we do not use the library's snapshots and files (docs/decisions/0005) --------------------
 
 
-def test_a_snapshot_commits_entries_that_nobody_verified() -> None:
+def test_snapshot_commits_unverified_entries() -> None:
     with bare_cluster("abc", logCompactionBatchSize=64) as cluster:
         led_by_a(cluster)
         cluster.put("a", "lost1", "lost2", "lost3")
@@ -182,7 +182,7 @@ def test_a_snapshot_commits_entries_that_nobody_verified() -> None:
         assert not any(value.startswith("lost") for value in cluster["b"].applied)
 
 
-def test_a_second_copy_of_a_snapshot_deletes_acknowledged_entries() -> None:
+def test_duplicate_snapshot_deletes_acked_entries() -> None:
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
         cluster.lose("b", "c")
@@ -212,7 +212,7 @@ def test_a_second_copy_of_a_snapshot_deletes_acknowledged_entries() -> None:
         assert "q1" not in cluster.values("b")
 
 
-def test_a_snapshot_that_cannot_be_loaded_is_acknowledged() -> None:
+def test_unloadable_snapshot_is_acknowledged() -> None:
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
         cluster.put("a", *[f"lost{number}" for number in range(9)])
@@ -238,8 +238,8 @@ def test_a_snapshot_that_cannot_be_loaded_is_acknowledged() -> None:
         assert "new1" not in cluster.values("a")
 
 
-def test_a_dump_that_is_newer_than_the_journal_empties_it(tmp_path: Path) -> None:
-    """How the checkpoint is told (journal_view.py): its two entries begin the list until it is loaded."""
+def test_dump_newer_than_journal_empties_it(tmp_path: Path) -> None:
+    """So the journal view starts with the checkpoint's two entries until the library has loaded it."""
     with bare_cluster("abc") as cluster:
         dump = {"fullDumpFile": str(tmp_path / "b"), "useFork": False}
         cluster.journals.pop("b")
@@ -265,8 +265,8 @@ def test_a_dump_that_is_newer_than_the_journal_empties_it(tmp_path: Path) -> Non
         assert "b2" not in cluster.values("b")
 
 
-def test_a_callback_is_never_called_when_a_snapshot_covers_its_entry() -> None:
-    """Why what is in flight is given up as unknown when leadership is lost (proposals.py)."""
+def test_snapshot_drops_callbacks_of_its_entries() -> None:
+    """So proposals in flight fail with an unknown outcome when leadership is lost (proposals.py)."""
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
         cluster.put("a", "pending")
@@ -288,10 +288,10 @@ def test_a_callback_is_never_called_when_a_snapshot_covers_its_entry() -> None:
         assert "pending" not in [value for value, _ in cluster.outcomes]
 
 
-# --- Why its membership changes are not used --------------------------------------------------------
+# --- Why we do not use the library's membership changes -------------------------------------------
 
 
-def test_several_membership_changes_at_once_split_the_cluster() -> None:
+def test_concurrent_member_changes_split_cluster() -> None:
     """Rule: OneChange."""
     with bare_cluster("abc", dynamicMembershipChange=True) as cluster:
         led_by_a(cluster)
@@ -314,7 +314,7 @@ def test_several_membership_changes_at_once_split_the_cluster() -> None:
         assert "w" not in cluster.values("b")
 
 
-def test_after_a_restart_the_voters_are_those_of_the_constructor() -> None:
+def test_restart_resets_voters_to_constructors() -> None:
     """Rule: ConfigurationLog."""
     with bare_cluster("abc", dynamicMembershipChange=True) as cluster:
         led_by_a(cluster)
@@ -333,17 +333,17 @@ def test_after_a_restart_the_voters_are_those_of_the_constructor() -> None:
         assert cluster.elect("c", "d", "e")
 
 
-def test_a_voter_that_knows_no_others_elects_itself() -> None:
-    """Rule: Candidacy.  Also why a cluster is formed before a voter is made (formation.py)."""
+def test_voter_without_peers_elects_itself() -> None:
+    """Rule: Candidacy.  This is also why a cluster is formed before a voter is created (formation.py)."""
     with bare_cluster("a") as cluster:
         assert cluster.elect("a")
 
 
-# --- Smaller ones -----------------------------------------------------------------------------------
+# --- Smaller bugs ---------------------------------------------------------------------------------
 
 
-def test_an_entry_larger_than_a_batch_does_not_arrive() -> None:
-    """Why appendEntriesBatchSizeBytes is larger than any entry."""
+def test_entry_larger_than_batch_never_arrives() -> None:
+    """So appendEntriesBatchSizeBytes is set larger than any entry."""
     with bare_cluster("ab", appendEntriesBatchSizeBytes=100) as cluster:
         assert cluster.elect("a", "b")
         cluster.settle("a", "b", rounds=2)
@@ -360,8 +360,8 @@ def test_an_entry_larger_than_a_batch_does_not_arrive() -> None:
         assert failures
 
 
-def test_an_entry_whose_application_raises_is_applied_at_every_tick() -> None:
-    """Why whatever `apply` raises stops the node."""
+def test_failing_entry_is_reapplied_every_tick() -> None:
+    """So any exception from `apply` stops the node."""
     with bare_cluster("a") as cluster:
         assert cluster.elect("a")
         calls = []
@@ -378,8 +378,8 @@ def test_an_entry_whose_application_raises_is_applied_at_every_tick() -> None:
         assert cluster.outcomes == []
 
 
-def test_an_unknown_version_applies_later_entries_twice() -> None:
-    """Why every payload is opaque to the library."""
+def test_unknown_version_applies_entries_twice() -> None:
+    """So every payload is opaque to the library."""
     with bare_cluster("a") as cluster:
         assert cluster.elect("a")
         cluster.tick("a")
@@ -390,8 +390,8 @@ def test_an_unknown_version_applies_later_entries_twice() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 10_000])
-def test_a_tick_applies_everything_that_is_committed(count: int) -> None:
-    """Why a slice of the journal is bounded while it is applied (journal_view.py)."""
+def test_tick_applies_all_committed_entries(count: int) -> None:
+    """So the journal view bounds each slice that is applied."""
     with bare_cluster("ab") as cluster:
         led_by_a(cluster)
         cluster.put("a", *map(str, range(count)))

@@ -1,4 +1,4 @@
-"""Each hook that pysyncobj_adapter.py uses, held against the installed library: that it is there, and does what is relied on."""
+"""Every hook that pysyncobj_adapter.py uses exists in the installed library and behaves as the adapter expects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.paths import ROOT
 from tests.unit.cluster.raft.contract.bare_library import Cluster, KeptJournal, Voter, bare_cluster
 
 LIBRARY = ROOT / "distlog" / "cluster" / "raft" / "pysyncobj_adapter.py"
-# The type byte of a command that the library passes on as it is, and of its own no-op.
+# The type bytes of a command that the library passes on unchanged, and of its own no-op.
 OPAQUE, NO_OP = b"\x64", b"\x01"
 
 
@@ -31,9 +31,9 @@ def led_by_a(cluster: Cluster) -> None:
 
 
 def private_names(*owners: str, inherited_by: str = "") -> set[str]:
-    """Return the private names that the adapter uses of what is called one of `owners`.
+    """Return the private attributes that the adapter uses on variables named in `owners`.
 
-    inherited_by: a class there, with what it defines, and uses of itself without setting it.
+    For the adapter's class `inherited_by`, include the names that it defines, and those that it reads from `self` without setting them.
     """
     tree = ast.parse(LIBRARY.read_text("utf-8"))
     found, own = set[str](), set[str]()
@@ -56,7 +56,7 @@ def attributes(tree: ast.AST) -> list[ast.Attribute]:
     return [node for node in ast.walk(tree) if isinstance(node, ast.Attribute)]
 
 
-def test_every_private_name_is_there() -> None:
+def test_every_private_name_exists() -> None:
     with bare_cluster("ab") as cluster:
         used = private_names("self._syncobj", "syncobj", "SyncObj", inherited_by="_SyncObj")
         assert used >= {"_SyncObj__doApplyCommand", "_SyncObj__raftMatchIndex", "_onTick"}
@@ -111,11 +111,11 @@ def test_state_is_read_from_these_names() -> None:
     ],
     ids=lambda value: getattr(value, "__qualname__", ""),
 )
-def test_every_hook_takes_what_it_took(function: Any, parameters: str) -> None:
+def test_hook_signatures_are_unchanged(function: Any, parameters: str) -> None:
     assert list(inspect.signature(function).parameters) == parameters.split()
 
 
-def test_the_results_and_states_mean_what_they_meant() -> None:
+def test_result_and_state_constants_are_unchanged() -> None:
     assert (FAIL_REASON.SUCCESS, FAIL_REASON.NOT_LEADER) == (0, 4)
     states = {name: getattr(library._RAFT_STATE, name.upper()) for name in ROLES}
     assert states == {name: place for place, name in enumerate(ROLES)}
@@ -127,10 +127,10 @@ def test_the_results_and_states_mean_what_they_meant() -> None:
         assert cluster["a"].getStatus()["state"] == 2
 
 
-# --- Time, chance and what a tick calls --------------------------------------------------------------
+# --- Time, randomness and ticks -------------------------------------------------------------------
 
 
-def test_time_and_chance_are_read_from_the_module_at_every_use() -> None:
+def test_clock_and_random_are_read_at_every_use() -> None:
     with bare_cluster("ab") as cluster:
         led_by_a(cluster)
         cluster["b"].doTick(0)
@@ -149,7 +149,7 @@ def test_time_and_chance_are_read_from_the_module_at_every_use() -> None:
         assert {"time", "chance"} == set(asked)
 
 
-def test_a_tick_asks_the_poller_once_and_waits_in_nothing_else() -> None:
+def test_tick_polls_once_and_never_blocks() -> None:
     with bare_cluster("ab") as cluster:
         waits: list[float] = []
 
@@ -162,12 +162,12 @@ def test_a_tick_asks_the_poller_once_and_waits_in_nothing_else() -> None:
         assert waits == [0]
 
 
-def test_a_voter_never_campaigns_within_its_timeout_but_at_once_when_told() -> None:
+def test_voter_campaigns_on_timeout_or_request() -> None:
     with bare_cluster("ab") as cluster:
         for _ in range(1000):
             cluster.tick("a")
         assert cluster["a"].raftCurrentTerm == 0
-        # The leader is not known, and "not known" may say so.
+        # The library reports that it knows no leader.
         assert cluster["a"]._getLeader() is None
         cluster["a"].transport.receive(None, {"type": "timeout_now", "term": 0})
         cluster.tick("a")
@@ -175,7 +175,7 @@ def test_a_voter_never_campaigns_within_its_timeout_but_at_once_when_told() -> N
 
 
 def test_an_election_waits_for_a_connection() -> None:
-    """Why `Elections` does not begin one without: it would come much later, unasked."""
+    """So `Elections` starts none without a connection: it would run unexpectedly, much later."""
     with bare_cluster("ab") as cluster:
         cluster["a"].transport.dropNode(Node("b"))
         cluster["a"].transport.receive(None, {"type": "timeout_now", "term": 0})
@@ -189,7 +189,7 @@ def test_an_election_waits_for_a_connection() -> None:
 # --- Messages ------------------------------------------------------------------------------------
 
 
-def test_the_messages_have_the_shapes_that_are_translated() -> None:
+def test_message_shapes_match_translation() -> None:
     with bare_cluster("ab") as cluster:
         cluster.elect("a")
         (request,) = cluster.deliver("a", "b")
@@ -219,7 +219,7 @@ def test_the_messages_have_the_shapes_that_are_translated() -> None:
         }
 
 
-def test_a_hopeless_request_for_a_vote_raises_the_term_and_gets_no_answer() -> None:
+def test_hopeless_vote_request_only_raises_term() -> None:
     with bare_cluster("ab") as cluster:
         led_by_a(cluster)
         hopeless = {"type": "request_vote", "term": 9, "last_log_index": -1, "last_log_term": -1}
@@ -234,7 +234,7 @@ def test_a_hopeless_request_for_a_vote_raises_the_term_and_gets_no_answer() -> N
 
 
 class Relieved(Voter):
-    """Notes the calls of what the adapter overrides, in their order."""
+    """Records the calls of the methods that the adapter overrides, in order."""
 
     def _SyncObj__getEntries(self, first: int, *count: int) -> list[Any]:
         self.calls.append(("entries", first - self.raftCommitIndex, *count))
@@ -258,7 +258,7 @@ class Relieved(Voter):
 
 
 def relieved(voter: Voter) -> list[tuple[Any, ...]]:
-    """Have a voter note its calls from now on."""
+    """Make a voter record its calls from now on."""
     voter.__class__ = Relieved
     voter.calls = []
     voter._SyncObj__newAppendEntriesTime = 0
@@ -283,7 +283,7 @@ def test_tick_commits_what_a_majority_matches() -> None:
         assert not any(cluster.queues.values()), "it sends nothing by itself"
 
 
-def test_a_leader_that_nobody_answers_steps_down() -> None:
+def test_unanswered_leader_steps_down() -> None:
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
         leader = cluster["a"]
@@ -296,7 +296,7 @@ def test_a_leader_that_nobody_answers_steps_down() -> None:
         assert not leader._isLeader()
 
 
-def test_a_follower_takes_entries_behind_one_that_matches_and_deletes_what_follows_it() -> None:
+def test_follower_truncates_after_matching_entry() -> None:
     with bare_cluster("ab") as cluster:
         led_by_a(cluster)
         cluster.put("a", "x", "y")
@@ -313,10 +313,10 @@ def test_a_follower_takes_entries_behind_one_that_matches_and_deletes_what_follo
         assert deleted == [append["prevLogIdx"] + 1], "also what is the same"
 
 
-# --- The journal, and the checkpoint -----------------------------------------------------------------
+# --- Journal and checkpoint -----------------------------------------------------------------------
 
 
-def test_the_journal_of_the_configuration_is_taken_and_asked_for_what_was_kept() -> None:
+def test_configured_journal_is_used_and_restored() -> None:
     taken: list[Any] = []
     with bare_cluster("ab") as cluster:
         journal = cluster.journals["a"]

@@ -1,4 +1,4 @@
-"""The hooks by which the library's set of voters follows the configuration of the journal, held against the installed library."""
+"""The hooks that make the library's voter set follow the journal's configuration work in the installed library."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ def change(cluster: Cluster, name: str, kind: str, node_id: str) -> bool:
     return bool(cluster[name]._SyncObj__doChangeCluster([kind, node_id]))
 
 
-def test_a_voter_that_is_added_counts_at_once_and_one_that_is_removed_no_more() -> None:
-    """Without its own membership commands, which stay switched off."""
+def test_voter_changes_take_effect_at_once() -> None:
+    """The library's own membership commands stay disabled."""
     with bare_cluster("abc") as cluster:
         led_by_a(cluster)
         cluster.lose("b", "c")
@@ -39,9 +39,7 @@ def test_a_voter_that_is_added_counts_at_once_and_one_that_is_removed_no_more() 
         assert not cluster.queues["a", "d"], "it is sent nothing"
 
 
-def test_a_voter_whose_match_is_forgotten_counts_for_nothing_until_it_answers_and_what_is_committed_stays() -> (
-    None
-):
+def test_reset_match_uncounts_voter_but_keeps_commits() -> None:
     with bare_cluster("abcde") as cluster:
         led_by_a(cluster)
         cluster.put("a", "x")
@@ -64,7 +62,7 @@ def test_a_voter_whose_match_is_forgotten_counts_for_nothing_until_it_answers_an
         assert sorted(matched.values())[-2:] == [committed + 1] * 2
 
 
-def test_who_grants_a_vote_need_not_know_who_asks() -> None:
+def test_vote_is_granted_to_unknown_candidate() -> None:
     with bare_cluster("ab") as cluster:
         led_by_a(cluster)
         request = {"type": "request_vote", "term": 5, "last_log_index": 9, "last_log_term": 4}
