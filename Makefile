@@ -77,6 +77,7 @@ test-newest: $(UV) ## the same with the newest versions that pyproject.toml allo
 check: $(VENV)/installed-dev ## lint, types, and whether the generated code is up to date; writes nothing
 	ruff check
 	ruff format --check
+	lint-imports --no-cache
 	mypy
 	python proto/generate.py --check
 

@@ -1,8 +1,8 @@
 """Reads and writes messages with one large bytes field, and copies that field only once.
 
-protobuf copies such a field into its own memory, and copies it again for each access.  For megabytes, that takes as long as all other work on
-them.  So this module cuts the field out of the serialized message, or adds it, and protobuf handles only the rest.  The bytes on the wire
-are the same.
+protobuf copies such a field into its own memory, and copies it again for each access.  For megabytes, that takes as long as all other work
+on them.  So this module cuts the field out of the serialized message, or adds it, and protobuf handles only the rest.  The bytes on the
+wire are the same.
 """
 
 from __future__ import annotations

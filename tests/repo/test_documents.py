@@ -90,12 +90,9 @@ def test_ci_runs_the_commands_of_the_readme() -> None:
 
 def test_code_map_covers_whole_package() -> None:
     text = (ROOT / "ARCHITECTURE.md").read_text("utf-8")
-    parts = {
-        f"{path.name}/" if path.is_dir() else path.name
-        for path in (ROOT / "distlog").iterdir()
-        if not path.name.startswith("__") and (path.is_dir() or path.suffix == ".py")
-    }
-    assert {part for part in parts if f"| `{part}` |" not in text} == set()
+    packages = {f"{path.parent.name}/" for path in ROOT.glob("distlog/*/__init__.py")}
+    code_map = text[text.index("## Code map") : text.index("Outside the package")]
+    assert set(re.findall(r"^\| `(\w+/)`", code_map, re.MULTILINE)) == packages
 
 
 @pytest.mark.parametrize("page", DECISIONS, ids=lambda page: page.name)

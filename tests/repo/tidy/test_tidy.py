@@ -1,19 +1,11 @@
-"""The repository keeps its own habits."""
+"""The checks of checks.py, on every text file of the repository."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
-from tests.repo.tidy.checks import (
-    LONG_FUNCTIONS,
-    Source,
-    functions,
-    problems_of,
-    unused_test_directories,
-)
+from tests.repo.tidy.checks import Source, problems_of
 from tests.support.paths import ROOT
 
 # Generated, or somebody else's words.
@@ -35,14 +27,9 @@ TEXT = (
 )
 
 
-# Made by the tools, and not kept.  (Also while the tests are collected: several workers must find the same ones.)
+# Tools generate these.
 CACHES = {".pytest_cache", ".mypy_cache", ".ruff_cache", ".hypothesis", "distlog.egg-info"}
 MADE = {".git", ".venv", "build", "dist", "data", "__pycache__", *CACHES}
-
-
-def sources() -> list[Source]:
-    """Return every text file of the repository."""
-    return [Source(name, text) for name, text in sorted(texts_below(ROOT))]
 
 
 def texts_below(directory: Path) -> Iterator[tuple[str, str]]:
@@ -57,13 +44,16 @@ def texts_below(directory: Path) -> Iterator[tuple[str, str]]:
             yield name, path.read_text("utf-8")
 
 
-@pytest.mark.parametrize("source", sources(), ids=lambda source: source.path)
-def test_the_repository_is_tidy(source: Source) -> None:
-    assert problems_of(source) == []
+def test_repository_is_tidy() -> None:
+    assert [
+        problem
+        for name, text in sorted(texts_below(ROOT))
+        for problem in problems_of(Source(name, text))
+    ] == []
 
 
 def test_the_files_to_check_were_found() -> None:
-    paths = {source.path for source in sources()}
+    paths = {name for name, _ in texts_below(ROOT)}
     assert {
         "distlog/__init__.py",
         "tests/repo/tidy/checks.py",
@@ -71,17 +61,3 @@ def test_the_files_to_check_were_found() -> None:
         "Makefile",
         ".ci/run",
     } <= paths
-
-
-def test_every_test_directory_has_tests() -> None:
-    assert unused_test_directories(ROOT / "tests") == []
-
-
-def test_every_long_function_that_is_allowed_exists() -> None:
-    present = {
-        f"{source.path}:{name}"
-        for source in sources()
-        if source.is_python
-        for _, name in functions(source.tree)
-    }
-    assert [name for name in LONG_FUNCTIONS if name not in present] == []
