@@ -106,7 +106,12 @@ def words(source: Source) -> Problems:
 
 
 # On the simulation's loop asyncio's time is virtual: a sleep takes none.
-VIRTUAL_TIME = ("tests/simulation/", "tests/support/simulated_", "tests/fuzz/flood/")
+VIRTUAL_TIME = (
+    "tests/simulation/",
+    "tests/support/simulated_",
+    "tests/support/virtual_loop",
+    "tests/fuzz/flood/",
+)
 
 
 def sleeps(source: Source) -> Problems:
