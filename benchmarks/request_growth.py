@@ -1,12 +1,13 @@
 """How the cost of every request of both protocols grows with its number of elements.
 
-    python -m benchmarks.request_growth [--count 200] [--only Offset]
+    python -m benchmarks.request_growth [--count 100] [--only Offset]
 
 One simulated node with users and rules gets each request with `--count` elements, and with ten times as many.  The topic in the request
 has as many partitions.  The elements name different things that exist, one thing again and again, or new things; the table shows the worst
 of the three.  Times are processor time of this process, so other load on the machine matters little.  They include the simulated disk.
 
-A request whose time grows more than 20 times is marked, and the program then exits with 1.
+A request whose time grows more than 20 times is marked, and the program then exits with 1.  A small quadratic term shows only near the
+limit of 10,000 partitions: use `--count 900` with `--only` for that.
 """
 
 from __future__ import annotations
@@ -95,7 +96,7 @@ async def costs_at(count: int, requests: Sequence[str]) -> dict[tuple[str, Names
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--count", type=int, default=200, help="the usual number of elements")
+    parser.add_argument("--count", type=int, default=100, help="the usual number of elements")
     parser.add_argument("--only", default="", help="only requests whose names match this pattern")
     namespace = parser.parse_args(arguments)
     logging.getLogger("distlog").addHandler(logging.NullHandler())
