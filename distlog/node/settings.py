@@ -62,9 +62,9 @@ class NodeSettings:
     peer_listen: tuple[str, int]
     # The peer addresses of a fixed set of voters, including this node.  With this node alone: a cluster of one, or see below.
     peers: Mapping[str, tuple[str, int]]
-    # Start a cluster of one that others can join; or the client addresses of members to join.  Both have no effect once the node belongs to
-    # a cluster.
+    # Start a cluster of one that others can join.  No effect once the node belongs to a cluster.
     bootstrap: bool = False
+    # Client addresses of members to join.  A member uses them only to find the others again after they have moved.
     join: tuple[tuple[str, int], ...] = ()
     # The number of nodes that form a new cluster if there is none to join; 0: form none.
     expect: int = 0

@@ -1,10 +1,13 @@
-"""Write the tables of all settings and all errors, docs/operate/settings.md and docs/use/errors.md: `make reference`."""
+"""Write the tables of settings, limits and errors in the manual: `make reference`."""
 
 from __future__ import annotations
 
+import importlib
 import inspect
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import Any
 
 import grpc
 
@@ -21,6 +24,9 @@ from distlog.server.kafka import error_codes
 from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
+# The page of limits, with the place of each limit in the code instead of its value.
+LIMITS = Path(__file__).with_name("limits.md")
+LIMIT = re.compile(r"\{([\w.]+)\}")
 # Each chapter of the settings begins with this one, in the order of distlog/node/config/table.py.
 CHAPTERS = {
     "node_id": "The node and its addresses",
@@ -38,9 +44,10 @@ SETTINGS_HEAD = """\
 # Settings of a node
 
 Each setting of `distlog serve` is a flag, an environment variable and a key of the TOML file that `--config` (or `DISTLOG_CONFIG`) names.
-A flag overrides a variable, and a variable overrides the file. `make reference` writes this page from `distlog/node/config/table.py`.
+The flag gives the other two names: `--data-dir` is the variable `DISTLOG_DATA_DIR` and the key `data_dir`. A flag overrides a variable,
+and a variable overrides the file. `make reference` writes this page from `distlog/node/config/table.py`.
 
-Sizes are bytes, or a number with `KiB`, `MiB` or `GiB`. Names that end with `_s` are seconds."""
+Sizes are bytes, or a number with `KiB`, `MiB` or `GiB`. Names that end with `-s` are seconds."""
 ANSWERS_HEAD = """\
 # Errors
 
@@ -73,8 +80,8 @@ def settings_page() -> Iterator[str]:
                 "",
                 f"## {CHAPTERS[setting.name]}",
                 "",
-                "| flag | variable | key | default | meaning |",
-                "|---|---|---|---|---|",
+                "| flag | default | meaning |",
+                "|---|---|---|",
             )
         yield setting_row(setting)
 
@@ -85,7 +92,7 @@ def setting_row(setting: Setting) -> str:
     # A derived default is shown as prose, and any other as a value.
     shown = cell(default) if setting.derived else f"`{default}`" if default else "none"
     meaning = f"{setting.help[0].upper()}{setting.help[1:]}." + (f" {limits}." if limits else "")
-    return f"| `{setting.flag}` | `{setting.variable}` | `{setting.name}` | {shown} | {cell(meaning)} |"
+    return f"| `{setting.flag}` | {shown} | {cell(meaning)} |"
 
 
 def errors_page() -> Iterator[str]:
@@ -124,12 +131,47 @@ def meaning_of(error: type[DistlogError]) -> str:
     return cell(" ".join((inspect.getdoc(error) or "").split()))
 
 
+def limits_page() -> list[str]:
+    """Return the lines of docs/operate/limits.md."""
+    text = LIMIT.sub(lambda found: shown(found[1], value_of(found[1])), LIMITS.read_text("utf-8"))
+    return text.splitlines()
+
+
+def value_of(where: str) -> Any:
+    """Return the value at a dotted path below distlog.  A class stands for its default instance."""
+    names = where.split(".")
+    for count in range(len(names) - 1, 0, -1):
+        try:
+            found: Any = importlib.import_module("distlog." + ".".join(names[:count]))
+        except ModuleNotFoundError:
+            continue
+        for name in names[count:]:
+            found = getattr(found, name)
+            found = found() if isinstance(found, type) else found
+        return found
+    raise AssertionError(f"there is no {where}")
+
+
+def shown(where: str, value: float) -> str:
+    """Return a limit as the page writes it, by the unit that its name ends with."""
+    name = where.rpartition(".")[2].lower()
+    if name.endswith("_s"):
+        return f"{value:g} s"
+    if "size" in name:
+        size = int(value)
+        unit, text = (1 << 20, "MiB") if size % (1 << 20) == 0 else (1 << 10, "KiB")
+        assert size % unit == 0
+        return f"{size // unit} {text}"
+    return f"{value:,}"
+
+
 def cell(text: str) -> str:
     return text.replace("|", "\\|")
 
 
-PAGES: dict[Path, Callable[[], Iterator[str]]] = {
+PAGES: dict[Path, Callable[[], Iterable[str]]] = {
     DOCS / "operate" / "settings.md": settings_page,
+    DOCS / "operate" / "limits.md": limits_page,
     DOCS / "use" / "errors.md": errors_page,
 }
 

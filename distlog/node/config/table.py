@@ -164,8 +164,8 @@ class ServeConfig:
     join: tuple[Address, ...] | None = setting(
         ADDRESSES,
         None,
-        "client addresses of members of the cluster to join. The node never starts a cluster alone. No effect once the node "
-        "belongs to a cluster",
+        "client addresses of members of the cluster to join. The node never starts a cluster alone. A member uses these addresses "
+        "only to find the others again after they have moved",
         derived="none",
     )
     peer_advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)
