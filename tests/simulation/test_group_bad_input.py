@@ -10,7 +10,13 @@ import pytest
 
 from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
-from distlog.errors import GroupMemberUnknown, GroupNotFound, InvalidRequest, RecordTooLarge
+from distlog.errors import (
+    GroupMemberUnknown,
+    GroupNotFound,
+    InvalidRequest,
+    Overloaded,
+    RecordTooLarge,
+)
 from distlog.state.commands import CreateTopic, DeleteOffsets
 from distlog.state.groups.classic import GroupProblem, JoinRequest
 from distlog.state.groups.consumer_protocol import Partition
@@ -153,3 +159,17 @@ def test_appends_that_share_entries_succeed_as_they_would_alone() -> None:
         assert [each.base_offset for each in results] == [0, *ends[:-1]]
 
     simulated(story, names=("n1",))
+
+
+def test_members_that_never_sync_use_bounded_memory() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        groups = (await led(cluster)).groups
+        large = replace(JOINING, protocols=(("range", bytes(3 << 20)),))
+        joins = [groups.join(f"group-{number}", large) for number in range(30)]
+        results = await asyncio.gather(*joins, return_exceptions=True)
+        assert sum(not isinstance(each, Overloaded) for each in results) == 21
+        assert not (await groups.join("workers", JOINING)).problem
+        await asyncio.sleep(2 * JOINING.session_s)
+        assert not (await groups.join("later", large)).problem
+
+    simulated(story)

@@ -57,10 +57,11 @@ from distlog.state.groups.consumer_protocol import (
 from distlog.state.groups.cooperative import (
     PROTOCOL,
     CooperativeGroup,
+    CooperativeMember,
     HeartbeatRequest,
     HeartbeatResponse,
 )
-from distlog.state.groups.limits import STORED
+from distlog.state.groups.limits import SESSIONS, STORED
 from distlog.state.groups.stored import (
     NAME_SIZE_MAX,
     OUTSIDE,
@@ -142,6 +143,8 @@ class _Running:
     waits_until_s: float = 0.0
     # The time at which the group's next `tick` is due.
     due_s: float = field(default=float("inf"))
+    # The memory of its members; None if the group has changed since it was measured.
+    size: int | None = None
 
     def abandon(self, refusal: DistlogError) -> None:
         """Fail all waiting requests, so that their clients look for the leader."""
@@ -196,6 +199,8 @@ class GroupCoordinator:
         # The term that `_running` belongs to; 0 if this node is not the leader.
         self._term = 0
         self._running: dict[str, _Running] = {}
+        # An estimate of the memory of all members.  It grows with each join, and is measured again when it reaches the limit.
+        self._members_size = 0
         # Names of the groups that were stored before this term and that `tick` has yet to load.
         self._unloaded: deque[str] = deque()
         # A heap of (deadline, group name).  A group whose deadline has moved earlier appears twice.
@@ -228,12 +233,13 @@ class GroupCoordinator:
     # --- Members that speak Kafka's protocol -----------------------------------------------------
 
     async def join(self, name: str, request: JoinRequest) -> JoinResponse:
-        """Join the next generation of a group.  Raises InvalidRequest, NotLeader, NoLeader, ShuttingDown."""
+        """Join the next generation of a group.  Raises InvalidRequest, Overloaded, NotLeader, NoLeader, ShuttingDown."""
         names = [name for name, _ in request.protocols]
         texts = (request.instance_id, request.protocol_type, *names)
         # PROTOCOL is reserved: it identifies the groups of distlog's own clients.
         if PROTOCOL in names or any(len(text) > NAME_SIZE_MAX for text in texts):
             return JoinResponse(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
+        self._reserve_memory(sum(len(text) + len(data) for text, data in request.protocols))
         running = self._enter(name, CooperativeGroup)
         if running is None:
             return JoinResponse(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
@@ -310,6 +316,12 @@ class GroupCoordinator:
         Raises GroupMemberUnknown, GroupProtocolMismatch, TopicNotFound, InvalidRequest, NotLeader, NoLeader, ShuttingDown, and any error
         from storing the group.
         """
+        known = self._find(name)
+        member = known.group.members.get(request.member_id) if known else None
+        if not isinstance(member, CooperativeMember) or not set(request.topics) <= set(
+            member.topics
+        ):
+            self._reserve_memory(sum(map(len, request.topics)))
         running = self._enter(name, ClassicGroup)
         if running is None:
             raise GroupProtocolMismatch(name, "Kafka's protocol")
@@ -782,6 +794,23 @@ class GroupCoordinator:
             running = self._begin(stored, is_cooperative=other is ClassicGroup)
         return running
 
+    def _reserve_memory(self, subscription_size: int) -> None:
+        """Count a subscription towards the memory of all members.  Raises Overloaded if it does not fit."""
+        is_usual = subscription_size <= SESSIONS.usual_subscription_size
+        limit = SESSIONS.members_size_max // (1 if is_usual else 2)
+        size = subscription_size + SESSIONS.member_overhead_size
+        if self._members_size + size > limit:
+            self._members_size = 0
+            for each in self._running.values():
+                if each.size is None:
+                    each.size = (
+                        each.group.size + len(each.group.members) * SESSIONS.member_overhead_size
+                    )
+                self._members_size += each.size
+            if self._members_size + size > limit:
+                raise Overloaded("bytes of the members of consumer groups", limit)
+        self._members_size += size
+
     def _drop_memberless(self) -> None:
         """Drop the oldest running group that has only promised member ids; their clients ask again.  Raises Overloaded if there is none."""
         for name, each in self._running.items():
@@ -811,7 +840,7 @@ class GroupCoordinator:
         """Store the group's pending state and schedule its next tick, or drop it from memory if it is idle."""
         if self._running.get(name) is not running:
             return
-        now, group = self._now, running.group
+        now, group, running.size = self._now, running.group, None
         due_s = group.deadline_s
         if running.storing is None:
             if now >= running.waits_until_s:

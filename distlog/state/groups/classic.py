@@ -250,7 +250,7 @@ class ClassicGroup:
             self._assigned_generation = self.generation
             for other in self.members.values():
                 other.assignment = assignments.get(other.member_id, b"")
-            if self._size > self.limits.group_size_max:
+            if self.size > self.limits.group_size_max:
                 self._fail_sync(GroupProblem.GROUP_MAX_SIZE_REACHED, now_s)
             else:
                 self._store()
@@ -422,7 +422,7 @@ class ClassicGroup:
             return GroupProblem.INCONSISTENT_GROUP_PROTOCOL, None
         size = _size_of(request.protocols)
         size -= 0 if member is None else member.size
-        if self._size + size > self.limits.group_size_max:
+        if self.size + size > self.limits.group_size_max:
             return GroupProblem.GROUP_MAX_SIZE_REACHED, None
         if member is not None:
             return GroupProblem.NONE, member
@@ -507,7 +507,8 @@ class ClassicGroup:
         return True
 
     @property
-    def _size(self) -> int:
+    def size(self) -> int:
+        """The bytes of all subscriptions and assignments."""
         return sum(member.size for member in self.members.values())
 
     def _alive(self, member: ClassicMember, now_s: float) -> None:

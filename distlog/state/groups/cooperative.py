@@ -409,7 +409,7 @@ class CooperativeGroup:
                 return TopicNotFound(topic)
         before = () if member is None else member.topics
         growth = sum(map(len, request.topics)) - sum(map(len, before))
-        if growth > 0 and self._names_size + growth > self.limits.group_size_max:
+        if growth > 0 and self.size + growth > self.limits.group_size_max:
             return InvalidRequest("topics", "the members of the group subscribe to too many topics")
         if member is not None:
             return OUTDATED if request.number <= member.number else None
@@ -422,7 +422,8 @@ class CooperativeGroup:
         return None
 
     @property
-    def _names_size(self) -> int:
+    def size(self) -> int:
+        """The bytes of all subscriptions."""
         return sum(len(topic) for member in self.members.values() for topic in member.topics)
 
     def _review(self, now_s: float) -> None:

@@ -46,6 +46,11 @@ class SessionLimits:
     protocol_count_max: int = 100
     # How many partitions one request may name.  A cluster has no more.
     named_count_max: int = 10_000
+    # The memory of all members of all groups, stored or not, and what one member needs beside its subscription.  Large subscriptions
+    # may use only half of the total, so that they cannot keep usual members out.
+    members_size_max: int = 128 << 20
+    member_overhead_size: int = 1 << 10
+    usual_subscription_size: int = 16 << 10
     # The longest wait for an answer, as a part of the session.
     parked_part: float = 1 / 3
 
