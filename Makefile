@@ -115,8 +115,9 @@ release: $(VENV)/installed-dev ## build wheel, source archive and image context 
 	@exec python deploy/release.py
 
 simulate: $(VENV)/installed-dev ## many simulated schedules: SEEDS=500 FIRST_SEED=0, one: SEED=17, without a rule: ABLATE=all
-	@exec python -m tests.simulation.campaign --seeds $(SEEDS) --first-seed $(FIRST_SEED) \
+	@python -m tests.simulation.campaign --seeds $(SEEDS) --first-seed $(FIRST_SEED) \
 	    $(if $(SEED),--seed $(SEED)) $(if $(ABLATE),--ablate $(ABLATE))
+	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) -k seed --all-seeds --ignore tests/simulation/test_cluster_simulation.py)
 
 fuzz: $(VENV)/installed-dev ## INPUTS=100000 at each parser, mutated frames at running nodes: FRAME_SEEDS=200, floods of valid requests: FLOOD_SEEDS=3
 	python -m pytest tests/fuzz/parsers -s --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0

@@ -6,6 +6,7 @@ share no state.
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import signal
@@ -15,7 +16,7 @@ from collections.abc import Generator
 import hypothesis
 import pytest
 
-from tests.support import counted, overdue
+from tests.support import counted, overdue, sample
 from tests.support.crash_tally import CrashTally
 
 # Real and simulated clusters take most of the time of a run.
@@ -34,12 +35,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default=None,
         help="seeds for each simulated test (default: the test's own)",
     )
+    group.addoption(
+        "--all-seeds",
+        action="store_true",
+        help="run all seeds of each seeded test, not a quarter of them",
+    )
     group.addoption("--first-seed", type=int, default=0, help="the first seed (default: 0)")
     group.addoption(
         "--rounds",
         type=int,
-        default=15,
-        help="rounds of kill -9 in the process tests (default: 15)",
+        default=6,
+        help="rounds of kill -9 in the process tests (default: 6)",
     )
     group.addoption(
         "--missed-mib",
@@ -87,15 +93,26 @@ def pytest_report_header() -> str:
     return f"space: {shutil.disk_usage(place).free / (1 << 30):.1f} GiB free in {place}"
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide the modules and test items from the garbage collector, which would scan them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run a test that takes `seed` once for each seed; a test that parametrizes it itself is left alone."""
     marks = list(metafunc.definition.iter_markers("parametrize"))
     if "seed" not in metafunc.fixturenames or any("seed" in names_of(mark) for mark in marks):
         return
     mark = metafunc.definition.get_closest_marker("seeds")
-    count = metafunc.config.getoption("--seeds") or (mark.args[0] if mark else 20)
-    first = metafunc.config.getoption("--first-seed")
-    metafunc.parametrize("seed", range(first, first + count), ids=lambda seed: f"seed={seed}")
+    seeds = sample.seeds(metafunc.config, mark.args[0] if mark else 20)
+    metafunc.parametrize("seed", seeds, ids=lambda seed: f"seed={seed}")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -10,10 +10,11 @@ import pytest
 
 from tests.simulation.campaign import start_pool, submit
 from tests.simulation.schedule import Run
-from tests.support import counted
-from tests.support.summary import Summary
+from tests.support import counted, sample
+from tests.support.summary import FLOORS_FROM, Summary
 
-SEED_COUNT = 200
+# `make test` runs a quarter of these, which is enough for the floors to apply.
+SEED_COUNT = 4 * FLOORS_FROM
 
 
 class Campaign:
@@ -45,10 +46,8 @@ class Campaign:
 @pytest.fixture(scope="session")
 def campaign(request: pytest.FixtureRequest) -> Iterator[Campaign]:
     config = request.config
-    first = config.getoption("--first-seed")
-    count = config.getoption("--seeds") or SEED_COUNT
     # Workers beside this one have a core each.
     cores = (os.cpu_count() or 1) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    made = Campaign(range(first, first + count), counted.of(config).schedules, max(1, cores))
+    made = Campaign(sample.seeds(config, SEED_COUNT), counted.of(config).schedules, max(1, cores))
     yield made
     made.close()

@@ -82,7 +82,7 @@ def test_three_machines_that_are_started_alike_form_a_cluster_of_three() -> None
     simulated(story, expect=3)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.seeds(12)
 def test_whenever_they_start_and_crash_they_form_one_cluster(seed: int) -> None:
     random = Random(seed)
     names = FIVE[: 3 + seed % 3]
@@ -124,7 +124,7 @@ def test_who_comes_later_joins_as_a_learner_and_forms_nothing() -> None:
     simulated(story, expect=3, spares=("n0", "n4"))
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.seeds(4)
 @pytest.mark.parametrize("by_name", [False, True])
 @pytest.mark.parametrize("first", [SIX[:3], SIX[3:]])
 def test_as_many_more_that_start_together_join_and_form_none_of_their_own(

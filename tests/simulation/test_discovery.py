@@ -256,7 +256,7 @@ async def moved(cluster: SimulatedCluster, name: str, to: str) -> Machine:
     return machine
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.seeds(5)
 def test_every_node_says_who_the_members_are_within_a_second_of_a_change(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)

@@ -185,7 +185,7 @@ def test_a_follower_whose_connection_to_the_leader_breaks_disturbs_nobody() -> N
 # --- What replaces a leader -----------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.seeds(8)
 def test_a_leader_whose_process_dies_is_replaced_at_once(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
@@ -254,7 +254,7 @@ def test_a_leader_with_a_majority_leads_on() -> None:
 # --- Handing over ---------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.seeds(4)
 def test_under_load_leadership_goes_round_and_no_append_fails(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await settled_leader(cluster)

@@ -350,7 +350,7 @@ class Trickle:
         await task
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.seeds(5)
 def test_whatever_happens_to_the_nodes_nothing_is_lost_and_three_vote_in_the_end(seed: int) -> None:
     """Crashes, power cuts, partitions and lost gossip, with two spares and a short patience with the dead."""
     random = Random(seed)

@@ -91,7 +91,7 @@ def live(life: Life, seed: int, hook: Hook) -> None:
     log.close()
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_a_power_cut_at_any_operation_leaves_what_was_promised(seed: int) -> None:
     life = Life()
     random = Random(1000 + seed)
@@ -109,7 +109,7 @@ def test_a_power_cut_at_any_operation_leaves_what_was_promised(seed: int) -> Non
     assert cuts > 400
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.seeds(3)
 def test_a_process_killed_at_any_operation_loses_nothing(seed: int) -> None:
     life = Life()
 
@@ -122,7 +122,7 @@ def test_a_process_killed_at_any_operation_loses_nothing(seed: int) -> None:
     live(life, seed, kill)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.seeds(2)
 def test_a_power_cut_at_any_operation_of_a_recovery_changes_nothing_about_it(seed: int) -> None:
     life = Life()
     random = Random(2000 + seed)

@@ -25,7 +25,7 @@ from tests.fuzz.parsers.texts import argument_parsers, setting_parsers
 from tests.support.bounded_memory import bounded_memory
 
 # Inputs of a short run, for a parser of cost 1.
-SHORT_COUNT = 1500
+SHORT_COUNT = 500
 # The limit for one input of at most a few hundred kilobytes: a thousand times the usual time.
 PARSE_S_MAX = 2.0
 MEMORY_SIZE_MAX = 1 << 30

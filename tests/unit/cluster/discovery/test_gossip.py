@@ -344,7 +344,7 @@ async def full_view(world: GossipWorld, count: int) -> list[GossipDiscovery]:
     return [each for each in nodes if isinstance(each, GossipDiscovery)]
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.seeds(5)
 def test_losing_a_third_of_messages_fails_nobody(seed: int) -> None:
     async def story(world: GossipWorld) -> None:
         nodes = await full_view(world, 5)

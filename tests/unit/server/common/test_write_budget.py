@@ -16,7 +16,7 @@ from tests.support.grpc_server import Serving, serve
 from tests.unit.server.grpc.test_produce_batch import answers, request, round_trips
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.seeds(20)
 def test_connections_get_room_in_the_order_in_which_they_ask(seed: int) -> None:
     random, share = Random(seed), BudgetShare(100)
     asked: list[int] = []

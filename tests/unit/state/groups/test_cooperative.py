@@ -281,7 +281,7 @@ def test_offsets_skip_recreated_topic() -> None:
     assert leader.group.check_commit(*at) is None
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.seeds(40)
 def test_each_partition_has_exactly_one_reader(seed: int) -> None:
     random, leader = Random(seed), Leader()
     workers = [Worker(f"m{number}") for number in range(4)]
