@@ -31,8 +31,8 @@ from tests.support import kafka_server as kafka_serving
 from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.paths import ROOT
 from tests.unit.server.grpc.test_authorization_matrix import outcome
-from tests.unit.server.kafka.test_acls import creation, wanted
-from tests.unit.server.kafka.test_authorization_matrix import REFUSALS, codes_in, sample
+from tests.unit.server.kafka.requests import creation, wanted
+from tests.unit.server.kafka.samples import REFUSALS, codes_in, sample
 
 # The topic and the group have the same name, so a right on one must not count for the other.
 NAME = "orders"

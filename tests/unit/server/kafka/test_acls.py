@@ -32,38 +32,12 @@ from distlog.security.policy import Permission, Policy
 from distlog.server.kafka import apis
 from distlog.server.kafka.acl_view import AclOperation as Operation
 from distlog.server.kafka.acl_view import AclResource as Resource
-from distlog.server.kafka.acl_view import Pattern
 from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_server import TIMEOUT_S, Client, Serving, serve
+from tests.unit.server.kafka.requests import creation, wanted
 
 ROOT = Permission("*", "*", "*")
 versions = pytest.mark.parametrize("version", range(1, 4))
-
-
-def creation(operation: Operation, **values: Any) -> dict[str, Any]:
-    return {
-        "resource_type": Resource.TOPIC,
-        "resource_name": "orders",
-        "resource_pattern_type": Pattern.LITERAL,
-        "principal": "User:alice",
-        "host": "*",
-        "operation": operation,
-        "permission_type": 3,
-        **values,
-    }
-
-
-def wanted(**values: Any) -> dict[str, Any]:
-    return {
-        "resource_type_filter": Resource.ANY,
-        "resource_name_filter": None,
-        "pattern_type_filter": Pattern.ANY,
-        "principal_filter": None,
-        "host_filter": None,
-        "operation": Operation.ANY,
-        "permission_type": 1,
-        **values,
-    }
 
 
 async def created(client: Client, *creations: dict[str, Any], version: int = 3) -> Sequence[Any]:

@@ -10,7 +10,7 @@ import pytest
 from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_server import Client, Serving, serve
-from tests.unit.server.kafka.test_answers import new_topic
+from tests.unit.server.kafka.requests import new_topic
 
 SECOND = timedelta(seconds=1)
 

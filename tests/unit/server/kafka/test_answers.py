@@ -14,6 +14,7 @@ from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import fetch_values, produce_values
 from tests.support.kafka_server import Serving, serve
+from tests.unit.server.kafka.requests import new_topic, versions_of
 
 SECOND = timedelta(seconds=1)
 TIMEOUT = {"timeout": SECOND}
@@ -24,10 +25,6 @@ TRANSACTIONS = {
     "transactional_id_pattern": None,
 }
 BATCH = kafka_batch([b"a", b"b"])
-
-
-def versions_of(key: int) -> Any:
-    return pytest.mark.parametrize("version", range(APIS[key].first, APIS[key].last + 1))
 
 
 @pytest.mark.parametrize("version", range(3, 13))
@@ -206,12 +203,6 @@ def test_create_topics(version: int) -> None:
             assert (created.num_partitions, created.replication_factor) == (3, 1)
 
     serve(body)
-
-
-def new_topic(name: str, count: int = -1, **values: Any) -> dict[str, Any]:
-    """Return the CreateTopics entry for one topic."""
-    fields = {"replication_factor": -1, "assignments": (), "configs": ()}
-    return {"name": name, "num_partitions": count, **fields, **values}
 
 
 @versions_of(apis.CREATE_PARTITIONS)

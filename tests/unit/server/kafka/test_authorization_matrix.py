@@ -7,12 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import uuid
-from collections.abc import Iterator
-from dataclasses import fields, is_dataclass
-from datetime import timedelta
 from pathlib import Path
-from typing import Any, get_args
 
 import pytest
 from kio.index import load_request_schema
@@ -21,21 +16,16 @@ from distlog.security.policy import Permission, Policy
 from distlog.server.kafka import apis
 from distlog.server.kafka.apis import APIS
 from distlog.server.kafka.error_codes import Code
-from tests.support.kafka_protocol import _structure_in
 from tests.support.kafka_server import Client
 from tests.support.secured_server import AUTHORITY, END, NOW
-from tests.unit.server.kafka.test_authorization import write
-from tests.unit.server.kafka.test_login import PASSWORD, Guarded, run, said
+from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
+from tests.unit.server.kafka.samples import REFUSALS, codes_in, sample
+from tests.unit.server.kafka.secured import write
 
 # Callers with all rights and with none, by certificate and by password; and an anonymous caller.
 CALLERS = ("root", "guest", "alice", "bob", "")
 ALLOWED = ("root", "alice")
 RULES = (Permission("root", "*", "*"), Permission("alice", "*", "*"))
-REFUSALS = {
-    Code.TOPIC_AUTHORIZATION_FAILED,
-    Code.GROUP_AUTHORIZATION_FAILED,
-    Code.CLUSTER_AUTHORIZATION_FAILED,
-}
 # silent: the response omits what the caller may not see.
 TABLE = """
 everybody  FindCoordinator ApiVersions DescribeCluster SaslHandshake SaslAuthenticate ListPartitionReassignments
@@ -49,65 +39,10 @@ denied     JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch Off
 """
 WORDS = [line.split() for line in TABLE.strip().splitlines()]
 OUTCOMES = {name: outcome for outcome, *names in WORDS for name in names}
-# Values for the fields that do not matter.
-SAMPLES: dict[str, Any] = {
-    "transactional_id": None,
-    "key_type": 0,
-    "acks": -1,
-    "cursor": None,
-    "resource_type": 2,
-    "principal": "User:x",
-    "host": "*",
-    "max_wait": timedelta(),
-    "member_id": "",
-    "group_instance_id": None,
-    "topic_id": None,
-}
 
 
 def test_the_table_has_every_api() -> None:
     assert OUTCOMES.keys() == {api.name for api in APIS.values()}
-
-
-def sample(schema: Any) -> dict[str, Any]:
-    """Return values for all fields of a structure: one element in each array, and the topic or group `orders`."""
-    return {
-        each.name: SAMPLES[each.name] if each.name in SAMPLES else _value(each.type)
-        for each in fields(schema)
-    }
-
-
-def _value(kind: Any) -> Any:
-    if (element := _structure_in(kind)) is not None:
-        return [sample(element)]
-    choices = [each for each in get_args(kind) if each is not type(None)]
-    if choices:
-        return [_value(choices[0])] if ... in choices else _value(choices[0])
-    if issubclass(kind, bool):
-        return False
-    for known, value in (
-        (str, "orders"),
-        (bytes, b""),
-        (uuid.UUID, None),
-        (timedelta, timedelta(seconds=9)),
-    ):
-        if issubclass(kind, known):
-            return value
-    return 0
-
-
-def codes_in(answer: Any) -> Iterator[int]:
-    """Yield every error code of a response."""
-    if isinstance(answer, tuple):
-        for each in answer:
-            yield from codes_in(each)
-    elif is_dataclass(answer):
-        for each in fields(answer):
-            value = getattr(answer, each.name)
-            if each.name == "error_code":
-                yield int(value)
-            else:
-                yield from codes_in(value)
 
 
 async def connect(server: Guarded, directory: Path, name: str) -> Client:

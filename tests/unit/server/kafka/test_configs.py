@@ -13,10 +13,18 @@ from distlog.server.kafka.configs import CONFIGS, IGNORED
 from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_server import Client, Serving, serve
-from tests.unit.server.kafka.test_answers import versions_of
+from tests.unit.server.kafka.config_requests import (
+    APPEND,
+    BROKER,
+    GROUP,
+    SET,
+    TOPIC,
+    alter,
+    alter_by,
+    describe,
+)
+from tests.unit.server.kafka.requests import versions_of
 
-TOPIC, BROKER, GROUP = 2, 4, 32
-SET, DELETE, APPEND = 0, 1, 2
 USUAL = {
     "cleanup.policy": "delete",
     "compression.type": "producer",
@@ -29,44 +37,10 @@ USUAL = {
 }
 
 
-async def describe(
-    client: Client, name: str = "default", kind: int = TOPIC, version: int = 4, **values: Any
-) -> Any:
-    resource = {"resource_type": kind, "resource_name": name, "configuration_keys": None, **values}
-    asked = {
-        "resources": [resource],
-        "include_synonyms": True,
-        "include_documentation": True,
-    }
-    (found,) = (await client.call(apis.DESCRIBE_CONFIGS, version, asked)).results
-    assert (found.resource_type, found.resource_name) == (kind, name)
-    return found
-
-
 async def values_of(client: Client, name: str = "default", *, are_stated: bool = False) -> Any:
     """Return a topic's configs.  `are_stated` selects the explicitly set ones."""
     configs = (await describe(client, name)).configs
     return {each.name: each.value for each in configs if not are_stated or each.config_source == 1}
-
-
-async def alter(
-    client: Client, changes: dict[str, Any], name: str = "default", **values: Any
-) -> Any:
-    """Change configs; None resets one to its default."""
-    configs = [
-        {"name": key, "config_operation": DELETE if value is None else SET, "value": value}
-        for key, value in changes.items()
-    ]
-    return await alter_by(client, configs, name, **values)
-
-
-async def alter_by(
-    client: Client, configs: list[dict[str, Any]], name: str = "default", **values: Any
-) -> Any:
-    resource = {"resource_type": TOPIC, "resource_name": name, "configs": configs, **values}
-    asked = {"resources": [resource], "validate_only": values.get("validate_only", False)}
-    (found,) = (await client.call(apis.INCREMENTAL_ALTER_CONFIGS, 1, asked)).responses
-    return found
 
 
 @versions_of(apis.DESCRIBE_CONFIGS)

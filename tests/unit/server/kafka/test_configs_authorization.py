@@ -10,8 +10,8 @@ from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
 from tests.support.kafka_server import Serving
 from tests.support.kafka_server import serve as serve_openly
-from tests.unit.server.kafka.test_authorization import Secured, serve
-from tests.unit.server.kafka.test_configs import BROKER, alter, describe
+from tests.unit.server.kafka.config_requests import BROKER, alter, describe
+from tests.unit.server.kafka.secured import Secured, serve
 
 DENIED = Code.TOPIC_AUTHORIZATION_FAILED
 TIMEOUT = {"timeout": timedelta(seconds=1)}

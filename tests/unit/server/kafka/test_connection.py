@@ -17,7 +17,7 @@ from distlog.server.kafka.limits import KafkaLimits
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import fetch_values, produce_values, request
 from tests.support.kafka_server import TIMEOUT_S, Client, Serving, serve, until
-from tests.unit.server.kafka.test_groups import OUTSIDE, committing
+from tests.unit.server.kafka.group_requests import OUTSIDE, committing
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1"}
 API_VERSIONS = request(apis.API_VERSIONS, 3, SOFTWARE)

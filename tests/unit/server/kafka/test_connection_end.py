@@ -25,7 +25,7 @@ from tests.support.kafka_batches import GZIP, kafka_batch
 from tests.support.kafka_protocol import fetch_values, produce_values, request
 from tests.support.kafka_server import TIMEOUT_S, Client, Serving, serving, until
 from tests.support.secured_server import AUTHORITY, END, NOW
-from tests.unit.server.kafka.test_authorization import write
+from tests.unit.server.kafka.secured import write
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1"}
 API_VERSIONS = request(apis.API_VERSIONS, 3, SOFTWARE)

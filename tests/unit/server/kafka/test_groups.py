@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -11,52 +10,22 @@ import pytest
 from distlog.errors import InvalidRequest, NoLeader
 from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
-from distlog.state.groups.consumer_protocol import Partition, encode_assignment, encode_subscription
+from distlog.state.groups.consumer_protocol import Partition, encode_assignment
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_server import Client, Serving, serve, until
-from tests.unit.server.kafka.test_answers import versions_of
+from tests.unit.server.kafka.group_requests import (
+    OUTSIDE,
+    SUBSCRIPTION,
+    commit,
+    committed,
+    committing,
+    join,
+    joining,
+    member,
+)
+from tests.unit.server.kafka.requests import versions_of
 
-SUBSCRIPTION = encode_subscription(["default"])
 ASSIGNMENT = encode_assignment([Partition("default", 0)])
-
-
-def joining(group: str = "workers", member_id: str = "", **values: Any) -> dict[str, Any]:
-    """Return the fields of a JoinGroup."""
-    return {
-        "group_id": group,
-        "session_timeout": timedelta(seconds=values.pop("session_s", 10)),
-        "rebalance_timeout": timedelta(seconds=60),
-        "member_id": member_id,
-        "group_instance_id": None,
-        "protocol_type": "consumer",
-        "protocols": [{"name": "range", "metadata": SUBSCRIPTION}],
-        "reason": None,
-        **values,
-    }
-
-
-def member(group: str, member_id: str, generation: int, **values: Any) -> dict[str, Any]:
-    """Return the fields that identify a member in all other requests."""
-    return {
-        "group_id": group,
-        "generation_id": generation,
-        "generation_id_or_member_epoch": generation,
-        "member_id": member_id,
-        "group_instance_id": None,
-        "protocol_type": "consumer",
-        "protocol_name": "range",
-        "assignments": (),
-        **values,
-    }
-
-
-async def join(client: Client, group: str = "workers", version: int = 9, **values: Any) -> Any:
-    """Join as clients do: from version 4 on, they get their member id first."""
-    answer = await client.call(apis.JOIN_GROUP, version, joining(group, **values))
-    if answer.error_code == Code.MEMBER_ID_REQUIRED:
-        values["member_id"] = answer.member_id
-        answer = await client.call(apis.JOIN_GROUP, version, joining(group, **values))
-    return answer
 
 
 async def join_alone(client: Client, group: str = "workers", **values: Any) -> Any:
@@ -68,51 +37,6 @@ async def join_alone(client: Client, group: str = "workers", **values: Any) -> A
     synced = await client.call(apis.SYNC_GROUP, 5, values)
     assert (synced.error_code, synced.assignment) == (Code.NONE, ASSIGNMENT)
     return joined
-
-
-def committing(
-    topics: dict[str, dict[int, int]], who: dict[str, Any], metadata: str | None = "here"
-) -> dict[str, Any]:
-    """Return the fields of an OffsetCommit.  topics: offsets by topic and partition."""
-    found = [
-        {
-            "name": name,
-            "partitions": [
-                {
-                    "partition_index": index,
-                    "committed_offset": offset,
-                    "committed_leader_epoch": 3,
-                    "committed_metadata": metadata,
-                }
-                for index, offset in partitions.items()
-            ],
-        }
-        for name, partitions in topics.items()
-    ]
-    return {**who, "retention_time": timedelta(seconds=1), "topics": found}
-
-
-OUTSIDE = member("workers", "", -1)
-
-
-async def commit(client: Client, topics: dict[str, dict[int, int]], **values: Any) -> list[int]:
-    """Commit offsets, and return the code of each partition."""
-    who = values.pop("who", OUTSIDE)
-    answer = await client.call(apis.OFFSET_COMMIT, 9, committing(topics, who, **values))
-    return [each.error_code for topic in answer.topics for each in topic.partitions]
-
-
-async def committed(client: Client, group: str = "workers") -> tuple[int, dict[Any, int]]:
-    """Return a group's error code and all its committed offsets."""
-    wanted = {"group_id": group, "member_id": None, "member_epoch": -1, "topics": None}
-    answer = await client.call(apis.OFFSET_FETCH, 9, {"groups": [wanted], "require_stable": False})
-    (found,) = answer.groups
-    offsets = {
-        (topic.name, each.partition_index): each.committed_offset
-        for topic in found.topics
-        for each in topic.partitions
-    }
-    return found.error_code, offsets
 
 
 # --- Every version ---

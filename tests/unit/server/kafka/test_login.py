@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -17,91 +15,16 @@ from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 from kafka import KafkaConsumer
 
-from distlog.base.runtime import SystemClock, TcpNetwork, ThreadWorker
 from distlog.errors import NoLeader
-from distlog.security.authorizer import Authorizer
-from distlog.security.certificates import TlsPaths
-from distlog.security.files import DiskFileReader
-from distlog.security.logins import ACCEPTED, REFUSED, UNANSWERED, Logins
-from distlog.security.network import KAFKA, TlsNetwork
+from distlog.security.logins import ACCEPTED, REFUSED, UNANSWERED
 from distlog.security.policy import Permission, Policy
-from distlog.security.tls import Credentials
-from distlog.server.common.authorization import follow_policy
-from distlog.server.common.gate import Gate
 from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
-from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.support.kafka_server import INCIDENT_BYTES, TIMEOUT_S, Client, Serving, serving, until
-from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit
-from tests.unit.server.kafka.test_authorization import write
+from tests.support.kafka_server import TIMEOUT_S, Client, until
+from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
 
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
-PASSWORD = "a pässword, =3D"
-RULES = (Permission("admin", "*", "*"), Permission("alice", "orders", "consume"))
-
-
-@dataclass
-class Guarded:
-    server: Serving
-    audit: RecordedAudit
-    logins: Logins
-    ca: str
-
-    @property
-    def fake(self) -> FakeReplicatedLog:
-        return self.server.fake
-
-    @property
-    def address(self) -> str:
-        return self.server.address
-
-
-@asynccontextmanager
-async def guarded(
-    directory: Path | None,
-    *,
-    takes_open_passwords: bool = False,
-    limits: KafkaLimits | None = None,
-) -> AsyncIterator[Guarded]:
-    """Serve a log in which alice may read orders.  `directory` holds the certificates; None disables TLS."""
-    fake, audit, worker = FakeReplicatedLog(), RecordedAudit(), ThreadWorker("passwords")
-    fake.users.add("alice", PASSWORD)
-    fake.policy.put(Policy(RULES))
-    await fake.create_topic_by_leader("orders")
-    await fake.create_topic_by_leader("bills")
-    authorizer = Authorizer()
-    await follow_policy(fake.policy, authorizer, is_strict=True)
-    logins = Logins(
-        fake.users,
-        worker,
-        lambda size: bytes(range(size)),
-        takes_open_passwords=takes_open_passwords,
-        refusal_delay_s=0.0,
-    )
-    gate = Gate(authorizer, audit, lambda size: INCIDENT_BYTES[:size], logins=logins)
-    network, ca = None, ""
-    if directory is not None:
-        paths = write(directory, "n1", AUTHORITY.node("n1", ["127.0.0.1"], NOW, END))
-        ca, _ = write(directory, "ca", AUTHORITY.issued)
-        credentials = Credentials(TlsPaths(*paths, ca), DiskFileReader(), SystemClock())
-        network = TlsNetwork(
-            TcpNetwork(),
-            lambda _: credentials.kafka_context(needs_certificates=False),
-            SystemClock(),
-            what=KAFKA,
-        )
-    async with serving(fake, limits, gate, network) as server:
-        yield Guarded(server, audit, logins, ca)
-    worker.close()
-
-
-def run(body: Callable[[Guarded], Awaitable[None]], *arguments: Any, **settings: Any) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(60), guarded(*arguments, **settings) as server:
-            await body(server)
-
-    asyncio.run(main())
 
 
 def test_user_removed_while_the_node_lagged_changes_nothing() -> None:
@@ -207,10 +130,6 @@ def test_each_client_logs_in_with_each_mechanism(tmp_path: Path) -> None:
 async def shaken(server: Guarded, mechanism: str) -> tuple[Client, Any]:
     client = await server.server.connect()
     return client, await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": mechanism})
-
-
-async def said(client: Client, message: bytes, version: int = 2) -> Any:
-    return await client.call(apis.SASL_AUTHENTICATE, version, {"auth_bytes": message})
 
 
 ALL_TOPICS = {

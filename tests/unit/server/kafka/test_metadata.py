@@ -2,26 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from distlog.errors import InvalidRequest, NoLeader, OutcomeUnknown
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.metadata import CREATED_COUNT_MAX
-from tests.support.kafka_server import Client, Serving, serve
-
-
-async def metadata(client: Client, *names: str | None, creates: bool = True) -> dict[Any, Any]:
-    """Request topics; return the metadata of each."""
-    values = {
-        "topics": [{"name": name, "topic_id": None} for name in names],
-        "allow_auto_topic_creation": creates,
-        "include_topic_authorized_operations": False,
-    }
-    answer = await client.call(apis.METADATA, 12, values)
-    return {topic.name: topic for topic in answer.topics}
+from tests.support.kafka_server import Serving, serve
+from tests.unit.server.kafka.requests import metadata
 
 
 def test_topic_is_created_on_first_request() -> None:

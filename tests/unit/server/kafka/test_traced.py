@@ -10,7 +10,7 @@ from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.fake_spans import FakeTracer
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_server import Serving, serve, until
-from tests.unit.server.kafka.test_configs import alter, describe
+from tests.unit.server.kafka.config_requests import alter, describe
 
 
 class Watched(FakeReplicatedLog):

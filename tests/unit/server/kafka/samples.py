@@ -1,0 +1,73 @@
+"""Builds a sample of any Kafka request, and finds the error codes in any response."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from dataclasses import fields, is_dataclass
+from datetime import timedelta
+from typing import Any, get_args
+
+from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_protocol import _structure_in
+
+REFUSALS = {
+    Code.TOPIC_AUTHORIZATION_FAILED,
+    Code.GROUP_AUTHORIZATION_FAILED,
+    Code.CLUSTER_AUTHORIZATION_FAILED,
+}
+# Values for the fields that do not matter.
+SAMPLES: dict[str, Any] = {
+    "transactional_id": None,
+    "key_type": 0,
+    "acks": -1,
+    "cursor": None,
+    "resource_type": 2,
+    "principal": "User:x",
+    "host": "*",
+    "max_wait": timedelta(),
+    "member_id": "",
+    "group_instance_id": None,
+    "topic_id": None,
+}
+
+
+def sample(schema: Any) -> dict[str, Any]:
+    """Return values for all fields of a structure: one element in each array, and the topic or group `orders`."""
+    return {
+        each.name: SAMPLES[each.name] if each.name in SAMPLES else _value(each.type)
+        for each in fields(schema)
+    }
+
+
+def _value(kind: Any) -> Any:
+    if (element := _structure_in(kind)) is not None:
+        return [sample(element)]
+    choices = [each for each in get_args(kind) if each is not type(None)]
+    if choices:
+        return [_value(choices[0])] if ... in choices else _value(choices[0])
+    if issubclass(kind, bool):
+        return False
+    for known, value in (
+        (str, "orders"),
+        (bytes, b""),
+        (uuid.UUID, None),
+        (timedelta, timedelta(seconds=9)),
+    ):
+        if issubclass(kind, known):
+            return value
+    return 0
+
+
+def codes_in(answer: Any) -> Iterator[int]:
+    """Yield every error code of a response."""
+    if isinstance(answer, tuple):
+        for each in answer:
+            yield from codes_in(each)
+    elif is_dataclass(answer):
+        for each in fields(answer):
+            value = getattr(answer, each.name)
+            if each.name == "error_code":
+                yield int(value)
+            else:
+                yield from codes_in(value)
