@@ -26,7 +26,7 @@ gc.disable()
 sys.path.insert(0, sys.argv[3])
 import distlog
 del sys.path[0]
-from distlog.testing.keeper_process import main
+from distlog.testing.supervisor_process import main
 main()
 """
 # This usually takes a tenth of a second, but the machine may be busy with other tests.
@@ -38,7 +38,7 @@ VARIABLES_LEFT_OUT = ("DISTLOG_", "GRPC_", "OTEL_", "COV", "PYTHONOPTIMIZE")
 
 
 class Supervisor:
-    """The process that runs the nodes (keeper_process.py).  It ends with all nodes at `close`, or when this process ends."""
+    """The process that runs the nodes (supervisor_process.py).  It ends with all nodes at `close`, or when this process ends."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
