@@ -16,8 +16,9 @@ import pytest
 from distlog.cli.console.arguments import CommandParser
 from distlog.cli.main import COMMANDS
 from distlog.errors import ConfigurationInvalid
-from tests.repo.test_documents import PAGES, ROOT, commands_of_code
+from tests.repo.pages import PAGES, commands_of_code
 from tests.support.command_lines import check_command
+from tests.support.paths import ROOT
 
 # Placeholders that a reader fills in, longest first.
 PLACES = {

@@ -9,21 +9,14 @@ from pathlib import Path
 import pytest
 
 from distlog import testing_plugin as fixtures
+from tests.repo.pages import BLOCK, PAGES, commands_of_code
+from tests.support.dashboard import is_known
 from tests.support.paths import ROOT
-from tests.unit.node.monitoring.test_deployed import is_known
 
-PAGES = [
-    *(ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CHANGELOG.md")),
-    *sorted((ROOT / "docs").glob("*.md")),
-    *sorted((ROOT / "docs" / "use").glob("*.md")),
-    *sorted((ROOT / "docs" / "operate").glob("*.md")),
-    *sorted((ROOT / "docs" / "change").glob("*.md")),
-]
 DECISIONS = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
 INDEX = ROOT / "docs" / "decisions" / "README.md"
 # A link to a page of ours, to a heading of one, or both.
 LINK = re.compile(r"\[[^\]]+\]\((?!https?:)([^)#]*)#?([^)]*)\)")
-BLOCK = re.compile(r"^```\w*\n(.*?)^```", re.M | re.S)
 FILE = re.compile(r"`((?:benchmarks|deploy|distlog|docs|proto|tests)/[\w./@*-]+)`")
 TARGET = re.compile(r"^([a-z0-9 -]+):(?!=)", re.M)
 MAKE = re.compile(r"\bmake ([a-z][\w-]*)")
@@ -33,11 +26,6 @@ def make_targets() -> set[str]:
     """Return the Makefile's user-facing targets."""
     text = (ROOT / "Makefile").read_text("utf-8")
     return {name for names in TARGET.findall(text) for name in names.split()}
-
-
-def commands_of_code(text: str) -> list[str]:
-    """Return the lines of a page's code blocks."""
-    return [line for block in BLOCK.findall(text) for line in block.splitlines()]
 
 
 def headings_of(page: Path) -> set[str]:

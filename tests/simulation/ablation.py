@@ -17,21 +17,21 @@ from typing import Any
 from distlog.state.commands import HIGHEST_LEVEL
 from tests.simulation.campaign import start_pool
 from tests.simulation.schedule import Run, simulate
-from tests.support.missing_rules import MISSING, without
-from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.virtual_loop import VirtualLoop
-from tests.support.voters import Voters, directory_of
-from tests.unit.cluster.raft.test_raft_rules import (
+from tests.support.election_schedules import (
     a_candidate_that_gets_a_vote_twice,
     a_leader_that_gets_an_old_acknowledgement,
 )
-from tests.unit.cluster.replica.test_membership import (
+from tests.support.membership_schedules import (
     a_learner_that_has_nothing_is_made_a_voter,
     a_learner_that_hears_no_leader,
     a_restart_that_forgets_who_votes,
     a_wiped_voter_votes,
     two_majorities_without_a_common_voter,
 )
+from tests.support.missing_rules import MISSING, without
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.virtual_loop import VirtualLoop
+from tests.support.voters import Voters, directory_of
 
 # Random schedules tried for each rule.
 SEEDS_MAX = 60

@@ -13,7 +13,7 @@ from distlog.cluster.discovery.backend import Backend
 from distlog.errors import ConfigurationInvalid
 from distlog.node.settings import DiscoverySettings
 from distlog.storage.data_directory import DataDirectory
-from tests.simulation.test_membership import voters
+from tests.simulation.member_changes import voters
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import CLIENT_PORT
 from tests.support.stories import block, led, records_of, simulated

@@ -16,7 +16,8 @@ from distlog.state.checkpoint import read_checkpoint
 from distlog.state.commands import Append, Command, RaiseLevel, decode_entry
 from distlog.state.configuration import Addresses
 from distlog.storage.segment_files import SegmentLimits
-from tests.simulation.test_leadership import Load
+from tests.simulation.load import Load
+from tests.simulation.member_changes import upgrade
 from tests.support.kafka_batches import kafka_batch
 from tests.support.released import RELEASES
 from tests.support.simulated_cluster import Machine, SimulatedCluster
@@ -41,17 +42,6 @@ def new_block(value: bytes = b"new") -> Block:
 
 def level_of(machine: Machine) -> int:
     return int(machine.replica.state_machine.level)
-
-
-async def upgrade(cluster: SimulatedCluster, name: str) -> None:
-    """Replace a node by one of this version, as an operator does: stop it, start the other, wait until it has caught up."""
-    machine = cluster.machines[name]
-    await machine.stop()
-    machine.release = None
-    await machine.start()
-    assert await cluster.wait_until(
-        lambda: machine.log is not None and machine.log.has_leader, f"{name} is back"
-    )
 
 
 async def everybody_is_there(cluster: SimulatedCluster) -> None:

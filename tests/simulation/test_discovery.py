@@ -12,8 +12,8 @@ from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import Liveness
 from distlog.cluster.transport.limits import Channel
 from distlog.node.settings import DiscoverySettings
-from tests.simulation.test_leadership import Load
-from tests.simulation.test_membership import GROWING, SPARES, join, remove, voters
+from tests.simulation.load import Load
+from tests.simulation.member_changes import GROWING, SPARES, join, remove, voters
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import CLIENT_PORT
 from tests.support.stories import block, led, log_of, simulated

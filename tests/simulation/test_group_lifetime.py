@@ -18,7 +18,7 @@ from distlog.state.groups.limits import DAY_MS, STORED
 from distlog.state.groups.stored import DeletionCause
 from tests.simulation.faults import Faults
 from tests.simulation.group_members import LOST
-from tests.simulation.test_cluster_level import upgrade
+from tests.simulation.member_changes import upgrade
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import led, simulated
 

@@ -16,9 +16,9 @@ from distlog.storage.journal.sync import (
     SPACE_RETRY_DELAY_S,
     JournalSync,
 )
+from tests.support.power_cuts import after_power_cut, open_journal
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.virtual_loop import VirtualLoop
-from tests.unit.cluster.raft.test_durability import after_power_cut, open_journal
 
 
 class HeldWorker:

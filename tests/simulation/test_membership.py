@@ -3,42 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
-from distlog.errors import MemberNotFound, MembershipChangeRefused, NotLeader
-from tests.simulation.test_leadership import Load
+from distlog.errors import MemberNotFound, MembershipChangeRefused
+from tests.simulation.load import Load
+from tests.simulation.member_changes import GROWING, SPARES, join, remove, voters
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, led, log_of, records_of, simulated
-
-SPARES = ("n4", "n5", "n6")
-GROWING: dict[str, Any] = {"names": ("n1",), "spares": ("n2", "n3", "n4", "n5"), "is_fixed": False}
-
-
-def voters(cluster: SimulatedCluster) -> list[str]:
-    configuration = cluster.configuration()
-    return list(configuration.voters) if configuration is not None else []
-
-
-async def join(cluster: SimulatedCluster, name: str) -> Machine:
-    """Start a node that joins, and wait until it votes."""
-    machine = cluster.machines[name]
-    machine.way = "join"
-    cluster.unused.discard(name)
-    await machine.start()
-    assert await cluster.wait_until(lambda: name in voters(cluster), f"{name} votes")
-    return machine
-
-
-async def remove(cluster: SimulatedCluster, name: str) -> None:
-    """Remove a member as an operator does: at the leader, and at the next one if it led itself."""
-    log = await led(cluster)
-    try:
-        await log.remove_member(name)
-    except NotLeader:
-        assert await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
-        await (await led(cluster)).remove_member(name)
 
 
 def test_a_cluster_grows_from_one_to_five_and_shrinks_back_under_load() -> None:

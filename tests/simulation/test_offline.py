@@ -18,8 +18,8 @@ from distlog.errors import (
 )
 from distlog.state.checkpoint import read_checkpoint
 from distlog.storage.data_directory import DataDirectory
-from tests.simulation.test_catch_up import LIMITS, SETTINGS, append_many, copies_of, simulated
-from tests.simulation.test_membership import join, remove
+from tests.simulation.member_changes import join, remove
+from tests.simulation.short_journals import LIMITS, SETTINGS, append_many, copies_of, simulated
 from tests.support.damage import READING, files_of
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk

@@ -9,7 +9,7 @@ from distlog.errors import DistlogError
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Action, Permission, Policy, RoleMembership
 from distlog.server.common.authorization import follow_policy
-from tests.simulation.test_catch_up import left_behind, simulated
+from tests.simulation.short_journals import left_behind, simulated
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import led
 

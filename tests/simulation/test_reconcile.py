@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from distlog.errors import DistlogError, MembershipChangeRefused, NoLeader, OutcomeUnknown
-from tests.simulation.test_leadership import Load
-from tests.simulation.test_membership import voters
+from tests.simulation.load import Load
+from tests.simulation.member_changes import voters
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led, records_of, simulated
 

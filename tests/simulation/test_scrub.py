@@ -11,8 +11,8 @@ from distlog.cluster.replica.status import Consistency, ScrubStatus
 from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.errors import CorruptBatch
 from distlog.storage.segment_files import SUFFIXES
-from tests.simulation import test_catch_up
-from tests.simulation.test_catch_up import LIMITS, append_many
+from tests.simulation.short_journals import LIMITS, append_many
+from tests.simulation.short_journals import simulated as simulated_with_copies
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import followers, led, log_of, records_of
 
@@ -21,7 +21,7 @@ NEVER = ScrubSettings(interval_s=0)
 
 
 def simulated(story: Callable[[SimulatedCluster], Awaitable[None]], scrub: ScrubSettings) -> None:
-    test_catch_up.simulated(story, scrub=scrub)
+    simulated_with_copies(story, scrub=scrub)
 
 
 def rot(machine: Machine, topic_id: int, base_offset: int, suffix: str, position: int) -> None:
@@ -133,7 +133,7 @@ def test_a_peer_that_goes_away_during_a_repair_costs_nothing_but_time() -> None:
             await cluster.wait_until(lambda: not scrub_of(victim).damaged, "replaced", 40.0)
         assert scrub_of(victim).repaired_count == 4
 
-    test_catch_up.simulated(story, scrub=OFTEN, copy_rate_max=20 << 10)
+    simulated_with_copies(story, scrub=OFTEN, copy_rate_max=20 << 10)
 
 
 def lost_of(machine: Machine) -> int:
@@ -182,7 +182,7 @@ def test_a_node_that_lost_sealed_segments_starts_says_so_and_has_them_replaced_w
         await victim.start()
 
     # At this pace the copies take a while.
-    test_catch_up.simulated(story, scrub=NEVER, copy_rate_max=20 << 10)
+    simulated_with_copies(story, scrub=NEVER, copy_rate_max=20 << 10)
 
 
 def test_a_node_leads_while_it_lacks_what_the_others_have_and_loses_nothing() -> None:
@@ -207,7 +207,7 @@ def test_a_node_leads_while_it_lacks_what_the_others_have_and_loses_nothing() ->
             60.0,
         )
 
-    test_catch_up.simulated(story, scrub=NEVER, copy_rate_max=5 << 10)
+    simulated_with_copies(story, scrub=NEVER, copy_rate_max=5 << 10)
 
 
 def test_a_node_that_crashes_while_lost_segments_are_replaced_has_some_of_them_and_goes_on() -> (
@@ -227,7 +227,7 @@ def test_a_node_that_crashes_while_lost_segments_are_replaced_has_some_of_them_a
             await victim.start()
             assert lost_of(victim) <= lost
 
-    test_catch_up.simulated(story, scrub=NEVER, copy_rate_max=20 << 10)
+    simulated_with_copies(story, scrub=NEVER, copy_rate_max=20 << 10)
 
 
 def test_a_node_that_was_alone_goes_on_without_what_it_lost() -> None:
@@ -250,7 +250,7 @@ def test_a_node_that_was_alone_goes_on_without_what_it_lost() -> None:
             await machine.start()
         assert await cluster.wait_until(lambda: not scrub_of(victim).damaged, "replaced", 60.0)
 
-    test_catch_up.simulated(story, scrub=NEVER)
+    simulated_with_copies(story, scrub=NEVER)
 
 
 def test_two_nodes_that_each_lack_what_the_other_has_mend_each_other() -> None:

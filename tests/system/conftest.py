@@ -10,6 +10,7 @@ import pytest
 from tests.support import counted
 from tests.support.process_cluster import NODE_IDS, ProcessCluster
 from tests.system.file_systems import FileSystems, require_root
+from tests.system.member_changes import SIX, MakeGrowing, come_by
 
 OUTPUT_SHOWN_MAX = 4000
 shared_key = pytest.StashKey[ProcessCluster]()
@@ -42,6 +43,21 @@ def make_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mak
         cluster.close()
     for cluster in clusters:
         check_no_traceback(cluster)
+
+
+@pytest.fixture
+def make_growing(make_cluster: MakeCluster) -> MakeGrowing:
+    """Create stopped clusters in which n1 bootstraps and the others join through any of the first three."""
+
+    def make(node_ids: Sequence[str] = SIX, *settings: str) -> ProcessCluster:
+        cluster = make_cluster(node_ids, *settings)
+        addresses = ",".join(cluster[node_id].address for node_id in node_ids[:3])
+        come_by(cluster, "n1", "--bootstrap")
+        for node_id in node_ids[1:]:
+            come_by(cluster, node_id, "--join", addresses)
+        return cluster
+
+    return make
 
 
 def check_no_traceback(cluster: ProcessCluster) -> None:

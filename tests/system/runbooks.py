@@ -19,7 +19,7 @@ from tests.support.paths import ROOT
 from tests.support.process_cluster import DISTLOG, TIMEOUT_S, ProcessCluster, environment
 from tests.system.commands import Finished, run, without_waiting
 from tests.system.conftest import MakeCluster
-from tests.system.test_membership import all_vote, come_by
+from tests.system.member_changes import all_vote, come_by
 
 OPERATE = ROOT / "docs" / "operate"
 PAGES = (OPERATE / "clusters.md", OPERATE / "runbooks.md")

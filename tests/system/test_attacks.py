@@ -43,7 +43,7 @@ from tests.system.http2 import (
     message,
     text,
 )
-from tests.system.test_bad_input import EXIT_USAGE
+from tests.system.refusals import EXIT_USAGE
 
 MIB = 1 << 20
 # HTTP/2's initial stream window in bytes.  The server eventually refuses a stream that exceeds it.

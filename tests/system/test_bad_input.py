@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
-from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
@@ -17,27 +15,11 @@ from tests.support.process_cluster import (
     random_host,
     until,
 )
-from tests.system.commands import Finished, run
+from tests.system.commands import run
 from tests.system.conftest import MakeCluster
+from tests.system.refusals import EXIT_FAILED, EXIT_USAGE, complaint, taken_port
 
-EXIT_FAILED, EXIT_USAGE = 1, 2
 RECORD_SIZE_MAX = 1 << 20
-
-
-def complaint(finished: Finished, status: int) -> str:
-    """Return the command's single error line."""
-    assert finished.status == status, finished
-    line = finished.complaint
-    assert line.startswith("distlog: error: ")
-    return line
-
-
-@contextlib.contextmanager
-def taken_port() -> Iterator[str]:
-    """Yield an address that is already in use."""
-    host = random_host()
-    with socket.create_server((host, 0)) as server:
-        yield f"{host}:{server.getsockname()[1]}"
 
 
 # --- A node that does not start ---------------------------------------------------------------------

@@ -14,8 +14,8 @@ from distlog.client.client import Client
 from tests.support.commands import parsed
 from tests.support.process_cluster import ProcessCluster, free_ports, until
 from tests.system.commands import run
-from tests.system.test_leadership import Writers
-from tests.system.test_membership import all_vote, come_by, members, same_records
+from tests.system.member_changes import all_vote, come_by, members, same_records
+from tests.system.writers import Writers
 
 FOUR = ("n1", "n2", "n3", "n4")
 MakeAlike = Callable[..., ProcessCluster]

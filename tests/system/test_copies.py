@@ -8,7 +8,7 @@ from pathlib import Path
 
 from distlog.client.client import Client
 from tests.support.process_cluster import NodeProcess, ProcessCluster, until
-from tests.system.test_membership import MakeGrowing, all_vote, make_growing
+from tests.system.member_changes import MakeGrowing, all_vote
 
 __all__ = ["make_growing"]
 

@@ -6,20 +6,11 @@ import asyncio
 from collections.abc import Callable
 
 from distlog.client.client import Client
-from tests.support.process_cluster import ProcessCluster, free_ports, until
-from tests.system.test_membership import SIX, MakeGrowing, all_vote, come_by, removed
-from tests.system.test_membership import make_growing as make_growing
+from tests.support.process_cluster import until
+from tests.system.member_changes import SIX, MakeGrowing, all_vote, come_by, move, removed
 
 # The target is one second, but the machine may be busy.
 KNOWN_WITHIN_S = 3.0
-
-
-def move(cluster: ProcessCluster, node_id: str) -> None:
-    """Give a stopped node new ports."""
-    node = cluster[node_id]
-    node.client_port, node.peer_port = free_ports(node.host, 2)
-    for flag, address in (("--listen", node.address), ("--peer-listen", node.peer_address)):
-        node.arguments[node.arguments.index(flag) + 1] = address
 
 
 def test_node_finds_member_by_dns_and_joins(

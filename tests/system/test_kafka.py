@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
-import subprocess
 import threading
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -29,16 +26,14 @@ from tests.support.kafka_clients import (
 )
 from tests.support.kafka_protocol import fetch_values
 from tests.support.kafka_server import Client as RawClient
-from tests.support.paths import ROOT
 from tests.support.process_cluster import ProcessCluster, until
 from tests.system.conftest import MakeCluster
+from tests.system.kafka_tools import in_cluster, needs_java, tool
 
 VALUES = [b"record %d" % number for number in range(500)]
 # Records acknowledged between two leader changes.
 RECORDS_BETWEEN = 300
 GIVEN_UP_S = 3.0
-# Made by `make kafka-tools`.
-JARS = ROOT / ".venv" / "kafka-tools"
 READERS = (*CLIENTS[1:], CLIENTS[0])
 
 
@@ -94,17 +89,6 @@ class Writer:
             return self.acknowledged_count >= wanted
 
         await until(reached, f"{wanted} records are acknowledged")
-
-
-def in_cluster(make_cluster: MakeCluster, story: Callable[[ProcessCluster, str], object]) -> None:
-    async def body() -> None:
-        cluster = make_cluster()
-        address = cluster.serve_kafka()
-        cluster.start()
-        await cluster.leader()
-        await story(cluster, address)  # type: ignore[misc]
-
-    asyncio.run(body())
 
 
 def test_clients_read_each_others_records(make_cluster: MakeCluster) -> None:
@@ -253,22 +237,6 @@ def test_tls_requires_client_certificate(make_cluster: MakeCluster, tmp_path: Pa
 
 
 # --- Kafka's own tools, which need a JVM ---
-
-
-def tool(name: str, *arguments: str, data: bytes = b"") -> bytes:
-    """Run one of Kafka's command line tools; return what it prints."""
-    # A short-lived JVM needs neither full optimization nor garbage collector threads.
-    quick = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
-    command = ["java", *quick, "-cp", f"{JARS}/*", f"org.apache.kafka.tools.{name}", *arguments]
-    done = subprocess.run(command, input=data, capture_output=True, timeout=2 * TIMEOUT_S)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
-
-
-needs_java = pytest.mark.skipif(
-    shutil.which("java") is None or not JARS.is_dir(),
-    reason="there is no java here, or there are no jars of Kafka: make kafka-tools",
-)
 
 
 @needs_java

@@ -25,7 +25,7 @@ from kafka.structs import TopicPartition as PythonPartition
 from tests.support.kafka_clients import TIMEOUT_S, confluent_write
 from tests.support.process_cluster import ProcessCluster
 from tests.system.conftest import MakeCluster
-from tests.system.test_kafka import in_cluster, needs_java, tool
+from tests.system.kafka_tools import in_cluster, needs_java, tool
 
 # One config that a tool sets to the cluster's default, and others.
 SETTINGS = {"cleanup.policy": "delete", "retention.ms": "604800000"}

@@ -16,7 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.support.kafka_clients import KCAT, NO_KCAT, TIMEOUT_S, confluent_write
 from tests.support.paths import ROOT
 from tests.support.process_cluster import ProcessCluster, until
-from tests.system.test_kafka import needs_java, tool
+from tests.system.kafka_tools import needs_java, tool
 
 PARTITION_COUNT = 6
 RECORD_COUNT = 300

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from tests.support.kafka_clients import confluent_write
 from tests.support.process_cluster import ProcessCluster
+from tests.system.certificates import Certified
 from tests.system.commands import Finished, run
 from tests.system.conftest import MakeCluster
-from tests.system.test_authorization import Certified
-from tests.system.test_kafka import needs_java, tool
+from tests.system.kafka_tools import needs_java, tool
 
 LOGIN = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 

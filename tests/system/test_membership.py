@@ -3,78 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-
-import pytest
 
 from distlog.client.client import Client
-from tests.support.process_cluster import NodeProcess, ProcessCluster, until
-from tests.system.commands import run
-from tests.system.test_catch_up import JOURNAL, MIB, check_equal, load
-from tests.system.test_leadership import Writers
-
-SIX = ("n1", "n2", "n3", "n4", "n5", "n6")
-MakeGrowing = Callable[..., ProcessCluster]
-
-
-def come_by(cluster: ProcessCluster, node_id: str, *way: str) -> None:
-    """Make a node use this way of joining from its next start on, instead of a fixed set."""
-    arguments = cluster[node_id].arguments
-    for flag, width in (("--peers", 2), ("--join", 2), ("--bootstrap", 1)):
-        if flag in arguments:
-            place = arguments.index(flag)
-            del arguments[place : place + width]
-    arguments += way
-
-
-@pytest.fixture
-def make_growing(make_cluster: Callable[..., ProcessCluster]) -> MakeGrowing:
-    """Create stopped clusters in which n1 bootstraps and the others join through any of the first three."""
-
-    def make(node_ids: Sequence[str] = SIX, *settings: str) -> ProcessCluster:
-        cluster = make_cluster(node_ids, *settings)
-        addresses = ",".join(cluster[node_id].address for node_id in node_ids[:3])
-        come_by(cluster, "n1", "--bootstrap")
-        for node_id in node_ids[1:]:
-            come_by(cluster, node_id, "--join", addresses)
-        return cluster
-
-    return make
-
-
-async def members(cluster: ProcessCluster, *, voters: bool) -> list[str]:
-    async def known() -> list[str] | None:
-        status = await cluster.status(await cluster.leader_of_any())
-        if status is None:
-            return None
-        return [member.node_id for member in status.members if member.learner is not voters]
-
-    return await until(known, "the leader names the members", describe=cluster.describe)
-
-
-async def all_vote(cluster: ProcessCluster, *node_ids: str) -> None:
-    """Wait until exactly these nodes are voters and there are no learners."""
-
-    async def voting() -> bool:
-        is_quiet = await members(cluster, voters=False) == []
-        return is_quiet and await members(cluster, voters=True) == sorted(node_ids)
-
-    await until(voting, f"{', '.join(node_ids)} vote", describe=cluster.describe)
-
-
-async def removed(cluster: ProcessCluster, node_id: str, *flags: str) -> None:
-    finished = await run("cluster", "remove", node_id, "--server", cluster.addresses, *flags)
-    assert (finished.status, finished.errors) == (0, "")
-    assert f"{node_id} is no longer a member".encode() in finished.output
-
-
-async def same_records(cluster: ProcessCluster, writers: Writers, *node_ids: str) -> None:
-    """Check that each of these nodes has every acknowledged record at its offset."""
-    count = len(writers.acknowledged)
-    await cluster.reach(count, *node_ids)
-    for node_id in node_ids:
-        records = {value: offset for offset, value in await cluster.read_log(node_id, count)}
-        assert records == writers.acknowledged
+from tests.support.process_cluster import NodeProcess, until
+from tests.system.file_systems import MIB
+from tests.system.member_changes import (
+    SIX,
+    MakeGrowing,
+    all_vote,
+    come_by,
+    members,
+    removed,
+    same_records,
+)
+from tests.system.short_journals import JOURNAL, check_equal, load
+from tests.system.writers import Writers
 
 
 def test_three_nodes_form_and_restart_with_same_flags(

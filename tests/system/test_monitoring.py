@@ -14,15 +14,15 @@ import yaml
 from cryptography.x509 import load_pem_x509_certificate
 
 from distlog.client.client import Client
+from tests.support.dashboard import panels, queries
 from tests.support.dashboard_picture import picture
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, free_ports, until
 from tests.support.prometheus import ROOT, RULES, Prometheus, get, needs_prometheus
+from tests.system.certificates import secured
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.file_systems import MIB, FileSystems
 from tests.system.load import Load
-from tests.system.test_tls import secured
-from tests.unit.node.monitoring.test_deployed import panels, queries
 
 CAPTURE = ROOT / "docs" / "operate" / "dashboard.svg"
 # The alerts that the drill causes.  The test shortens their production delays.

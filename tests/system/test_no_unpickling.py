@@ -21,8 +21,9 @@ from tests.support.pickles import pickles
 from tests.support.process_cluster import DISTLOG, NodeProcess, ProcessCluster, until
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
+from tests.system.file_systems import MIB
 from tests.system.http2 import RST_STREAM, BadClient, message
-from tests.system.test_catch_up import JOURNAL, MIB, load
+from tests.system.short_journals import JOURNAL, load
 
 EXIT_UNPICKLED = 77
 # Python runs this before anything else, so nothing can bypass it.  The C implementation raises the audit event too.

@@ -9,9 +9,10 @@ import pytest
 from distlog.client.client import Client
 from tests.support.process_cluster import ProcessCluster, free_ports, until
 from tests.system.commands import run
+from tests.system.file_systems import MIB
+from tests.system.member_changes import all_vote
 from tests.system.runbooks import FOLLOWED, Steps, books, filled, follows, node_lines
-from tests.system.test_catch_up import JOURNAL, MIB, check_equal, copies, flip, load
-from tests.system.test_membership import all_vote
+from tests.system.short_journals import JOURNAL, check_equal, copies, flip, load
 
 ALONE = "Most voters are lost"
 # Sections that need a failing disk, and the tests that cover them.

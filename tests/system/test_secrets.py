@@ -14,9 +14,8 @@ from tests.support.process_cluster import ProcessCluster
 from tests.support.real_serf_agents import needs_serf
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
-from tests.system.test_membership import MakeGrowing, all_vote
-from tests.system.test_membership import make_growing as make_growing
-from tests.system.test_serf import agent_of, key_file, with_agents
+from tests.system.member_changes import MakeGrowing, all_vote
+from tests.system.serf_agents import agent_of, key_file, with_agents
 
 
 @contextmanager

@@ -20,7 +20,7 @@ from tests.support.kafka_clients import KCAT, NO_KCAT
 from tests.support.paths import ROOT
 from tests.support.process_cluster import TIMEOUT_S, NodeProcess, environment, until
 from tests.system.conftest import MakeCluster
-from tests.system.test_kafka import needs_java, tool
+from tests.system.kafka_tools import needs_java, tool
 
 PAGE = ROOT / "docs" / "operate" / "security.md"
 BLOCK_OR_HEADING = re.compile(r"^```(\w*)\n(.*?)^```$|^#+ ([^\n]*)$", re.M | re.S)

@@ -28,7 +28,7 @@ from tests.support.process_cluster import (
 )
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
-from tests.system.test_membership import come_by
+from tests.system.member_changes import come_by
 
 # find: GetServers; read: Consume; list: ListTopics; rule: GetPolicy.  peer: whether the peer port reads the caller's greeting.
 TABLE = """

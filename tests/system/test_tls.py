@@ -14,7 +14,6 @@ import grpc.aio
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from distlog.cli.main import main
 from distlog.client.client import Client
 from distlog.client.tls import tls_credentials
 from distlog.errors import OffsetOutOfRange
@@ -30,24 +29,8 @@ from tests.support.process_cluster import (
     until,
 )
 from tests.system import commands
+from tests.system.certificates import CLIENT, PROBE, certs, secured
 from tests.system.conftest import MakeCluster
-
-CLIENT, PROBE = "alice", "probe"
-
-
-def certs(directory: Path, cluster: ProcessCluster, *arguments: str) -> None:
-    """Make certificates for a cluster."""
-    hosts = ",".join(dict.fromkeys(node.host for node in cluster))
-    nodes = ",".join(node.node_id for node in cluster)
-    named = ["--nodes", nodes, "--hosts", hosts, "--clients", CLIENT]
-    assert main(["certs", str(directory), *named, *arguments]) == 0
-
-
-async def secured(cluster: ProcessCluster, directory: Path) -> None:
-    """Make certificates, give them to the nodes, and start those."""
-    certs(directory, cluster)
-    cluster.secure(directory, CLIENT)
-    cluster.start()
 
 
 def test_parity_b16_tls_nodes_hold_each_record_once(

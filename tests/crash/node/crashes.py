@@ -117,3 +117,7 @@ def fail_every_sync(
             life.live(seed, None)
         life.check(life.disk.kill())
     return len(syncs)
+
+
+def cut_node(life: Life, seed: int, *, full: bool) -> int:
+    return cut_everywhere(life, seed, count=1, full=full, singles_every=4)

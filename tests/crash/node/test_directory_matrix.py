@@ -5,14 +5,15 @@ from __future__ import annotations
 from random import Random
 
 from distlog.errors import DataDirectoryUnusable, DiskFailed
-from tests.crash.node.crashes import crash_twice, cut_everywhere, fail_every_sync, kill_everywhere
+from tests.crash.node.crashes import (
+    crash_twice,
+    cut_node,
+    fail_every_sync,
+    kill_everywhere,
+)
 from tests.crash.node.node_life import Life
 from tests.support.crash_tally import CrashTally
 from tests.support.simulated_disk import SimulatedDisk
-
-
-def cut_node(life: Life, seed: int, *, full: bool) -> int:
-    return cut_everywhere(life, seed, count=1, full=full, singles_every=4)
 
 
 def test_survives_power_cut_at_any_operation(

@@ -12,11 +12,10 @@ from distlog.base.disk import Disk, DiskFile
 from distlog.errors import DiskFailed
 from distlog.storage.journal.journal import Journal, JournalWriter, Write
 from tests.crash.faulty_disks import NoDirectorySync, NoRewrite, NoSync, planted
-from tests.crash.node.crashes import fail_every_sync
+from tests.crash.node.crashes import cut_node, fail_every_sync
+from tests.crash.node.journal_life import Life as JournalLife
+from tests.crash.node.journal_life import UnsyncedLife, cut_journal
 from tests.crash.node.node_life import Life as NodeLife
-from tests.crash.node.test_directory_matrix import cut_node
-from tests.crash.node.test_journal_matrix import Life as JournalLife
-from tests.crash.node.test_journal_matrix import UnsyncedLife, cut_journal
 from tests.support.crash_tally import CrashTally
 from tests.support.damage import READING
 from tests.support.simulated_disk import SimulatedDisk

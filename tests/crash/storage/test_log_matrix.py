@@ -4,43 +4,18 @@ from __future__ import annotations
 
 from random import Random
 
-import pytest
-
 from distlog.errors import DiskFailed
 from tests.crash.log_life import (
     Life,
-    Through,
     check_at_checkpoint,
     check_goes_on,
     check_recovered,
     live,
 )
+from tests.crash.storage.crashes import cut_everywhere, fail_every_sync
 from tests.support.crash_tally import CrashTally
 from tests.support.damage import READING, power_cuts
 from tests.support.simulated_disk import SimulatedDisk
-
-
-def cut_everywhere(life: Life, seed: int, *, full: bool) -> int:
-    """Live, and open what each power cut of that life may leave; return how many cases that were."""
-    random = Random(seed)
-    cases = operations = 0
-
-    def cut(operation: str, path: str) -> None:
-        nonlocal cases, operations
-        if operation in READING:
-            return
-        operations += 1
-        # Each single thing is tried at every other operation, nothing and everything at all of them.
-        singles = full or operations % 2 == 0
-        for survivor in power_cuts(life.disk, random, count=1, full=full, singles=singles):
-            if full or cases % 3 == 0:
-                check_at_checkpoint(life, survivor.kill())
-                cases += 1
-            check_recovered(life, survivor)
-            cases += 1
-
-    live(life, seed, cut)
-    return cases
 
 
 def test_a_power_cut_at_any_operation_keeps_any_part_of_what_was_not_synced(
@@ -130,26 +105,6 @@ def test_after_a_failed_sync_nothing_is_believed_that_only_looks_written(
     for seed in range(20) if tally.full else (1, 2, 3):
         tally.count("log", kind, fail_every_sync(lambda disk: disk, seed))
     tally.require("log", kind, 120)
-
-
-def fail_every_sync(through: Through, seed: int) -> int:
-    """Fail each sync of a life, restart, and cut the power; return how many cases that were."""
-    syncs: list[int] = []
-    whole = Life(through=through, has_kafka=seed % 2 == 0)
-
-    def note(operation: str, path: str) -> None:
-        if operation in ("sync", "sync directory"):
-            syncs.append(whole.disk.operation_count)
-
-    live(whole, seed, note)
-    for number in syncs:
-        life = Life(through=through, has_kafka=whole.has_kafka)
-        life.disk.fail_at = number
-        with pytest.raises(DiskFailed):
-            live(life, seed, None)
-        check_recovered(life, life.disk.kill())
-        check_goes_on(life, life.disk.kill())
-    return 2 * len(syncs)
 
 
 def test_a_disk_that_refuses_any_operation_of_a_recovery_costs_nothing(tally: CrashTally) -> None:

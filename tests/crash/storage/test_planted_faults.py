@@ -9,7 +9,7 @@ import pytest
 
 from tests.crash.faulty_disks import LateSync, NoDirectorySync, NoRewrite, NoSync, planted
 from tests.crash.log_life import Life
-from tests.crash.storage.test_log_matrix import cut_everywhere, fail_every_sync
+from tests.crash.storage.crashes import cut_everywhere, fail_every_sync
 from tests.support.crash_tally import CrashTally
 
 FAULTS = {

@@ -7,7 +7,7 @@ inputs.  In a short run, file parsers get fewer inputs than the others.
 from __future__ import annotations
 
 import time
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -15,13 +15,8 @@ from typing import Any
 import pytest
 
 from tests.fuzz.mutations import mutated
-from tests.fuzz.parsers.files import file_parsers
-from tests.fuzz.parsers.kafka import kafka_parsers
-from tests.fuzz.parsers.network import client_parsers, finding_parsers, peer_parsers
 from tests.fuzz.parsers.parser import Parser, mutated_text
-from tests.fuzz.parsers.record_batches import record_batch_parsers
-from tests.fuzz.parsers.security import security_parsers
-from tests.fuzz.parsers.texts import argument_parsers, setting_parsers
+from tests.fuzz.parsers.table import parsers
 from tests.support.bounded_memory import bounded_memory
 
 # Inputs of a short run, for a parser of cost 1.
@@ -29,24 +24,6 @@ SHORT_COUNT = 500
 # The limit for one input of at most a few hundred kilobytes: a thousand times the usual time.
 PARSE_S_MAX = 2.0
 MEMORY_SIZE_MAX = 1 << 30
-
-
-@lru_cache(maxsize=1)
-def parsers(directory: Path) -> dict[str, Parser[Any]]:
-    return {
-        parser.name: parser
-        for parser in (
-            *peer_parsers(),
-            *client_parsers(),
-            *record_batch_parsers(),
-            *kafka_parsers(),
-            *finding_parsers(),
-            *file_parsers(),
-            *setting_parsers(directory),
-            *argument_parsers(),
-            *security_parsers(directory),
-        )
-    }
 
 
 def made(parser: Parser[Any], source: Random) -> Any:

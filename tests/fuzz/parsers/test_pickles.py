@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.fuzz.parsers.test_parsers import parsers
+from tests.fuzz.parsers.table import parsers
 from tests.support.pickles import pickles
 
 

@@ -146,6 +146,19 @@ def silences(source: Source) -> Problems:
             yield node.lineno, f"{node.attr} without a reason: say what is missing here"
 
 
+def imported_tests(source: Source) -> Problems:
+    """Nothing imports a test file, so each one can be moved or deleted alone."""
+    for node in source.nodes:
+        if isinstance(node, ast.Import):
+            modules = [each.name for each in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            modules = [f"{node.module}.{each.name}" for each in node.names]
+        else:
+            continue
+        if any(".test_" in f".{module}" for module in modules):
+            yield node.lineno, "imports a test file: move the shared code to a module beside it"
+
+
 VAGUE = {
     "util", "utils", "helper", "helpers", "common", "misc", "manager", "managers", "handler", "handlers",
 }  # fmt: skip
@@ -194,6 +207,7 @@ CHECKS: tuple[Callable[[Source], Problems], ...] = (
     words,
     sleeps,
     silences,
+    imported_tests,
     names,
     file_lengths,
     function_lengths,

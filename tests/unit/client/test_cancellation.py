@@ -10,14 +10,7 @@ from distlog.client import Client
 from distlog.errors import ProducerStopped
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
-
-
-def cancel_tasks_of(package: str) -> None:
-    """Cancel all other tasks whose code belongs to a package."""
-    for task in asyncio.all_tasks() - {asyncio.current_task()}:
-        code = getattr(task.get_coro(), "cr_code", None)
-        if code is not None and f"/{package}/" in code.co_filename:
-            task.cancel()
+from tests.unit.client.cancelling import cancel_tasks_of
 
 
 def test_client_survives_and_producer_stops() -> None:

@@ -14,8 +14,8 @@ from distlog.errors import OutcomeUnknown, RecordTooLarge, TopicNotFound, Unreac
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
+from tests.unit.client.cancelling import cancel_tasks_of
 from tests.unit.client.producing import PATIENT_S, PAUSE_S, client_of, numbered
-from tests.unit.client.test_cancellation import cancel_tasks_of
 
 
 def test_waiting_calls_share_a_block() -> None:

@@ -20,7 +20,7 @@ from distlog.server.common.gate import NoAudit
 from tests.support import grpc_server as grpc_serving
 from tests.support import kafka_server as kafka_serving
 from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.unit.security.test_operations import CALLS, LISTED, NAME, Node, is_denied, text_of
+from tests.unit.security.operation_calls import CALLS, LISTED, NAME, Node, is_denied, text_of
 
 # With certificates no task watches for a lockout, which the end of the gRPC port would wait for.
 TLS = AuthorizationSettings(is_encrypted=True, takes_certificates=True)

@@ -14,7 +14,7 @@ from distlog.security.lockout import LOCKOUT_WARNING, watch_for_lockout
 from distlog.security.logins import Logins
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
 from tests.support.fake_users import FakeUsers
-from tests.unit.security.test_logins import Worker
+from tests.unit.security.fake_worker import Worker
 
 ROOT = Permission("root", "*", "*")
 Step = Callable[[Authorizer, FakeUsers], object]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -22,6 +21,7 @@ from distlog.security.passwords import (
 from distlog.security.scram import BadMessage, ClientFirst, ServerExchange
 from distlog.security.users import StoredUser
 from tests.support.fake_users import FakeUsers, user_with
+from tests.unit.security.fake_worker import Worker
 
 SHA_256, SHA_512 = Mechanism
 
@@ -105,19 +105,6 @@ def test_librdkafka_may_repeat_its_nonce_and_nobody_may_replace_it() -> None:
 
 
 # --- Passwords, as PLAIN and gRPC have them ---
-
-
-class Worker:
-    """Does at once what it is told, and counts it."""
-
-    def __init__(self) -> None:
-        self.count = 0
-
-    def submit(self, function: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
-        self.count += 1
-        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        future.set_result(function(*arguments))
-        return future
 
 
 def test_local_user_hides_the_cluster_s_and_needs_no_leader() -> None:

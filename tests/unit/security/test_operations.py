@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
-import grpc.aio
 import pytest
-from kio.index import load_request_schema
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cluster.replica.status import KEEP_ALL, SegmentLimits
 from distlog.errors import InvalidRequest, NoLeader, NotAuthorized
 from distlog.security.authorizer import Authorizer
 from distlog.security.operations import On, Operation
@@ -22,20 +18,25 @@ from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.grpc import calls
 from distlog.server.grpc.rpc_operations import OPERATIONS
 from distlog.server.kafka import apis
-from distlog.server.kafka.acl_view import AclOperation
 from distlog.server.kafka.apis import APIS
 from distlog.server.kafka.error_codes import Code
-from distlog.state.groups.stored import CommittedOffset, GroupTable
 from tests.support import grpc_server as grpc_serving
 from tests.support import kafka_server as kafka_serving
 from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.paths import ROOT
-from tests.unit.server.grpc.test_authorization_matrix import outcome
-from tests.unit.server.kafka.requests import creation, wanted
-from tests.unit.server.kafka.samples import REFUSALS, codes_in, sample
+from tests.unit.security.operation_calls import (
+    ALL_TOPICS,
+    CALLS,
+    LISTED,
+    NAME,
+    OTHERS_ONLY,
+    Call,
+    Node,
+    is_denied,
+    text_of,
+)
+from tests.unit.server.kafka.samples import codes_in
 
-# The topic and the group have the same name, so a right on one must not count for the other.
-NAME = "orders"
 RESOURCES = {
     On.CLUSTER: "cluster:*",
     On.GROUP: f"group:{NAME}",
@@ -44,129 +45,10 @@ RESOURCES = {
     On.SOME_TOPIC: NAME,
     On.LISTED_TOPIC: NAME,
 }
-LISTED = (On.LISTED_GROUP, On.LISTED_TOPIC)
 EVERYTHING = (Permission("*", "*", "*"),)
-OTHERS_ONLY = (Permission("root", "*", "*"),)
-PARTITION = log_pb2.TopicPartition(topic=NAME)
-# Requests that name the topic, where those of the matrix do not.
-NAMING = {
-    "OpenProducer": log_pb2.OpenProducerRequest(topic=NAME),
-    "AttendGroup": log_pb2.AttendGroupRequest(
-        group=NAME, member_id="m", number=1, session_timeout_ms=9000, topics=[NAME]
-    ),
-    "CommitOffsets": log_pb2.CommitOffsetsRequest(
-        group=NAME, offsets=[log_pb2.GroupOffset(topic=NAME, offset=2)]
-    ),
-    "FetchOffsets": log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION]),
-    "DeleteOffsets": log_pb2.DeleteOffsetsRequest(group=NAME, partitions=[PARTITION]),
-    "ResetOffsets": log_pb2.ResetOffsetsRequest(group=NAME, topic=NAME, latest=True),
-}
-# Kafka requests that would change something, where a sample would be invalid.
-CHANGING: dict[int, dict[str, Any]] = {
-    apis.CREATE_ACLS: {"creations": [creation(AclOperation.ALL)]},
-    apis.DELETE_ACLS: {"filters": [wanted(principal_filter="User:root")]},
-    apis.OFFSET_COMMIT: {
-        **sample(load_request_schema(apis.OFFSET_COMMIT, 9)),
-        "generation_id_or_member_epoch": -1,
-    },
-    apis.INCREMENTAL_ALTER_CONFIGS: {
-        "resources": [
-            {
-                "resource_type": 2,
-                "resource_name": NAME,
-                "configs": [{"name": "retention.ms", "config_operation": 0, "value": "60000"}],
-            }
-        ],
-        "validate_only": False,
-    },
-}
 
 
-@dataclass(frozen=True)
-class Call:
-    """A gRPC call or a Kafka request."""
-
-    operation: Operation
-    # The name of a gRPC method, or the key of a Kafka API.
-    method: str | int
-    request: Any = None
-    # The request names no topic, so the response lists the topics that the caller may describe.
-    lists: bool = False
-
-    def __str__(self) -> str:
-        return self.method if isinstance(self.method, str) else f"kafka.{APIS[self.method].name}"
-
-
-ALL_TOPICS = Call(
-    Operation.FIND_TOPICS,
-    apis.METADATA,
-    {**sample(load_request_schema(apis.METADATA, 12)), "topics": None},
-    True,
-)
-
-
-def all_calls() -> Iterator[Call]:
-    for full_name, operation in OPERATIONS.items():
-        name = full_name.rpartition(".")[2]
-        if operation.needs_permission:
-            yield Call(operation, name, NAMING.get(name), lists=On.TOPIC not in operation.rights)
-    for key, api in APIS.items():
-        if api.operation.needs_permission:
-            values = CHANGING.get(key) or sample(load_request_schema(key, api.last))
-            is_list = key == apis.LIST_CONFIG_RESOURCES
-            yield Call(api.operation, key, {"resource_types": [2]} if is_list else values, is_list)
-    at_end = log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION], begin_at_end=True)
-    yield Call(Operation.COMMIT_OFFSETS, "FetchOffsets", at_end)
-    yield Call(
-        Operation.READ_OFFSETS, "FetchOffsets", log_pb2.FetchOffsetsRequest(group=NAME), True
-    )
-    whole_group = {"groups": [{"group_id": NAME, "topics": None}]}
-    yield Call(Operation.READ_OFFSETS, apis.OFFSET_FETCH, whole_group, True)
-    yield ALL_TOPICS
-
-
-CALLS = list(all_calls())
 GUARDED = [operation for operation in Operation if operation.needs_permission]
-
-
-class Node:
-    """Both ports of a node, over one fake log.  The caller is anonymous, and gets its rights from rules for `*`."""
-
-    def __init__(
-        self, fake: FakeReplicatedLog, channel: grpc.aio.Channel, kafka: kafka_serving.Client
-    ) -> None:
-        self.fake = fake
-        self._channel = channel
-        self._kafka = kafka
-
-    async def reset(self, rules: Iterable[Permission], *, exists: bool = True) -> None:
-        """Put rules into force.  exists: there is the topic, with two partitions, three records and a committed offset."""
-        fake, groups = self.fake, self.fake.stored_groups
-        fake.topics, fake.producers = {"default": fake.topics["default"]}, {}
-        fake.is_leader, fake.has_left, fake.target = True, False, 0
-        groups.state.groups = GroupTable()
-        groups.coordinator.abandon(NoLeader("the test begins again", 0))
-        fake.add_group(NAME)
-        if exists:
-            created = await fake.create_topic(NAME, SegmentLimits(), KEEP_ALL, 2)
-            fake.append(b"a", b"b", b"c", topic=NAME)
-            groups.state.groups.commit(NAME, [CommittedOffset(created.topic_id, 0, 1)], 1)
-        if fake.users.find("alice") is None:
-            fake.users.add("alice", "a password")
-        fake.policy.put(Policy((*OTHERS_ONLY, *rules)))
-
-    def state(self) -> str:
-        """Return everything that a call can change, except the rules."""
-        fake, groups = self.fake, self.fake.stored_groups.state.groups
-        members = fake.is_leader, fake.has_left, fake.target, fake.added, fake.removed
-        group = groups.find(NAME), list(groups.offsets_of(NAME))
-        topics = [topic.describe() for topic in fake.topics.values()]
-        return repr((topics, fake.producers, members, group, fake.users.all()))
-
-    async def send(self, call: Call) -> Any:
-        if isinstance(call.method, int):
-            return await self._kafka.call(call.method, APIS[call.method].last, call.request)
-        return await outcome(self._channel, call.method, NAME, call.request)
 
 
 def serve(body: Callable[[Node], Awaitable[None]]) -> None:
@@ -182,14 +64,6 @@ def serve(body: Callable[[Node], Awaitable[None]]) -> None:
             await body(Node(fake, grpc_port.channel, await kafka_port.connect()))
 
     asyncio.run(run())
-
-
-def is_denied(response: Any) -> bool:
-    return isinstance(response, NotAuthorized) or bool(REFUSALS & set(codes_in(response)))
-
-
-def text_of(response: Any) -> str:
-    return f"{type(response).__name__}: {response}"
 
 
 def all_rights_but(on: On, action: Action) -> Iterator[Permission]:

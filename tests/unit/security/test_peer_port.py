@@ -24,7 +24,7 @@ from distlog.security.network import TlsNetwork
 from distlog.security.tls import Credentials
 from tests.support.authorities import NODE_NAME, Pki
 from tests.support.peer_nodes import PeerNode
-from tests.unit.cluster.transport.test_tcp import Signal, observed
+from tests.support.tcp_peers import Signal, observed
 
 LOOPBACK = "127.0.0.1"
 loops = pytest.mark.parametrize("loop", [uvloop.run, asyncio.run], ids=["uvloop", "asyncio"])

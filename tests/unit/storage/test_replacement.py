@@ -13,7 +13,7 @@ from distlog.storage.log_mark import LogMark
 from distlog.storage.segment_files import SUFFIXES, remove_segment, segment_path
 from tests.support.damage import content, files_of
 from tests.support.simulated_disk import SimulatedDisk
-from tests.unit.storage.test_log import ALL, SMALL, all_records, append, marked_log
+from tests.unit.storage.small_logs import ALL, SMALL, all_records, append, marked_log
 
 PATH = "/log"
 ROW_SIZE = 64

@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace import TracerProvider
 
 from distlog.base.tracing.recording import RecordingTracer, tracer_of
 from distlog.base.tracing.spans import CONTEXT_SIZE, NO_TRACER, Span, SpanKind
-from tests.unit.base.tracing.test_one_trace import HOSTILE, SAMPLED, SPAN_ID, TRACE_ID
+from tests.unit.base.tracing.contexts import HOSTILE, SAMPLED, SPAN_ID, TRACE_ID
 
 TRACER = tracer_of(TracerProvider(shutdown_on_exit=False))
 

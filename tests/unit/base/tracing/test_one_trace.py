@@ -19,6 +19,7 @@ from distlog.cluster.raft.entry_traces import PER_ENTRY_MAX
 from distlog.node.logs import JsonFormatter
 from distlog.records.block import Block
 from tests.support.process_cluster import NODE_IDS
+from tests.unit.base.tracing.contexts import HOSTILE, SAMPLED, SPAN_ID, TRACE_ID
 from tests.unit.base.tracing.traced_nodes import (
     CLIENT,
     Spanned,
@@ -28,8 +29,6 @@ from tests.unit.base.tracing.traced_nodes import (
     tree_of,
 )
 
-TRACE_ID, SPAN_ID = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
-SAMPLED = f"00-{TRACE_ID}-{SPAN_ID}-01"
 SECRETS = ("a value that nobody must see", "customer 7 of them", "a header of theirs")
 
 Story = Callable[[Traced], Awaitable[None]]
@@ -264,20 +263,6 @@ def test_a_stream_of_single_records_is_part_of_what_its_call_is_part_of(tmp_path
         assert {(span.trace_id, span.parent_id) for span in calls} == {(TRACE_ID, int(SPAN_ID, 16))}
 
     with_nodes(story, tmp_path)
-
-
-HOSTILE = {
-    "empty": "",
-    "words": "not a traceparent",
-    "zero trace": f"00-{'0' * 32}-{SPAN_ID}-01",
-    "zero span": f"00-{TRACE_ID}-{'0' * 16}-01",
-    "forbidden version": f"ff-{TRACE_ID}-{SPAN_ID}-01",
-    "upper case": f"00-{TRACE_ID.upper()}-{SPAN_ID}-01",
-    "short": SAMPLED[:-1],
-    "longer than its version": SAMPLED + "-00",
-    "very long": SAMPLED + "-" + "0" * 5000,
-    "no hexadecimal": SAMPLED.replace("4", "g"),
-}
 
 
 @pytest.mark.parametrize("as_batch", [False, True])

@@ -8,27 +8,15 @@ from distlog.cluster.raft.messages import AppendReply, Message, VoteReply, VoteR
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import Journal, read_operations
 from tests.support.journal_history import DIRECTORY, flush, sync
+from tests.support.power_cuts import after_power_cut, open_journal
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.voters import ELECTION_S, Voters
 
 # --- The journal ----------------------------------------------------------------------------------
 
 
-def open_journal(disk: SimulatedDisk, file_size_max: int = 64 << 20) -> Journal:
-    """Return a journal that has begun its file, with entry 1."""
-    journal = Journal.open(disk, DIRECTORY, file_size_max=file_size_max, durability=Durability.OS)
-    journal.append(b"begins the file", 1, 1)
-    sync(journal)
-    return journal
-
-
 def after_kill(disk: SimulatedDisk) -> Journal:
     return Journal.open(disk.kill(), DIRECTORY)
-
-
-def after_power_cut(disk: SimulatedDisk) -> Journal:
-    """Open the journal after losing all unsynced writes."""
-    return Journal.open(disk.crash_keeping([]), DIRECTORY)
 
 
 def test_entry_is_acknowledgeable_before_durable() -> None:

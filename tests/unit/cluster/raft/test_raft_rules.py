@@ -12,6 +12,10 @@ from distlog.cluster.raft.messages import AppendEntries, AppendReply, VoteReply
 from distlog.cluster.raft.rules import ConsensusViolated, complete_rules
 from distlog.cluster.raft.voter import RestorePoint
 from distlog.state.commands import ENTRY_TYPE_OPAQUE, HIGHEST_LEVEL
+from tests.support.election_schedules import (
+    a_candidate_that_gets_a_vote_twice,
+    a_leader_that_gets_an_old_acknowledgement,
+)
 from tests.support.missing_rules import without
 from tests.support.voters import Voters, directory_of
 
@@ -199,20 +203,6 @@ def test_v02_conflict_with_applied_entry_is_fatal() -> None:
 # --- V4: an acknowledgement counts in its own term ----------------------------------------------
 
 
-def a_leader_that_gets_an_old_acknowledgement(rules: Any) -> Voters:
-    cluster = Voters(rules=rules)
-    cluster.elect("a", "b", "c")
-    cluster.settle("a", "b", "c")
-    cluster.propose("a", b"x")
-    cluster.tick("a")
-    cluster.lose("a")
-    last_index = cluster["a"].journal.last_index
-    old = AppendReply(cluster["a"].raft.term - 1, 1, last_index + 1, success=True, reset=False)
-    cluster["a"].raft.receive("b", old)
-    cluster.tick("a")
-    return cluster
-
-
 def test_v04_ack_of_older_term_is_ignored() -> None:
     assert a_leader_that_gets_an_old_acknowledgement(complete_rules).acknowledged() == []
 
@@ -282,16 +272,6 @@ def test_v08_conflicting_follower_catches_up() -> None:
 
 
 # --- V11: one vote per voter ---------------------------------------------------------------------
-
-
-def a_candidate_that_gets_a_vote_twice(rules: Any) -> Voters:
-    cluster = Voters("abcde", rules=rules)
-    cluster.clock.now += 2
-    cluster["a"].raft.tick()
-    cluster["a"].sync()
-    for _ in range(2):
-        cluster["a"].raft.receive("b", VoteReply(cluster["a"].raft.term))
-    return cluster
 
 
 def test_v11_duplicate_vote_counts_once() -> None:

@@ -28,7 +28,7 @@ from distlog.cluster.snapshot.source import WAITING_MAX, RateLimiter, Source
 from distlog.errors import PeerRefused
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.virtual_loop import VirtualClock, VirtualLoop
-from tests.unit.cluster.snapshot.test_segments import filled
+from tests.unit.cluster.snapshot.filled_logs import filled
 
 TOPIC = "topics/00000000000000000001"
 

@@ -24,8 +24,8 @@ from distlog.cluster.transport.connection import (
 )
 from distlog.cluster.transport.handshake import Accepted, Alive, Greeting, Refused
 from distlog.cluster.transport.limits import CONTROL
+from tests.unit.cluster.transport.byte_streams import cut, mutated
 from tests.unit.cluster.transport.exchanges import LIMITS, events_of, greeting, opened
-from tests.unit.cluster.transport.test_frames import cut
 
 GREETING = encode_message(greeting("n2"))
 ACCEPTED = encode_message(Accepted())
@@ -163,35 +163,6 @@ def test_chunking_does_not_change_events(
 # --- mutated bytes ----------------------------------------------------------------------------------
 
 MUTATIONS_PER_BATCH = 1000
-INTERESTING = (
-    b"\x00",
-    b"\x7f",
-    b"\x80",
-    b"\xff",
-    b"\xc1",
-    b"\xdf\xff\xff\xff\xff",
-    b"\xdb\xff\xff",
-)
-
-
-def mutated(data: bytes, source: random.Random) -> bytes:
-    """Return `data` with one to four places flipped, replaced, cut out, doubled or filled."""
-    result = bytearray(data)
-    for _ in range(source.randint(1, 4)):
-        place = source.randrange(len(result) + 1)
-        end = min(len(result), place + source.randint(0, 12))
-        kind = source.randrange(5)
-        if kind == 0 and place < len(result):
-            result[place] ^= 1 << source.randrange(8)
-        elif kind == 1:
-            result[place:end] = source.randbytes(end - place)
-        elif kind == 2:
-            del result[place:end]
-        elif kind == 3:
-            result[place:place] = result[place:end]
-        else:
-            result[place:end] = source.choice(INTERESTING)
-    return bytes(result)
 
 
 def check_that_bytes_only_close(

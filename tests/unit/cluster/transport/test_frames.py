@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tracemalloc
-from itertools import cycle, pairwise
+from itertools import cycle
 
 import pytest
 from hypothesis import given
@@ -25,6 +25,7 @@ from distlog.cluster.transport.connection import (
 )
 from distlog.cluster.transport.handshake import Accepted
 from tests.support.paths import ROOT
+from tests.unit.cluster.transport.byte_streams import cut
 
 SIZES = {0: 100, 1: 1000, 3: 50}
 # Size 8 + 5; CRC-32C of everything after it, computed bit by bit; channel 1; group 7; "hello".
@@ -171,12 +172,6 @@ frames = st.lists(
     st.tuples(st.sampled_from([0, 1, 3]), st.integers(0, 2**32 - 1), st.binary(max_size=50)),
     max_size=8,
 )
-
-
-def cut(data: bytes, places: list[int]) -> list[bytes]:
-    """Cut `data` at the given places, in whatever order they come."""
-    borders = [0, *sorted(place % (len(data) + 1) for place in places), len(data)]
-    return [data[i:j] for i, j in pairwise(borders)]
 
 
 @given(frames, st.binary(max_size=40), st.lists(st.integers(0, 2000), max_size=12))

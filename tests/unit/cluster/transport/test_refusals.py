@@ -13,9 +13,9 @@ from distlog.cluster.transport.connection import ANSWER, HEADER, encode_frame, e
 from distlog.cluster.transport.handshake import PROTOCOL_VERSION, Accepted, Greeting, Refused
 from distlog.cluster.transport.limits import CONTROL
 from tests.support.peer_nodes import World, limits, simulate
+from tests.unit.cluster.transport.byte_streams import mutated
 from tests.unit.cluster.transport.exchanges import greeting
 from tests.unit.cluster.transport.strangers import stranger
-from tests.unit.cluster.transport.test_connection import mutated
 
 
 def told(caplog: pytest.LogCaptureFixture, level: int) -> str:

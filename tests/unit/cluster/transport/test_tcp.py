@@ -15,6 +15,7 @@ from distlog.cluster.transport.handshake import Greeting, Hello, Refused
 from distlog.cluster.transport.limits import PeerLimits
 from distlog.errors import Unreachable
 from tests.support.peer_nodes import PeerNode
+from tests.support.tcp_peers import Signal, observed
 from tests.unit.cluster.transport.strangers import Stranger
 
 MIB = 1 << 20
@@ -35,34 +36,6 @@ def node(name: str, peers: dict[str, tuple[str, int]], expected: str, **hello: s
     )
     made.expected = {expected: f"directory-of-{expected}"}
     return made
-
-
-class Signal:
-    """Wakes a test so that it can check its condition again."""
-
-    def __init__(self) -> None:
-        self._event = asyncio.Event()
-
-    def __call__(self, *_: object) -> None:
-        self._event.set()
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(20):
-            while not condition():
-                self._event.clear()
-                await self._event.wait()
-
-
-def observed(made: PeerNode, signal: Signal) -> None:
-    """Wake `signal` at each event of the node."""
-    for name in ("hello_received", "peer_connected", "peer_disconnected", "frame_received"):
-        method = getattr(made.owner, name)
-
-        def told(*args: object, method: Callable[..., None] = method) -> None:
-            method(*args)
-            signal()
-
-        setattr(made.owner, name, told)
 
 
 async def with_two_nodes(main: Callable[[PeerNode, PeerNode, Signal], Awaitable[None]]) -> None:

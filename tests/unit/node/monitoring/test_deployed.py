@@ -2,55 +2,25 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 from pathlib import Path
-from typing import Any
 
 from distlog.node.logs import LogMemory
-from distlog.node.monitoring.metrics import HISTOGRAM, METRICS
+from distlog.node.monitoring.metrics import METRICS
 from distlog.server.grpc.calls import CallStats
+from tests.support.dashboard import is_known, panels, queries
 from tests.support.prometheus import DEPLOY, ROOT, RULES, needs_prometheus, promtool
 
-DASHBOARD = ROOT / "deploy" / "grafana" / "distlog.json"
 ALERTS = re.findall(r"^ +- alert: (\w+)$", RULES.read_text("utf-8"), re.MULTILINE)
 NAME = re.compile(r"\bdistlog_\w+")
 # Labels that Prometheus adds to a node's metrics.
 LABELS_OF_TARGETS = {"namespace", "release"}
 
 
-def panels() -> list[dict[str, Any]]:
-    """Return the panels of the dashboard."""
-    found: list[dict[str, Any]] = json.loads(DASHBOARD.read_text("utf-8"))["panels"]
-    return found
-
-
-# Grafana's defaults for the variables.  The rate interval is four times the `interval` of a query.
-VARIABLES = {"$__rate_interval": "2m", "$namespace": ".*", "$release": ".*"}
-
-
-def queries() -> dict[str, str]:
-    """Return each query of the dashboard as Prometheus gets it, by panel and letter."""
-    found = {}
-    for panel in panels():
-        for target in panel["targets"]:
-            query = target["expr"]
-            for variable, value in VARIABLES.items():
-                query = query.replace(variable, value)
-            found[f"{panel['title']} {target['refId']}"] = query
-    return found
-
-
 def expressions() -> list[str]:
     """Return the expressions of the rules."""
     return re.findall(r"^ +expr: >-\n +(.+)$", RULES.read_text("utf-8"), re.MULTILINE)
-
-
-def is_known(name: str) -> bool:
-    """Tell whether some metric has a sample with this name."""
-    base = re.sub(r"_(bucket|sum|count)$", "", name)
-    return name in METRICS or (base in METRICS and METRICS[base].kind == HISTOGRAM)
 
 
 def test_unknown_metric_name_is_detected() -> None:

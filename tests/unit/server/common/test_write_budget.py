@@ -13,7 +13,7 @@ from distlog.server.common import write_budget as write_budget
 from distlog.server.common.limits import MIB, ServerLimits
 from distlog.server.common.write_budget import BudgetShare, StreamBudget, WriteBudget
 from tests.support.grpc_server import Serving, serve
-from tests.unit.server.grpc.test_produce_batch import answers, request, round_trips
+from tests.unit.server.grpc.producing import answers, request, round_trips
 
 
 @pytest.mark.seeds(20)

@@ -16,7 +16,7 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.consume import READ_SIZE
 from tests.support.fake_replicated_log import FakeTopic
 from tests.support.grpc_server import Serving, refusal, serve
-from tests.unit.server.grpc.test_consume_stream import RECORD, RECORD_COUNT, fill, settled
+from tests.unit.server.grpc.consuming import RECORD, RECORD_COUNT, fill, settled
 
 LOCAL = log_pb2.CONSISTENCY_LOCAL
 

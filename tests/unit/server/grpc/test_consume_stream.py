@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Any
 
 import grpc
@@ -14,23 +13,11 @@ from distlog.api.log.v1 import log_pb2
 from distlog.records.block import ATTRIBUTE_STRUCTURED
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.consume import READ_SIZE
-from tests.support.fake_replicated_log import FakeReplicatedLog, FakeTopic
+from tests.support.fake_replicated_log import FakeTopic
 from tests.support.grpc_server import Serving, refusal, serve, serving
+from tests.unit.server.grpc.consuming import RECORD, RECORD_COUNT, fill, read, settled, tail
 
 LOCAL = log_pb2.CONSISTENCY_LOCAL
-
-
-def tail(server: Serving, offset: int = 0, **fields: Any) -> Any:
-    return server.log.ConsumeStream(log_pb2.ConsumeRequest(offset=offset, **fields))
-
-
-async def read(stream: Any, count: int) -> list[tuple[int, bytes]]:
-    """Return the next `count` records with their offsets."""
-    found = []
-    for _ in range(count):
-        response = await stream.read()
-        found.append((response.offset, response.record))
-    return found
 
 
 def test_parity_b10_a_consume_stream_yields_what_was_produced() -> None:
@@ -171,28 +158,6 @@ def test_a_stream_whose_topic_is_replaced_while_it_writes_ends() -> None:
         assert refused.code == grpc.StatusCode.NOT_FOUND
 
     serve(body)
-
-
-RECORD = bytes(64 << 10)
-RECORD_COUNT = 600
-
-
-def fill(fake: FakeReplicatedLog) -> None:
-    """Put more into the log than gRPC and the sockets can hold for a reader that does not read."""
-    for _ in range(RECORD_COUNT):
-        fake.append(RECORD)
-
-
-async def settled(server: Serving, value: Callable[[], int]) -> int:
-    """Return the value once it does not change any more while other calls are served."""
-    last = -1
-    async with server.open_channel() as channel:
-        ask = channel.unary_unary("/log.v1.Log/GetServers")
-        while (now := value()) != last:
-            last = now
-            for _ in range(20):
-                await ask(b"")
-    return last
 
 
 def test_a_slow_reader_holds_no_more_than_one_read_in_memory() -> None:

@@ -19,7 +19,7 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.listen import Listener, socket_address
 from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.grpc_server import Serving, refusal, serve
-from tests.unit.server.grpc.test_consume_stream import fill, settled, tail
+from tests.unit.server.grpc.consuming import fill, settled, tail
 
 PRODUCE = log_pb2.ProduceRequest(record=b"x")
 

@@ -28,7 +28,7 @@ from distlog.server.grpc.listen import Listener
 from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.grpc_server import INCIDENT_BYTES, calls_are_over
 from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit, Secured
-from tests.unit.server.grpc.test_authorization_matrix import ROWS, fill_anew, outcome
+from tests.unit.server.grpc.matrix import ROWS, fill_anew, outcome
 
 PASSWORD = "a pässword: yes"
 RULES = (Permission("admin", "*", "*"), Permission("alice", "orders", "consume"))

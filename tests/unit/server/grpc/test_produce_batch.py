@@ -29,34 +29,15 @@ from distlog.state.commands import ProducerStamp
 from distlog.state.results import AppendResult
 from tests.support.grpc_server import Serving, refusal, serve
 from tests.support.kafka_batches import ZSTD, kafka_batch
+from tests.unit.server.grpc.producing import answers, request, round_trips
 
 METHOD = "log.v1.Log.ProduceBatch"
 NOT_LEADER = errors.NotLeader(leader_id="n2", leader_address="127.0.0.1:8410")
 
 
-def request(*records: bytes, attributes: int = 0, **fields: Any) -> log_pb2.ProduceBatchRequest:
-    block = Block.from_records(records, attributes).encode()
-    return log_pb2.ProduceBatchRequest(block=block, **fields)
-
-
-async def answers(stream: Any) -> list[tuple[int, int]]:
-    """Return base offset and record count of the remaining answers of a stream that ends well."""
-    found = []
-    async for response in stream:
-        assert not response.HasField("error"), response.error
-        found.append((response.base_offset, response.record_count))
-    return found
-
-
 def error_of(response: log_pb2.ProduceBatchResponse) -> errors.DistlogError:
     assert response.HasField("error")
     return error_from_message(response.error)
-
-
-async def round_trips(server: Serving, count: int = 10) -> None:
-    """Let the server do whatever it would do anyway: calls on the same connection pass through its loop."""
-    for _ in range(count):
-        await server.log.GetServers(log_pb2.GetServersRequest())
 
 
 def stored(server: Serving) -> list[list[bytes]]:

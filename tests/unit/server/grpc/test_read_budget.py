@@ -14,7 +14,7 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.consume import READ_SIZE
 from distlog.server.grpc.read_budget import ReadBudget
 from tests.support.grpc_server import Serving, refusal, serve
-from tests.unit.server.grpc.test_consume_stream import RECORD_COUNT, fill, read, settled, tail
+from tests.unit.server.grpc.consuming import RECORD_COUNT, fill, read, settled, tail
 
 LIMITS = ServerLimits(
     connection_unread_size_max=100, unread_size_max=150, unread_timeout_s=float("inf")

@@ -10,7 +10,7 @@ from distlog.errors import InvalidRequest, Overloaded
 from distlog.state.commands import ExpireGroups, RaiseLevel, SetOffsetLifetime
 from distlog.state.groups.limits import DAY_MS, StoredLimits
 from distlog.state.groups.stored import CommittedOffset, DeletedGroup, GroupTable, StoredGroup
-from tests.unit.state.groups.test_stored import commit, group, member, refusal, replica
+from tests.unit.state.groups.commands import commit, group, member, refusal, replica
 
 
 def table_of(**limits: int) -> tuple[GroupTable, list[DeletedGroup]]:

@@ -9,7 +9,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.errors import (
-    DistlogError,
     GroupGenerationOld,
     GroupMemberUnknown,
     GroupNotEmpty,
@@ -24,52 +23,22 @@ from distlog.state.commands import (
     DeleteOffsets,
     DeleteTopic,
     RaiseLevel,
-    StoreGroup,
 )
 from distlog.state.groups.limits import StoredLimits
-from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
+from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup
 from distlog.state.results import GroupStored, OffsetsCommitted, OffsetsDeleted
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import group_commands
 from tests.support.states import Replica
+from tests.unit.state.groups.commands import commit, group, member, refusal, replica
 
 DAY_MS = 24 * 3600 * 1000
 SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
 
 
-def member(name: str) -> StoredMember:
-    return StoredMember(name, "", "client", "/127.0.0.1", 10_000, 60_000, b"topics", b"partitions")
-
-
-def group(generation: int, *members: str, name: str = "workers") -> StoreGroup:
-    return StoreGroup(
-        StoredGroup(name, generation, "consumer", "range", "", tuple(map(member, members)))
-    )
-
-
-def commit(
-    offset: int, who: str = "", generation: int = -1, name: str = "workers"
-) -> CommitOffsets:
-    return CommitOffsets(name, who, generation, (CommittedOffset(1, 0, offset),))
-
-
-def replica() -> Replica:
-    made = Replica()
-    made.apply(RaiseLevel(3))
-    return made
-
-
 def committed(of: Replica, name: str = "workers") -> int | None:
     found = of.machine.groups.offset_of(name, 1, 0)
     return None if found is None else found.offset
-
-
-def refusal(of: Replica, command: Command) -> type[DistlogError]:
-    before = of.machine.groups.capture()
-    (error,) = of.apply(command)
-    assert isinstance(error, DistlogError), error
-    assert of.machine.groups.capture() == before
-    return type(error)
 
 
 def test_only_current_generation_commits() -> None:

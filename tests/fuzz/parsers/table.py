@@ -1,0 +1,33 @@
+"""The table of all fuzzed parsers."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from pathlib import Path
+from typing import Any
+
+from tests.fuzz.parsers.files import file_parsers
+from tests.fuzz.parsers.kafka import kafka_parsers
+from tests.fuzz.parsers.network import client_parsers, finding_parsers, peer_parsers
+from tests.fuzz.parsers.parser import Parser
+from tests.fuzz.parsers.record_batches import record_batch_parsers
+from tests.fuzz.parsers.security import security_parsers
+from tests.fuzz.parsers.texts import argument_parsers, setting_parsers
+
+
+@lru_cache(maxsize=1)
+def parsers(directory: Path) -> dict[str, Parser[Any]]:
+    return {
+        parser.name: parser
+        for parser in (
+            *peer_parsers(),
+            *client_parsers(),
+            *record_batch_parsers(),
+            *kafka_parsers(),
+            *finding_parsers(),
+            *file_parsers(),
+            *setting_parsers(directory),
+            *argument_parsers(),
+            *security_parsers(directory),
+        )
+    }

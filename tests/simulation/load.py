@@ -1,0 +1,63 @@
+"""A steady write load on a simulated cluster."""
+
+from __future__ import annotations
+
+import asyncio
+
+from distlog.errors import (
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    ShuttingDown,
+)
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import block
+
+
+class Load:
+    """A client that appends one record after the other, and goes where it is sent; it never repeats what may have been written."""
+
+    def __init__(self, cluster: SimulatedCluster, pause_s: float = 0.0) -> None:
+        """pause_s: between an acknowledgement and the next record; for a long time, in which few records show as much as many."""
+        self._cluster, self._pause_s = cluster, pause_s
+        self._stopping = False
+        self.acknowledged: list[bytes] = []
+        self.refused: list[Exception] = []
+        self.unknown: list[bytes] = []
+        # The longest time between two acknowledgements.
+        self.gap_s = 0.0
+
+    async def run(self) -> None:
+        loop = self._cluster.loop
+        number, last = 0, loop.time()
+        names = list(self._cluster.machines)
+        at = 0
+        while not self._stopping:
+            log = self._cluster.machines[names[at]].log
+            record = b"r%d" % number
+            try:
+                if log is None:
+                    raise NoLeader("down", 0.0)
+                await log.propose_append("", block(record))
+            except NotLeader as error:
+                self.refused.append(error)
+                at = names.index(error.leader_id)
+                await asyncio.sleep(0.001)
+            except (NoLeader, ShuttingDown) as error:
+                self.refused.append(error)
+                at = (at + 1) % len(names)
+                await asyncio.sleep(0.005)
+            except OutcomeUnknown:
+                self.unknown.append(record)
+                number += 1
+            else:
+                self.acknowledged.append(record)
+                number += 1
+                self.gap_s = max(self.gap_s, loop.time() - last)
+                if self._pause_s:
+                    await asyncio.sleep(self._pause_s)
+                last = loop.time()
+
+    async def stop(self, task: asyncio.Future[None]) -> None:
+        self._stopping = True
+        await task

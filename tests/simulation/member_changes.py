@@ -1,0 +1,50 @@
+"""Adds, removes and upgrades members of a simulated cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from distlog.errors import NotLeader
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import (
+    led,
+)
+
+SPARES = ("n4", "n5", "n6")
+GROWING: dict[str, Any] = {"names": ("n1",), "spares": ("n2", "n3", "n4", "n5"), "is_fixed": False}
+
+
+def voters(cluster: SimulatedCluster) -> list[str]:
+    configuration = cluster.configuration()
+    return list(configuration.voters) if configuration is not None else []
+
+
+async def join(cluster: SimulatedCluster, name: str) -> Machine:
+    """Start a node that joins, and wait until it votes."""
+    machine = cluster.machines[name]
+    machine.way = "join"
+    cluster.unused.discard(name)
+    await machine.start()
+    assert await cluster.wait_until(lambda: name in voters(cluster), f"{name} votes")
+    return machine
+
+
+async def remove(cluster: SimulatedCluster, name: str) -> None:
+    """Remove a member as an operator does: at the leader, and at the next one if it led itself."""
+    log = await led(cluster)
+    try:
+        await log.remove_member(name)
+    except NotLeader:
+        assert await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
+        await (await led(cluster)).remove_member(name)
+
+
+async def upgrade(cluster: SimulatedCluster, name: str) -> None:
+    """Replace a node by one of this version, as an operator does: stop it, start the other, wait until it has caught up."""
+    machine = cluster.machines[name]
+    await machine.stop()
+    machine.release = None
+    await machine.start()
+    assert await cluster.wait_until(
+        lambda: machine.log is not None and machine.log.has_leader, f"{name} is back"
+    )

@@ -1,0 +1,45 @@
+"""Fills a log and reads it through ConsumeStream."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.grpc_server import Serving
+
+
+def tail(server: Serving, offset: int = 0, **fields: Any) -> Any:
+    return server.log.ConsumeStream(log_pb2.ConsumeRequest(offset=offset, **fields))
+
+
+async def read(stream: Any, count: int) -> list[tuple[int, bytes]]:
+    """Return the next `count` records with their offsets."""
+    found = []
+    for _ in range(count):
+        response = await stream.read()
+        found.append((response.offset, response.record))
+    return found
+
+
+RECORD = bytes(64 << 10)
+RECORD_COUNT = 600
+
+
+def fill(fake: FakeReplicatedLog) -> None:
+    """Put more into the log than gRPC and the sockets can hold for a reader that does not read."""
+    for _ in range(RECORD_COUNT):
+        fake.append(RECORD)
+
+
+async def settled(server: Serving, value: Callable[[], int]) -> int:
+    """Return the value once it does not change any more while other calls are served."""
+    last = -1
+    async with server.open_channel() as channel:
+        ask = channel.unary_unary("/log.v1.Log/GetServers")
+        while (now := value()) != last:
+            last = now
+            for _ in range(20):
+                await ask(b"")
+    return last

@@ -1,0 +1,246 @@
+"""The authorization matrix: a policy, a request for each call, and the expected outcomes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
+
+from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.api.status import DETAILS_KEY, error_from_message, error_from_status
+from distlog.client.users import user_request
+from distlog.errors import NotAuthorized
+from distlog.records.block import Block
+from distlog.security.policy import Permission, RoleMembership
+from tests.support.secured_server import Secured
+
+# nobody has no rule; guest is in the role guests, of which nobody has heard anything but consume.
+POLICY = (
+    Permission("root", "*", "*"),
+    Permission("writer", "orders-*", "produce"),
+    Permission("readers", "orders-*", "consume"),
+    RoleMembership("reader", "readers"),
+    Permission("keeper", "orders-*", "administer"),
+    Permission("watcher", "*", "describe"),
+    Permission("exact", "orders-1", "produce"),
+)
+SUBJECTS = ("nobody", "writer", "reader", "keeper", "watcher", "exact", "root")
+# In the order of the subjects.  A call without a topic stands once.
+TABLE = """
+Produce orders-1                - + - - - + +
+Produce orders-2                - + - - - - +
+Produce bills                   - - - - - - +
+Produce nowhere                 - - - - - - +
+ProduceStream orders-1          - + - - - + +
+ProduceStream orders-2          - + - - - - +
+ProduceStream bills             - - - - - - +
+ProduceStream nowhere           - - - - - - +
+ProduceBatch orders-1           - + - - - + +
+ProduceBatch orders-2           - + - - - - +
+ProduceBatch bills              - - - - - - +
+ProduceBatch nowhere            - - - - - - +
+OpenProducer                    - + - - - + +
+Consume orders-1                - - + - - - +
+Consume orders-2                - - + - - - +
+Consume bills                   - - - - - - +
+Consume nowhere                 - - - - - - +
+ConsumeStream orders-1          - - + - - - +
+ConsumeStream orders-2          - - + - - - +
+ConsumeStream bills             - - - - - - +
+ConsumeStream nowhere           - - - - - - +
+ConsumeBatch orders-1           - - + - - - +
+ConsumeBatch orders-2           - - + - - - +
+ConsumeBatch bills              - - - - - - +
+ConsumeBatch nowhere            - - - - - - +
+OffsetForTime orders-1          - + + + + + +
+OffsetForTime orders-2          - + + + + - +
+OffsetForTime bills             - - - - + - +
+OffsetForTime nowhere           - - - - + - +
+DescribeTopic orders-1          - + + + + + +
+DescribeTopic orders-2          - + + + + - +
+DescribeTopic bills             - - - - + - +
+DescribeTopic nowhere           - - - - + - +
+CreateTopic orders-new          - - - + - - +
+CreateTopic orders-1            - - - + - - +
+CreateTopic bills               - - - - - - +
+ConfigureTopic orders-1         - - - + - - +
+ConfigureTopic bills            - - - - - - +
+ConfigureTopic nowhere          - - - - - - +
+TrimTopic orders-1              - - - + - - +
+TrimTopic bills                 - - - - - - +
+TrimTopic nowhere               - - - - - - +
+AddPartitions orders-1          - - - + - - +
+AddPartitions bills             - - - - - - +
+AddPartitions nowhere           - - - - - - +
+DeleteTopic orders-1            - - - + - - +
+DeleteTopic bills               - - - - - - +
+DeleteTopic nowhere             - - - - - - +
+Status                          - - - - + - +
+ListTopics                      - - - - + - +
+TransferLeadership              - - - - - - +
+AddMember                       - - - - - - +
+RemoveMember                    - - - - - - +
+SetTarget                       - - - - - - +
+Leave                           - - - - - - +
+GetPolicy                       - - - - - - +
+ChangePolicy                    - - - - - - +
+SetUser                         - - - - - - +
+RemoveUser                      - - - - - - +
+ListUsers                       - - - - - - +
+AttendGroup group:jobs          - - - - - - +
+LeaveGroup group:jobs           - - - - - - +
+CommitOffsets group:jobs        - - - - - - +
+FetchOffsets group:jobs         - - - - + - +
+ListGroups                      + + + + + + +
+DescribeGroup group:jobs        - - - - + - +
+DeleteGroup group:jobs          - - - - - - +
+DeleteOffsets group:jobs        - - - - - - +
+ResetOffsets group:jobs         - - - - - - +
+GetOffsetLifetime               - - - - + - +
+SetOffsetLifetime               - - - - - - +
+Members                         + + + + + + +
+GetServers                      + + + + + + +
+Check                           + + + + + + +
+List                            + + + + + + +
+Watch                           + + + + + + +
+ServerReflectionInfo            + + + + + + +
+"""
+# Older versions of grpcio-health-checking have no List, and so neither has the service.
+ABSENT: set[str] = set() if hasattr(health_pb2, "HealthListRequest") else {"List"}
+
+
+@dataclass(frozen=True)
+class Row:
+    method: str
+    # "" for a call without one.
+    topic: str
+    allowed: dict[str, bool]
+
+
+def rows() -> list[Row]:
+    found = []
+    for line in TABLE.split("\n"):
+        words = line.split()
+        if words and words[0] not in ABSENT:
+            cells = dict(zip(SUBJECTS, words[-len(SUBJECTS) :], strict=True))
+            name, *topic = words[: -len(SUBJECTS)]
+            allowed = {subject: cell == "+" for subject, cell in cells.items()}
+            found.append(Row(name, "".join(topic), allowed))
+    return found
+
+
+ROWS = rows()
+BLOCK = Block.from_records([b"y"]).encode()
+# What each call sends, as it is called by everybody; those that stream are below.
+REQUESTS: dict[str, Callable[[str], Any]] = {
+    "Produce": lambda topic: log_pb2.ProduceRequest(topic=topic, record=b"y"),
+    "OpenProducer": lambda topic: log_pb2.OpenProducerRequest(),
+    "Consume": lambda topic: log_pb2.ConsumeRequest(topic=topic),
+    "GetServers": lambda topic: log_pb2.GetServersRequest(),
+    "OffsetForTime": lambda topic: log_pb2.OffsetForTimeRequest(topic=topic),
+    "DescribeTopic": lambda topic: log_pb2.DescribeTopicRequest(topic=topic),
+    "ListTopics": lambda topic: log_pb2.ListTopicsRequest(),
+    "CreateTopic": lambda topic: log_pb2.CreateTopicRequest(topic=topic),
+    "ConfigureTopic": lambda topic: log_pb2.ConfigureTopicRequest(topic=topic, retention_size=1),
+    "TrimTopic": lambda topic: log_pb2.TrimTopicRequest(topic=topic),
+    "AddPartitions": lambda topic: log_pb2.AddPartitionsRequest(topic=topic, partition_count=2),
+    "DeleteTopic": lambda topic: log_pb2.DeleteTopicRequest(topic=topic),
+    "Status": lambda topic: log_pb2.StatusRequest(),
+    "Members": lambda topic: log_pb2.MembersRequest(),
+    "TransferLeadership": lambda topic: log_pb2.TransferLeadershipRequest(),
+    "AddMember": lambda topic: log_pb2.AddMemberRequest(node_id="n9", peer_address="h:1"),
+    "RemoveMember": lambda topic: log_pb2.RemoveMemberRequest(node_id="n9"),
+    "SetTarget": lambda topic: log_pb2.SetTargetRequest(voter_count=3),
+    "Leave": lambda topic: log_pb2.LeaveRequest(node_id="n1"),
+    "GetPolicy": lambda topic: log_pb2.GetPolicyRequest(),
+    "ChangePolicy": lambda topic: log_pb2.ChangePolicyRequest(
+        add=[log_pb2.Rule(subject="root", topic="*", action="*")]
+    ),
+    "SetUser": lambda topic: user_request("new", "a password"),
+    "RemoveUser": lambda topic: log_pb2.RemoveUserRequest(user="alice"),
+    "ListUsers": lambda topic: log_pb2.ListUsersRequest(),
+    "AttendGroup": lambda group: log_pb2.AttendGroupRequest(
+        group=named(group), member_id="m", number=1, session_timeout_ms=9000, topics=["default"]
+    ),
+    "LeaveGroup": lambda group: log_pb2.LeaveGroupRequest(group=named(group), member_id="m"),
+    "CommitOffsets": lambda group: log_pb2.CommitOffsetsRequest(group=named(group)),
+    "FetchOffsets": lambda group: log_pb2.FetchOffsetsRequest(group=named(group)),
+    "ListGroups": lambda group: log_pb2.ListGroupsRequest(),
+    "DescribeGroup": lambda group: log_pb2.DescribeGroupRequest(group=named(group)),
+    "DeleteGroup": lambda group: log_pb2.DeleteGroupRequest(group=named(group)),
+    "DeleteOffsets": lambda group: log_pb2.DeleteOffsetsRequest(group=named(group)),
+    "ResetOffsets": lambda group: log_pb2.ResetOffsetsRequest(group=named(group), earliest=True),
+    "GetOffsetLifetime": lambda topic: log_pb2.GetOffsetLifetimeRequest(),
+    "SetOffsetLifetime": lambda topic: log_pb2.SetOffsetLifetimeRequest(),
+    "Check": lambda topic: health_pb2.HealthCheckRequest(service="log.v1.Log"),
+    "List": lambda topic: health_pb2.HealthListRequest(),
+    "ConsumeStream": lambda topic: log_pb2.ConsumeRequest(topic=topic),
+    "ConsumeBatch": lambda topic: log_pb2.ConsumeBatchRequest(topic=topic),
+    "Watch": lambda topic: health_pb2.HealthCheckRequest(),
+    "ProduceStream": lambda topic: log_pb2.ProduceRequest(topic=topic, record=b"y"),
+    "ProduceBatch": lambda topic: log_pb2.ProduceBatchRequest(topic=topic, block=BLOCK),
+    "ServerReflectionInfo": lambda topic: reflection_pb2.ServerReflectionRequest(list_services=""),
+}
+
+
+def named(resource: str) -> str:
+    """Return the name of the group that a policy calls so."""
+    return resource.removeprefix("group:")
+
+
+ANSWER_STREAMS = ("ConsumeStream", "ConsumeBatch", "Watch")
+BOTH_STREAMS = ("ProduceStream", "ProduceBatch", "ServerReflectionInfo")
+STUBS = (
+    log_pb2_grpc.LogStub,
+    log_pb2_grpc.ClusterStub,
+    log_pb2_grpc.GroupsStub,
+    health_pb2_grpc.HealthStub,
+    reflection_pb2_grpc.ServerReflectionStub,
+)
+
+
+async def outcome(channel: grpc.aio.Channel, method: str, topic: str, request: Any = None) -> Any:
+    """Call; return the answer, the first one of a stream, or what it is refused with."""
+    stubs: list[Any] = [stub(channel) for stub in STUBS]
+    call = next(getattr(stub, method) for stub in stubs if hasattr(stub, method))
+    request = REQUESTS[method](topic) if request is None else request
+    try:
+        if method in BOTH_STREAMS:
+            return await first(call(iter([request])))
+        if method in ANSWER_STREAMS:
+            return await first(call(request))
+        return await call(request)
+    except grpc.aio.AioRpcError as error:
+        failure = error
+    trailers = failure.trailing_metadata() or ()
+    refusal = error_from_status(dict(trailers).get(DETAILS_KEY))
+    if isinstance(refusal, NotAuthorized):
+        assert failure.code() is grpc.StatusCode.PERMISSION_DENIED
+        assert failure.details() == str(refusal)
+    return refusal
+
+
+async def first(call: Any) -> Any:
+    answer = await call.read()
+    if answer is grpc.aio.EOF:
+        # The status, which is raised.
+        await call
+    call.cancel()
+    if isinstance(answer, log_pb2.ProduceBatchResponse) and answer.HasField("error"):
+        return error_from_message(answer.error)
+    return answer
+
+
+def fill_anew(server: Secured) -> None:
+    """Have every cell find the same topics."""
+    server.fake.topics = {"default": server.fake.topics["default"]}
+    for topic in ("orders-1", "orders-2", "bills"):
+        server.fill(topic)
+    server.fake.add_group("jobs")
+    server.fake.users.add("alice", "a password")
+    server.fake.is_leader = True
+    server.put(POLICY)

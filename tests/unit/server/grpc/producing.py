@@ -1,0 +1,31 @@
+"""Sends blocks through ProduceBatch."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from distlog.records.block import (
+    Block,
+)
+from tests.support.grpc_server import Serving
+
+
+def request(*records: bytes, attributes: int = 0, **fields: Any) -> log_pb2.ProduceBatchRequest:
+    block = Block.from_records(records, attributes).encode()
+    return log_pb2.ProduceBatchRequest(block=block, **fields)
+
+
+async def answers(stream: Any) -> list[tuple[int, int]]:
+    """Return base offset and record count of the remaining answers of a stream that ends well."""
+    found = []
+    async for response in stream:
+        assert not response.HasField("error"), response.error
+        found.append((response.base_offset, response.record_count))
+    return found
+
+
+async def round_trips(server: Serving, count: int = 10) -> None:
+    """Let the server do whatever it would do anyway: calls on the same connection pass through its loop."""
+    for _ in range(count):
+        await server.log.GetServers(log_pb2.GetServersRequest())
