@@ -13,7 +13,7 @@ from tests.simulation.schedule import Run
 from tests.support import counted, sample
 from tests.support.summary import FLOORS_FROM, Summary
 
-# `make test` runs a quarter of these, which is enough for the floors to apply.
+# `make test` samples a quarter of these, which is enough for the floors to apply.
 SEED_COUNT = 4 * FLOORS_FROM
 
 
@@ -29,10 +29,12 @@ class Campaign:
         self._runs: dict[int, Run] = {}
 
     def run(self, seed: int) -> Run:
-        """Return one run; the first call starts all of them."""
+        """Return one run.  The first call starts all seeds of the sample."""
         if self._pool is None:
             self._pool = start_pool(self._process_count)
             self._futures = submit(self._pool, self.seeds)
+        if seed not in self._futures:
+            self._futures |= submit(self._pool, [seed])
         if seed not in self._runs:
             run = self._runs[seed] = self._futures[seed].result()
             self.summary.add(run)

@@ -20,8 +20,14 @@ def test_a_cluster_keeps_every_promise_under_any_schedule(seed: int, campaign: C
 
 @pytest.mark.timeout(600)
 def test_the_schedules_together_saw_enough_of_everything(campaign: Campaign) -> None:
+    """A sample can miss a rare event by chance.  It then grows, up to the full count of seeds."""
     for each in campaign.seeds:
         campaign.run(each)
+    for each in range(campaign.seeds.stop, campaign.seeds.start + SEED_COUNT):
+        if not campaign.summary.below_floors():
+            break
+        run = campaign.run(each)
+        assert not run.failures, describe(run)
     assert not campaign.summary.below_floors()
 
 
@@ -29,6 +35,6 @@ def test_the_schedules_together_saw_enough_of_everything(campaign: Campaign) -> 
 def test_a_seed_reproduces_a_run_exactly(number: int, campaign: Campaign) -> None:
     """In this process and in another one, whose hashes are others."""
     again = simulate(campaign.seeds[0] + number)
-    there = campaign.run(again.seed) if again.seed in campaign.seeds else simulate(again.seed)
+    there = campaign.run(again.seed)
     assert (again.trace, again.counts) == (there.trace, there.counts)
     assert simulate(again.seed + 1).trace != again.trace
