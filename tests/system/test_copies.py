@@ -10,8 +10,6 @@ from distlog.client.client import Client
 from tests.support.process_cluster import NodeProcess, ProcessCluster, until
 from tests.system.member_changes import MakeGrowing, all_vote
 
-__all__ = ["make_growing"]
-
 NAMES = ("n1", "n2", "n3")
 OLD_COPY = "lacks entries that it had before"
 CLONE = "one of the two directories is a copy"

@@ -34,7 +34,7 @@ def status_of_child(action: Action) -> int:
 
 
 def use_in_children() -> None:
-    code = "from tests.client.test_forks import serve; serve()"
+    code = "from tests.unit.client.forked import serve; serve()"
     with subprocess.Popen(
         [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as server:

@@ -22,7 +22,7 @@ from distlog.records.kafka import check_batch
 from distlog.records.kafka.packing import TIME_MAX_MS
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
-from tests.unit.client.producing import client_of
+from tests.unit.client.quick_clients import client_of
 
 THEN = 1_600_000_000_000
 LARGE = bytes(100_000)

@@ -26,7 +26,7 @@ from distlog.errors import (
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run
-from tests.unit.client.producing import ANSWER_TIMEOUT_S, client_of, numbered
+from tests.unit.client.quick_clients import ANSWER_TIMEOUT_S, client_of, numbered
 
 PARTITION_COUNT = 3
 FAULTS = st.lists(st.sampled_from(list(Fault)), max_size=25).filter(

@@ -12,7 +12,7 @@ from distlog.client import Client, NewRecord
 from distlog.errors import InvalidRequest
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
-from tests.unit.client.producing import client_of
+from tests.unit.client.quick_clients import client_of
 
 Call = Callable[[Client], Awaitable[Any]]
 

@@ -135,9 +135,9 @@ def test_view_persists_and_ages_without_agent(tmp_path: Path) -> None:
 NODE = """
 import asyncio, sys
 from pathlib import Path
-from tests.discovery.serf.real_agents import free_port
-from tests.discovery.serf.world import SerfNode
-from tests.discovery.worlds import description_of
+from tests.support.real_serf_agents import free_port
+from tests.support.serf_world import SerfNode
+from tests.support.discovery_worlds import description_of
 
 async def main():
     node = SerfNode(Path(sys.argv[1]), description_of("n1"), free_port(), [])

@@ -12,7 +12,7 @@ from distlog.client import Client
 from distlog.client.transport import connections
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
-from tests.unit.client.forwarder import Forwarder
+from tests.unit.client.transport.forwarder import Forwarder
 
 
 @asynccontextmanager

@@ -1,6 +1,6 @@
 """What a small message between two nodes costs, against a bare asyncio echo: run it with `python -m`.
 
-    python -m tests.unit.cluster.transport.bench_round_trip [COUNT]
+    python -m benchmarks.peer_round_trip [COUNT]
 
 Both far ends live in a second process, over loopback TCP.  Calls to the two alternate, so that whatever else the machine
 does meets both.  CPU is that of the calling process, which is one side of the exchange; the far side costs the same.
@@ -174,7 +174,7 @@ def main() -> None:
         asyncio.run(serve())
         return
     count = int(sys.argv[1]) if len(sys.argv) > 1 else 5000
-    command = [sys.executable, "-m", "tests.unit.cluster.transport.bench_round_trip", "serve"]
+    command = [sys.executable, "-m", "benchmarks.peer_round_trip", "serve"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         assert child.stdout is not None
         assert child.stdin is not None

@@ -15,7 +15,7 @@ from tests.support.client_faults import Fault
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
 from tests.unit.client.cancelling import cancel_tasks_of
-from tests.unit.client.producing import PATIENT_S, PAUSE_S, client_of, numbered
+from tests.unit.client.quick_clients import PATIENT_S, PAUSE_S, client_of, numbered
 
 
 def test_waiting_calls_share_a_block() -> None:

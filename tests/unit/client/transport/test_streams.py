@@ -15,7 +15,7 @@ from distlog.client.transport.streams import ProduceStream
 from distlog.errors import OutcomeUnknown
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
-from tests.unit.client.producing import client_of
+from tests.unit.client.quick_clients import client_of
 
 CALL_COUNT = 3
 

@@ -17,7 +17,7 @@ from distlog.errors import (
 )
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run
-from tests.unit.client.producing import client_of, numbered, open_producer, produce_all
+from tests.unit.client.quick_clients import client_of, numbered, open_producer, produce_all
 
 # --- Memory ---
 

@@ -25,7 +25,7 @@ from distlog import (
 from distlog.client.sync.loop_thread import LoopThread
 from distlog.errors import InvalidRequest, Overloaded, ProducerStopped, RecordTooLarge
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
-from tests.unit.client.producing import PATIENT_S, PAUSE_S, numbered
+from tests.unit.client.quick_clients import PATIENT_S, PAUSE_S, numbered
 
 
 @pytest.fixture

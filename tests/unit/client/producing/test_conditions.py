@@ -13,7 +13,7 @@ from distlog.errors import InvalidRequest, OffsetMismatch, UpgradeNeeded
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
-from tests.unit.client.producing import client_of
+from tests.unit.client.quick_clients import client_of
 
 # Faults that end an attempt by themselves; the others need a deadline.
 ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT_UP)]

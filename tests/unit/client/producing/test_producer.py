@@ -25,7 +25,7 @@ from distlog.errors import (
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run
-from tests.unit.client.producing import client_of, numbered, open_producer, produce_all
+from tests.unit.client.quick_clients import client_of, numbered, open_producer, produce_all
 
 # --- Exactly once, in order ---
 

@@ -12,7 +12,7 @@ from distlog.errors import Unreachable
 from tests.support.fake_cluster import FakeCluster
 from tests.support.own_network import needs_own_network, run_in_own_network
 from tests.support.running import run
-from tests.unit.client.name_server import NameServer
+from tests.unit.client.transport.name_server import NameServer
 
 NAME = "n1.test"
 

@@ -18,7 +18,7 @@ from distlog.records.kafka import check_batch
 from distlog.records.kafka.packing import PACKERS, stamped
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
-from tests.unit.client.producing import client_of, numbered
+from tests.unit.client.quick_clients import client_of, numbered
 
 SAMPLE = [b'{"customer": %d, "total": 99.50}' % number for number in range(200)]
 RECORDS = st.lists(
