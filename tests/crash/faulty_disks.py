@@ -1,6 +1,6 @@
-"""Disks with a planted fault, composed in front of the simulated one: what a product with that fault would do to its disk.
+"""Wrappers around the simulated disk that imitate a bug in the product's disk operations.
 
-A crash matrix that does not fail on them is blind.
+A crash matrix that passes with one of them is blind.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Matches = Callable[[str], bool]
 
 
 class FaultyDisk:
-    """Passes everything on."""
+    """Forwards every operation."""
 
     def __init__(self, disk: SimulatedDisk) -> None:
         self.disk = disk
@@ -34,7 +34,7 @@ class FaultyDisk:
 
 
 class FaultyFile:
-    """A file whose syncs and writes go through its disk; everything else is passed on."""
+    """A file whose syncs and writes go through its disk.  It forwards everything else."""
 
     def __init__(self, disk: FaultyDisk, file: DiskFile) -> None:
         self._disk = disk
@@ -75,7 +75,7 @@ class NoDirectorySync(FaultyDisk):
 
 
 class LateSync(FaultyDisk):
-    """Syncs some files only after the next sync of others, which should have come later."""
+    """Delays the sync of some files until after the next sync of others."""
 
     def __init__(self, disk: SimulatedDisk, late: Matches, after: Matches) -> None:
         super().__init__(disk)
@@ -94,7 +94,7 @@ class LateSync(FaultyDisk):
 
 
 class NoRewrite(FaultyDisk):
-    """Skips writes that change nothing: a recovery that only syncs what it found."""
+    """Skips writes that change nothing, like a recovery that only syncs the data that it finds."""
 
     def write_at(self, file: DiskFile, position: int, parts: Sequence[Octets]) -> None:
         data = b"".join(parts)
@@ -103,5 +103,5 @@ class NoRewrite(FaultyDisk):
 
 
 def planted(fault: type[FaultyDisk], *arguments: Matches) -> Callable[[SimulatedDisk], Disk]:
-    """Return what puts a fault in front of a disk."""
+    """Return a function that wraps a disk in a fault."""
     return lambda disk: fault(disk, *arguments)

@@ -1,4 +1,4 @@
-"""One life of a log, beside it a list of what was appended and promised, and what any disk that it leaves must hold."""
+"""A workload on a log, a model of its appended and synced batches, and the invariants after a crash."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from tests.support.simulated_disk import Hook, SimulatedDisk
 
 PATH = "/log"
 LIMITS = SegmentLimits(store_size_max=4_600, row_count_max=9)
-# Around a page, so that batches end in one, at its end and beyond; and what looks like frames itself.
+# Sizes around a page, so that batches end within one, at its end and beyond; and data that looks like frames.
 SIZES = (0, 1, 90, 700, 4_000)
 NESTED = b"\x03\0\0\0\0\0\0\0abc" * 3
 Through = Callable[[SimulatedDisk], Disk]
 
 
 class Batch(NamedTuple):
-    """What was appended in one call."""
+    """The records appended in one call."""
 
     base_offset: int
     # The data of each frame: a record, or a Kafka batch.
@@ -49,16 +49,16 @@ class Batch(NamedTuple):
 
 @dataclass
 class Life:
-    """A log's disk, what was given to the log, and what it promised so far."""
+    """A log's disk, its appended batches, and the durable ones so far."""
 
     disk: SimulatedDisk = field(default_factory=SimulatedDisk)
-    # In front of the disk: a planted fault.
+    # A planted fault that wraps the disk.
     through: Through = lambda disk: disk
     batches: list[Batch] = field(default_factory=list)
     promised: LogMark = field(default=LogMark(0, 0, 0, 0, 0))
-    # Where the last trim went, synced or not.
+    # The target of the last trim, synced or not.
     trimmed_to: int = 0
-    # Every other batch is one or more of Kafka's.
+    # Whether every second batch consists of Kafka batches.
     has_kafka: bool = False
 
     def create(self) -> Log:
@@ -75,7 +75,7 @@ class Life:
         )
         block = Block.from_records(records, attributes)
         if attributes == ATTRIBUTE_KAFKA:
-            # Of one to three records, later than the batch is.
+            # Kafka batches of one to three records, with later timestamps than the stored batch.
             block = kafka_block(
                 [[record] * (1 + (number + place) % 3) for place, record in enumerate(records)],
                 2_000 * number,
@@ -89,7 +89,7 @@ class Life:
             attributes,
             self.next_offset + block.record_count,
         )
-        # Before: a power cut in the middle may or may not have taken it.
+        # Record it before appending: after a power cut during the append, it may or may not be there.
         self.batches.append(batch)
         log.append(
             block,
@@ -108,12 +108,12 @@ class Life:
         log.trim(start_offset)
 
     def found(self, first: int, end: int) -> list[Batch]:
-        """Return the batches that a log of [first, end) has, the one that holds `first` as a whole."""
+        """Return the batches of a log with offsets [first, end), including the whole batch that holds `first`."""
         return [batch for batch in self.batches if first < batch.next_offset <= end]
 
 
 def live(life: Life, seed: int, hook: Hook | None) -> None:
-    """Append, sync, roll, trim, remove what was trimmed, and stop in order."""
+    """Append, sync, roll, trim, remove trimmed segments, and stop cleanly."""
     random = Random(seed)
     log = life.create()
     life.disk.hook = hook
@@ -137,11 +137,11 @@ def live(life: Life, seed: int, hook: Hook | None) -> None:
     life.disk.hook = None
 
 
-# --- What must hold -------------------------------------------------------------------------------
+# --- Invariants -----------------------------------------------------------------------------------
 
 
 def batches_of(log: Log) -> list[Batch]:
-    """Read everything, the checksums of all batches being looked at."""
+    """Read all batches and verify their checksums."""
     found: list[Batch] = []
     offset = log.start_offset
     while offset < log.next_offset:
@@ -162,7 +162,7 @@ def batches_of(log: Log) -> list[Batch]:
 
 
 def opened(life: Life, disk: SimulatedDisk) -> Log:
-    """Open a log and hold it against its life: all that was promised, nothing that was not appended."""
+    """Open a log and check that it has every synced batch, and none that was not appended."""
     rows = table_bytes(disk)
     try:
         log = Log.open(life.through(disk), PATH, LIMITS)
@@ -190,7 +190,7 @@ def table_bytes(disk: SimulatedDisk) -> dict[str, bytes]:
 
 
 def check_content(life: Life, log: Log) -> None:
-    """Hold every batch, and every record found by its offset, against what was appended."""
+    """Compare every batch, and every record looked up by offset, with the appended data."""
     expected = life.found(log.start_offset, log.next_offset)
     try:
         assert batches_of(log) == expected
@@ -203,7 +203,7 @@ def check_content(life: Life, log: Log) -> None:
 
 
 def check_recovered(life: Life, disk: SimulatedDisk) -> None:
-    """Open what a crash left, then take away all that recovery did not sync, and open that."""
+    """Open the crashed disk.  Then drop all that recovery did not sync, and open it again."""
     log = opened(life, disk)
     mark = log.mark()
     after = opened(life, disk.crash_keeping([]))
@@ -211,7 +211,7 @@ def check_recovered(life: Life, disk: SimulatedDisk) -> None:
 
 
 def check_goes_on(life: Life, disk: SimulatedDisk) -> None:
-    """Open what a crash left, append, and open what a second crash leaves."""
+    """Open the crashed disk, append, crash again, and reopen it."""
     log = opened(life, disk)
     heir = replace(
         life,
@@ -228,7 +228,7 @@ def check_goes_on(life: Life, disk: SimulatedDisk) -> None:
 
 
 def check_at_checkpoint(life: Life, disk: SimulatedDisk) -> None:
-    """Open what a crash left at the mark that a checkpoint has: exactly what lies before it."""
+    """Open the crashed disk at a checkpoint's mark.  It must hold exactly the data before the mark."""
     mark = life.promised
     try:
         log = Log.open_at(life.through(disk), PATH, LIMITS, mark)

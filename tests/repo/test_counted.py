@@ -1,4 +1,4 @@
-"""What the tests of several workers counted is one sum at the end of the run."""
+"""The counts of several workers are summed at the end of the run."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def a_worker(cases: int, crashes: int, failures: list[str]) -> Counted:
     return made
 
 
-def test_the_counts_of_two_workers_are_added_up() -> None:
+def test_counts_of_two_workers_are_summed() -> None:
     total = Counted(full_matrix=False)
     for worker in (a_worker(2, 5, []), a_worker(3, 7, ["lost a record"])):
         total.add(execnet.loads(execnet.dumps(worker.content())))
@@ -34,11 +34,11 @@ def test_the_counts_of_two_workers_are_added_up() -> None:
     assert "| runs | 2 | 1.0 |" in sections["simulated schedules"]
 
 
-def test_a_run_in_which_nothing_was_counted_says_nothing() -> None:
+def test_run_without_counts_prints_nothing() -> None:
     assert list(Counted(full_matrix=False).sections()) == []
 
 
-def test_a_worker_that_was_lost_has_counted_nothing() -> None:
+def test_crashed_worker_contributes_nothing() -> None:
     config = SimpleNamespace(stash=pytest.Stash())
     config.stash[counted.COUNTED] = Counted(full_matrix=False)
     counted.pytest_testnodedown(SimpleNamespace(config=config))
@@ -49,7 +49,5 @@ def test_a_worker_that_was_lost_has_counted_nothing() -> None:
     assert counted.of(config).crashes.cases("log", "cut") == 1  # type: ignore[arg-type]
 
 
-def test_the_tests_of_this_run_are_counted_here(
-    request: pytest.FixtureRequest, tally: CrashTally
-) -> None:
+def test_this_run_uses_the_plugin(request: pytest.FixtureRequest, tally: CrashTally) -> None:
     assert counted.of(request.config).crashes is tally

@@ -1,4 +1,4 @@
-"""A test that goes on after its time-out fails."""
+"""A test that continues after its timeout fails."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_waits():
 
 
 def outcome(directory: Path, text: str, *options: str) -> tuple[int, str]:
-    """Return what pytest says of a file of tests, with nothing but the plugin."""
+    """Run pytest on a file of tests with only this plugin; return its output."""
     file = directory / "test_planted.py"
     file.write_text(f"import pytest\n{text}")
     (directory / "pytest.ini").write_text("[pytest]\n")
@@ -40,7 +40,7 @@ def outcome(directory: Path, text: str, *options: str) -> tuple[int, str]:
         ("", ("-o", "timeout=0.3")),
     ],
 )
-def test_a_time_out_that_a_callback_swallowed_is_a_failure(
+def test_timeout_swallowed_by_callback_fails(
     mark: str, options: tuple[str, ...], tmp_path: Path
 ) -> None:
     status, said = outcome(tmp_path, IN_A_CALLBACK.format(mark=mark, sleep_s=1), *options)

@@ -1,9 +1,10 @@
-"""Each rule around pysyncobj left out, until something is violated: proof that the schedules bite, and that the rule is needed.
+"""Disables each rule around pysyncobj until an invariant is violated.  This proves that the schedules find bugs, and that the rule is
+needed.
 
-    make simulate ABLATE=all            or the name of a rule
+Run `make simulate ABLATE=all`, or name one rule.
 
-Random schedules come first.  Where they find nothing within `SEEDS_MAX`, the fault needs a network that is worse than a schedule's (a
-message twice, an acknowledgement that is late by a term) or harms the flow and no promise; then a directed schedule shows it.
+Random schedules run first.  They may find nothing within `SEEDS_MAX` if the fault needs a worse network (a duplicate message, an
+acknowledgement that is a term late), or if it harms only progress.  A directed schedule then shows the fault.
 """
 
 from __future__ import annotations
@@ -41,10 +42,10 @@ WINDOW_SIZE = 2 << 20
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What became of a node without one rule."""
+    """The violation found without one rule."""
 
     rule: str
-    # A seed, after how many of them; or the name of a directed schedule.
+    # The seed and how many were tried, or the name of a directed schedule.
     by: str
     violated: str
 
@@ -54,7 +55,7 @@ def simulate_without(rule: str, seed: int) -> Run:
 
 
 def search(rule: str, pool: ProcessPoolExecutor, seeds: range = range(SEEDS_MAX)) -> Found | None:
-    """Return what random schedules find, or the directed one; None if nothing does."""
+    """Return the violation that random schedules or the directed one find, or None."""
     futures = [pool.submit(simulate_without, rule, seed) for seed in seeds]
     try:
         for count, future in enumerate(futures, 1):
@@ -68,7 +69,7 @@ def search(rule: str, pool: ProcessPoolExecutor, seeds: range = range(SEEDS_MAX)
 
 
 def directed(rule: str) -> Found | None:
-    """Return what the directed schedule of a rule finds."""
+    """Return the violation that a rule's directed schedule finds."""
     schedule = DIRECTED.get(rule)
     violated = schedule(without(rule)) if schedule is not None else None
     if schedule is None or violated is None:
@@ -97,7 +98,7 @@ def print_ablation(names: str) -> int:
     return 1 if missed else 0
 
 
-# --- Directed schedules: what is violated, or None ------------------------------------------------
+# --- Directed schedules: each returns a violation, or None ----------------------------------------
 
 
 def a_vote_arrives_twice(rules: Any) -> str | None:
@@ -134,7 +135,7 @@ def a_voter_comes_back_that_lacks_fifteen_megabytes(rules: Any) -> str | None:
 
 
 def a_voter_comes_back_that_was_cut_off(rules: Any) -> str | None:
-    """In virtual time: a follower without a connection for some seconds, and a leader that has done nothing wrong."""
+    """In virtual time, disconnect a follower for some seconds under a healthy leader."""
 
     async def run() -> str | None:
         loop = asyncio.get_running_loop()
@@ -162,7 +163,7 @@ def a_voter_comes_back_that_was_cut_off(rules: Any) -> str | None:
         return runner.run(run())
 
 
-# schedule(rules) returns what is violated, if anything is.
+# schedule(rules) returns the violation, if any.
 DIRECTED: dict[str, Callable[[Any], str | None]] = {
     "vote_filter": a_vote_arrives_twice,
     "acknowledgements": an_acknowledgement_of_an_older_term_arrives,

@@ -1,10 +1,10 @@
-"""Many schedules on all cores, and what they came to: `make simulate SEEDS=500 FIRST_SEED=0`, `SEED=17`, `ABLATE=all`.
+"""Run many schedules on all cores, and summarize the results.
 
-    python -m tests.simulation.campaign --seeds 500 --first-seed 0
-    python -m tests.simulation.campaign --seed 17             what one schedule did
-    python -m tests.simulation.campaign --ablate all          each rule left out, until something is violated
+`make simulate SEEDS=500 FIRST_SEED=0` (--seeds, --first-seed) runs a campaign.
+`make simulate SEED=17` (--seed) shows what one schedule did.
+`make simulate ABLATE=all` (--ablate) disables each rule until an invariant is violated.
 
-A campaign that saw too little is no proof, so it has floors, and is a failure below them.
+A campaign that exercised too little proves nothing, so it fails below minimum counts.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from tests.support.summary import FLOORS, Summary
 
 
 def start_pool(count: int | None = None) -> ProcessPoolExecutor:
-    """Return so many processes, or one for each core."""
-    # Not forked: whoever starts them may have threads.
+    """Return a pool with the given number of processes, or one for each core."""
+    # Do not fork: the parent may have threads.
     context = multiprocessing.get_context("spawn")
     return ProcessPoolExecutor(
         count or os.cpu_count(), mp_context=context, initializer=end_with_parent
@@ -31,7 +31,7 @@ def start_pool(count: int | None = None) -> ProcessPoolExecutor:
 
 
 def end_with_parent() -> None:
-    """Have this process end when the one that started it is gone, in whatever way: nobody else would end it."""
+    """Make this process exit when its parent does, for any reason.  Nothing else would stop it."""
     parent = multiprocessing.parent_process()
     assert parent is not None, "a process of a pool has a parent"
 
@@ -54,7 +54,7 @@ def describe(run: Run) -> str:
 
 
 def run_campaign(seeds: range) -> int:
-    """Run all seeds, print what failed and a summary; return the exit code."""
+    """Run all seeds, print the failures and a summary; return the exit code."""
     summary = Summary()
     with start_pool() as pool:
         for future in submit(pool, seeds).values():

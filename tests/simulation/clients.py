@@ -1,6 +1,6 @@
-"""What loads a cluster while everything goes wrong: the product's own client, and some that are less patient.
+"""The load on a cluster under faults: the real client, and simpler ones that do not retry.
 
-Each notes in a `History` what it was told, and nothing else.
+Each records only its responses in a `History`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.support.simulated_machine import PowerCut
 
 ATTEMPT_S = 2.0
 PATIENCE_S = 100.0
-# What a request to a machine fails with that says nothing about the log.
+# Errors of a request that say nothing about the log.
 UNANSWERED = (DistlogError, TimeoutError, ConnectionError, PowerCut)
 
 
@@ -46,7 +46,7 @@ class Clients:
         ]
 
     def stop(self) -> None:
-        """Have everybody finish what is begun, and begin nothing more."""
+        """Let all clients finish their current operation, and start no more."""
         self._stopping.set()
 
     def _random(self) -> Random:
@@ -62,7 +62,7 @@ class Clients:
     # --- The product's client -------------------------------------------------------------------
 
     async def _produce_pipelined(self, number: int) -> None:
-        """A `Producer`: many records in flight, on one stream after the other."""
+        """A `Producer` with many records in flight, over successive streams."""
         random, routing = self._random(), self._routing(number)
         identity = await open_identity(routing, 0, Deadline(PATIENCE_S))
         producer = Producer(
@@ -112,7 +112,7 @@ class Clients:
         elif isinstance(error, OutcomeUnknown):
             self._cluster.counts["unknown"] += 1
         else:
-            # The client says that it is not in the log.
+            # The client guarantees that the record is not in the log.
             self._history.refused.add(record)
 
     async def _acknowledged(self, record: bytes, answer: object) -> None:
@@ -120,10 +120,10 @@ class Clients:
         await asyncio.wait([task])
         self._produced(record, task)
 
-    # --- Less patient ones ----------------------------------------------------------------------
+    # --- Clients that do not retry ----------------------------------------------------------------
 
     async def _append_once(self) -> None:
-        """Without a producer id nothing is repeated, and a refusal must mean absence."""
+        """Append without a producer id and without retries.  A refused record must be absent."""
         random, counts = self._random(), self._cluster.counts
         number = 0
         while not self._stopping.is_set():
@@ -145,7 +145,7 @@ class Clients:
                 counts["refused"] += 1
 
     async def _read_acknowledged(self) -> None:
-        """What was acknowledged before the read is there, on any node, or the node says that it cannot tell."""
+        """Read a record that was acknowledged earlier.  Any node must return it, or report that it cannot tell."""
         random, history, counts = self._random(), self._history, self._cluster.counts
         while not self._stopping.is_set():
             await self._pause(random, 0.1)

@@ -1,4 +1,4 @@
-"""The simulated schedules of one test run: on the cores that are free for it, each once."""
+"""Runs each simulated schedule of a test run once, on the available cores."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Campaign:
 @pytest.fixture(scope="session")
 def campaign(request: pytest.FixtureRequest) -> Iterator[Campaign]:
     config = request.config
-    # Workers beside this one have a core each.
+    # Each other test worker uses one core.
     cores = (os.cpu_count() or 1) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     made = Campaign(sample.seeds(config, SEED_COUNT), counted.of(config).schedules, max(1, cores))
     yield made

@@ -1,4 +1,4 @@
-"""What goes wrong in a schedule: drawn from one generator, so that the seed decides it."""
+"""The faults of a schedule.  They come from one generator, so the seed determines them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.simulation.member_faults import MemberFaults
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import PowerCut
 
-# Faults begin at random moments, this many in a second of virtual time.
+# The mean number of faults per second of virtual time.
 FAULTS_PER_SECOND = 2.5
 PAUSE_MAX_S = 2.5
 CLOCK_JUMP_MAX_MS = 3_600_000
@@ -23,14 +23,14 @@ TIME_MAX_MS = 1_700_000_000_000 + 48 * 3_600_000
 
 
 class Faults:
-    """Brings faults upon a cluster, and takes all of them back at the end."""
+    """Injects faults into a cluster, and undoes all of them at the end."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._random = cluster.random
         self._hand_overs: list[asyncio.Future[None]] = []
         self._members = MemberFaults(cluster)
-        # (how often, what): a crash in the middle of something finds most.
+        # (weight, fault).  Crashes in the middle of an operation find the most bugs.
         self._kinds: tuple[tuple[int, Callable[[Machine], None]], ...] = (
             (2, lambda machine: machine.crash()),
             (2, lambda machine: machine.kill()),
@@ -69,14 +69,14 @@ class Faults:
                     await each.start()
 
     def _victim(self) -> Machine:
-        # What happens to a leader matters more.
+        # Faults of the leader matter more.
         leader = self._cluster.leader()
         if leader is not None and self._random.random() < 0.4:
             return leader
         return self._random.choice(self._cluster.used())
 
     async def heal(self) -> None:
-        """Take everything back, and start what is down."""
+        """Undo all faults, and start the machines that are down."""
         cluster = self._cluster
         cluster.network.heal()
         for machine in cluster.machines.values():
@@ -100,10 +100,10 @@ class Faults:
     def _later(self, seconds_max: float, action: Callable[[], None]) -> None:
         self._cluster.loop.call_later(0.1 + seconds_max * self._random.random() ** 2, action)
 
-    # --- Each of them ---------------------------------------------------------------------------
+    # --- The individual faults --------------------------------------------------------------------
 
     async def _stop(self, machine: Machine) -> None:
-        # Who is stopped while it stands still would be killed after a while.
+        # A paused process that is asked to stop would be killed after a while.
         if machine.process is not None and machine.process.is_paused:
             machine.kill()
         else:
@@ -160,7 +160,7 @@ class Faults:
         machine.slow_disk = not machine.slow_disk
 
     def _fill_the_disk(self, machine: Machine) -> None:
-        """Leave a few KB of a disk, or of all of them, for a while."""
+        """For a while, leave only a few KB free on one disk or on all."""
         machines = [machine]
         if self._random.random() < 0.15:
             machines = list(self._cluster.machines.values())
@@ -173,7 +173,7 @@ class Faults:
         self._hand_overs.append(asyncio.ensure_future(self._transfer()))
 
     async def _transfer(self) -> None:
-        """Have another node lead; whatever happens meanwhile, the wait ends."""
+        """Transfer leadership.  The wait must end under any faults."""
         leader = self._cluster.leader()
         if leader is None:
             return

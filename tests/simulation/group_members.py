@@ -1,7 +1,7 @@
-"""Members of a consumer group against a simulated cluster: they keep the rules that distlog's client keeps.
+"""Consumer group members for a simulated cluster.  They follow the same rules as distlog's client.
 
-A member attends, and reads the partitions that it is told to.  It commits now and then, and before it lets go of a partition.  Some members
-die without a word, and some stand still for so long that others take over.
+A member sends heartbeats and reads its assigned partitions.  It commits from time to time, and before it releases a partition.  Some
+members die silently, and some pause for so long that others take over.
 """
 
 from __future__ import annotations
@@ -31,25 +31,25 @@ from tests.support.simulated_machine import PowerCut
 GROUP, TOPIC = "workers", "jobs"
 SESSION_S, RELEASE_S = 2.0, 2.0
 ANSWER_TIMEOUT_S = 1.0
-# At each record.
+# The probability per record.
 STANDSTILL_CHANCE = 0.002
 LOST = (OutcomeUnknown, TimeoutError, ConnectionError, PowerCut)
 
 
 class Progress:
-    """What the members of a group have done with each partition, and what must not happen."""
+    """The group's progress in each partition, and its invariants."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._fail = cluster.watch.fail
         self.counts = cluster.counts
-        # One more than the last record that was processed, and the greatest offset whose commit was acknowledged.
+        # One past the last processed record, and the greatest acknowledged commit.
         self.done: dict[Partition, int] = {}
         self.committed: dict[Partition, int] = {}
-        # Who reads a partition in a generation.
+        # The reader of each partition in each generation.
         self._readers: dict[tuple[int, Partition], str] = {}
 
     def begins(self, partition: Partition, offset: int, committed: int) -> None:
-        """Somebody goes on with a partition.  committed: what was acknowledged before it asked where."""
+        """A member resumes a partition.  `committed` is the commit that was acknowledged before it fetched its offset."""
         if offset < committed:
             self._fail(f"{partition} begins at {offset}, and {committed} was committed")
 
@@ -73,11 +73,11 @@ class Member:
         self._cluster, self._progress = cluster, progress
         self._random = Random(cluster.random.getrandbits(64))
         self._number = 0
-        # What it is told to read, and how far it has read what it holds.
+        # Its assigned partitions, and its position in those that it holds.
         self._assigned: frozenset[Partition] = frozenset()
         self._positions: dict[Partition, int] = {}
         self._attending: asyncio.Future[None] | None = None
-        # It stood still for longer than its session: the others may have taken it for dead.
+        # It paused for longer than its session, so the group may have evicted it.
         self._was_away = False
         self.is_stopping = False
         self.task = asyncio.ensure_future(self._run())
@@ -105,7 +105,7 @@ class Member:
         await self._ask(lambda log: _leave(log, self.name))
 
     async def _ask(self, question: Callable[[ReplicatedLog], Awaitable[Any]]) -> Any:
-        """Ask a node, most often the one that leads; None: there is no answer."""
+        """Call a node, usually the leader.  Returns None if there is no response."""
         machine = self._cluster.leader()
         if machine is None or self._random.random() < 0.05:
             machine = self._random.choice(self._cluster.used())
@@ -142,7 +142,7 @@ class Member:
             self.generation, self._assigned = answer.generation, answer.partitions
 
     async def _let_go(self) -> None:
-        """Commit for the partitions that leave, and say that they are free."""
+        """Commit the revoked partitions, and report them as released."""
         leaving = set(self._positions) - self._assigned
         if not leaving:
             return

@@ -1,8 +1,8 @@
-"""An idempotent Kafka producer against a simulated cluster: it keeps the rules that Kafka's own clients keep.
+"""An idempotent Kafka producer for a simulated cluster.  It follows the same rules as Kafka's own clients.
 
-Up to 5 batches of each log are on their way.  A batch that was refused for a while, or not answered, is sent again as it is, in
-order, when nothing else of its log is on its way.  Connections break with all that is on them, and what a broken one has
-taken may still reach the node.  The producer raises its epoch now and then, and each log follows when it has nothing on its way.
+Up to 5 batches of each log are in flight.  After a retriable error or a lost response, it waits until the log has nothing in flight,
+and resends the batches unchanged and in order.  Connections break with all their requests, which may still reach the node.  The
+producer sometimes raises its epoch, and each log adopts it once it has nothing in flight.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ ANSWER_TIMEOUT_S = 1.0
 LATENCY_S = 0.002
 # How long a producer gathers records for its next batches.
 PAUSE_S = 0.03
-# What says that a node has the batch, will have it, or that nobody knows.
+# Errors after which the batch may or may not be written.
 LOST = (OutcomeUnknown, TimeoutError, ConnectionError, PowerCut)
 Question = Callable[[ReplicatedLog], Any]
 
 
 @dataclass(eq=False)
 class Batch:
-    """Some records of one log, and their place in it as their producer counts."""
+    """Some records of one log, and their sequence."""
 
     values: tuple[bytes, ...]
     block: Block
@@ -50,20 +50,20 @@ class Batch:
 
 @dataclass
 class Partition:
-    """What a producer knows of one log."""
+    """A producer's state for one log."""
 
     name: str
     epoch: int = 0
     next_sequence: int = 0
     record_count: int = 0
-    # Not acknowledged, in order.
+    # The unacknowledged batches, in order.
     batches: deque[Batch] = field(default_factory=deque)
-    # Nothing is sent before all that is on its way has an answer.
+    # Send nothing until all batches in flight have a response.
     is_draining: bool = False
 
 
 class Connection:
-    """Carries questions to one node, in order, until it breaks."""
+    """Carries requests to one node, in order, until it breaks."""
 
     def __init__(self, machine: Machine, random: Random) -> None:
         self._machine, self._random = machine, random
@@ -80,7 +80,7 @@ class Connection:
         return answer
 
     def close(self) -> None:
-        """Hear no more of what was asked.  The node may still hear some of the questions."""
+        """Drop all pending responses.  The node may still receive some of the requests."""
         self.is_open = False
         asyncio.get_running_loop().call_later(0.2 * self._random.random(), self._carrying.cancel)
 
@@ -123,7 +123,7 @@ class Connection:
 
 
 class KafkaProducer:
-    """One producer that writes to several logs until `stop`, and notes in their histories what it was told."""
+    """One producer that writes to several logs until `stop`, and records its responses in their histories."""
 
     def __init__(
         self,
@@ -131,7 +131,7 @@ class KafkaProducer:
         number: int,
         histories: dict[str, History],
     ) -> None:
-        """histories: of each log, by its name."""
+        """`histories` has each log's history, by log name."""
         self._cluster, self._number, self._histories = cluster, number, histories
         self._random = Random(cluster.random.getrandbits(64))
         self._partitions = [Partition(name) for name in histories]
@@ -166,7 +166,7 @@ class KafkaProducer:
                     self._break()
 
     async def _connect(self) -> None:
-        """Choose a node: most often the one that leads."""
+        """Choose a node, usually the leader."""
         machine = self._cluster.leader()
         if machine is None or self._random.random() < 0.1:
             machine = self._random.choice(self._cluster.used())
@@ -177,7 +177,7 @@ class KafkaProducer:
         if self._connection is not None:
             self._connection.close()
         for partition in self._partitions:
-            # What is on its way has no answer any more, and comes before anything new.
+            # The batches in flight will get no response, and must be resent before any new one.
             partition.is_draining = True
         self._changed.set()
 
@@ -212,7 +212,7 @@ class KafkaProducer:
         self._histories[partition.name].sent.setdefault(self._number, []).extend(values)
 
     def _send(self, partition: Partition) -> None:
-        """Send what may be sent now."""
+        """Send the batches that may be sent now."""
         on_their_way = sum(batch.is_on_its_way for batch in partition.batches)
         if partition.is_draining and on_their_way:
             return
@@ -237,12 +237,12 @@ class KafkaProducer:
         batch: Batch,
         answer: asyncio.Future[AppendResult],
     ) -> None:
-        """Do what the answer to a batch says."""
+        """Handle a batch's response."""
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 result = await answer
         except (*PASSING, OutcomeUnknown):
-            # This node cannot, or does not know: another one may.
+            # This node cannot take the batch, or does not know the outcome.  Another node may.
             partition.is_draining = True
             if connection is self._connection and self._random.random() < 0.5:
                 self._break()

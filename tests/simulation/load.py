@@ -15,10 +15,10 @@ from tests.support.stories import block
 
 
 class Load:
-    """A client that appends one record after the other, and goes where it is sent; it never repeats what may have been written."""
+    """A client that appends sequentially and follows redirects.  It never retries a record that may have been written."""
 
     def __init__(self, cluster: SimulatedCluster, pause_s: float = 0.0) -> None:
-        """pause_s: between an acknowledgement and the next record; for a long time, in which few records show as much as many."""
+        """`pause_s` is the time between an acknowledgement and the next record.  It keeps long scenarios cheap."""
         self._cluster, self._pause_s = cluster, pause_s
         self._stopping = False
         self.acknowledged: list[bytes] = []

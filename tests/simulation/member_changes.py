@@ -30,7 +30,7 @@ async def join(cluster: SimulatedCluster, name: str) -> Machine:
 
 
 async def remove(cluster: SimulatedCluster, name: str) -> None:
-    """Remove a member as an operator does: at the leader, and at the next one if it led itself."""
+    """Remove a member as an operator does: at the leader, or at its successor if the member was the leader."""
     log = await led(cluster)
     try:
         await log.remove_member(name)
@@ -40,7 +40,7 @@ async def remove(cluster: SimulatedCluster, name: str) -> None:
 
 
 async def upgrade(cluster: SimulatedCluster, name: str) -> None:
-    """Replace a node by one of this version, as an operator does: stop it, start the other, wait until it has caught up."""
+    """Upgrade a node as an operator does: stop it, start this version, and wait until it has caught up."""
     machine = cluster.machines[name]
     await machine.stop()
     machine.release = None

@@ -1,10 +1,12 @@
-"""Members that come and go while everything else goes wrong: what an operator does, and does again until it has worked.
+"""Membership changes under faults.  The simulated operator retries each change until it works.
 
-    join      a machine that is not used is started with --join and an empty disk
-    remove    a member is removed by command; its machine is stopped and its disk wiped later, and it may join again with another one
-    replace   a voter's disk is lost, its identity is removed, and the node joins under its name with a new disk
+Join: an unused machine starts with --join and an empty disk.
 
-A cluster of fewer than three voters loses no disk: what one of two has acknowledged may be nowhere else.
+Remove: a command removes a member.  Later its machine is stopped and wiped, and it may rejoin with a new disk.
+
+Replace: a voter loses its disk, its identity is removed, and the node rejoins under its name with a new disk.
+
+A cluster of fewer than three voters loses no disk, because one of two voters may hold the only copy of an acknowledged record.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from tests.support.simulated_machine import PowerCut
 
 PAUSE_S = 0.2
 GIVE_UP_S = 60.0
-# What an operator is told, or not, and tries again after.
+# Errors and lost responses after which the operator retries.
 REFUSED = (DistlogError, ConnectionError, PowerCut, TimeoutError)
 WIPE_VOTER_COUNT = 3
 
@@ -32,7 +34,7 @@ class MemberFaults:
         self._work: list[asyncio.Future[None]] = []
         # A disk was lost, and its identity is not removed yet.
         self._is_replacing = False
-        # Removals by command that may not be committed yet: of three voters two are left then, and one of two may lose no disk.
+        # Removals that may not be committed yet.  They can reduce three voters to two, and then no disk may be lost.
         self._removal_count = 0
 
     def change(self, _machine: Machine) -> None:
@@ -41,7 +43,7 @@ class MemberFaults:
         self._work.append(asyncio.ensure_future(self._random.choice(kinds)()))
 
     async def finished(self) -> None:
-        """Return when everything that was begun has come to its end."""
+        """Wait until all started changes have ended."""
         _, pending = await asyncio.wait(self._work, timeout=GIVE_UP_S) if self._work else ((), ())
         for work in self._work:
             if work.done() and work.exception() is not None:
@@ -76,7 +78,7 @@ class MemberFaults:
             await self._retire(name)
 
     async def _replace(self) -> None:
-        """Lose the disk of a voter, remove it, and let it come back as somebody else under its name."""
+        """Wipe a voter's disk, remove the voter, and let it rejoin under its name with a new identity."""
         cluster = self._cluster
         configuration = cluster.configuration()
         if configuration is None or self._is_replacing or self._removal_count:
@@ -92,17 +94,17 @@ class MemberFaults:
         machine.wipe()
         machine.way = "join"
         await machine.start()
-        # Nobody else may lose a disk before this one is out of the majorities.
+        # No other node may lose its disk until this one no longer counts for a majority.
         await self._removed(identity, tries=None)
         cluster.counts["replacements"] += 1
         self._is_replacing = False
 
     async def _retire(self, name: str) -> None:
-        """Stop a node that is no member any more, and empty its disk."""
+        """Stop a removed node and wipe its disk."""
         machine = self._cluster.machines[name]
         configuration = self._cluster.configuration()
         if configuration is not None and name in configuration.members:
-            # It is back already, as somebody else.
+            # The node has already rejoined with a new identity.
             return
         machine.crash()
         machine.disk.hook = None
@@ -111,7 +113,7 @@ class MemberFaults:
         self._cluster.unused.add(name)
 
     async def _removed(self, identity: tuple[str, str], tries: int | None) -> bool:
-        """Ask whoever leads to remove a member until it is none any more; tell whether that came to pass."""
+        """Ask the current leader to remove a member until it is gone; return whether that succeeded."""
         name, directory_id = identity
         while tries is None or tries > 0:
             tries = None if tries is None else tries - 1

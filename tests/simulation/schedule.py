@@ -1,6 +1,6 @@
-"""One schedule, from a seed: a cluster is formed and loaded while faults happen, is healed, and is compared with everything known.
+"""One schedule from a seed: form a cluster, load it under faults, heal it, and check all invariants.
 
-run = simulate(seed)        run.failures says what went wrong, run.trace is equal for two runs that did the same
+`simulate(seed)` returns a `Run`.  Its `failures` list the violations, and two identical runs have the same `trace`.
 """
 
 from __future__ import annotations
@@ -41,15 +41,15 @@ TOPICS_PATH = "data/groups/0/topics"
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What a seed decides before anything happens."""
+    """The parameters that a seed determines up front."""
 
     names: tuple[str, ...]
     faults_s: float
     # Messages of a few entries and a small window, so that a backlog travels in many pieces.
     is_small: bool
-    # Journals so small that who is away for a moment must copy a checkpoint.
+    # Journals so small that a briefly absent node needs a snapshot.
     forgets: bool
-    # The first one bootstraps, and members come and go meanwhile.
+    # The first node bootstraps, and members join and leave during the run.
     is_changing: bool
     spares: tuple[str, ...] = ()
 
@@ -61,7 +61,7 @@ class Shape:
             names=names,
             faults_s=LONG_FAULTS_S if seed % 20 == 7 else FAULTS_S,
             is_small=seed % 4 == 1,
-            # Every other one whose members change, too: who joins then must copy a checkpoint.
+            # Also half of the schedules with membership changes, so that joiners need a snapshot.
             forgets=seed % 5 == 3 or seed % 10 == 9,
             is_changing=is_changing,
             spares=SPARES if is_changing else (),
@@ -70,11 +70,11 @@ class Shape:
 
 @dataclass(slots=True)
 class Run:
-    """What became of one schedule."""
+    """The result of one schedule."""
 
     seed: int
     counts: Counter[str] = field(default_factory=Counter)
-    # What went wrong, in sentences that begin with what does not hold.
+    # One sentence for each failure, beginning with the violated invariant.
     failures: list[str] = field(default_factory=list)
     trace: int = 0
 
@@ -82,14 +82,14 @@ class Run:
 def simulate(seed: int, rules: Any = complete_rules, **options: Any) -> Run:
     """Run one schedule in virtual time.
 
-    rules: the composition around pysyncobj; a test may leave one out.  options: of the cluster, as `SimulatedCluster` takes them.
+    `rules` are the rules around pysyncobj; a test may leave one out.  `options` go to `SimulatedCluster`.
     """
     run = Run(seed)
     shape = Shape.of(seed)
-    # What nodes say of all that happens to them is for whoever looks at one seed.
+    # The nodes' logs are useful only when examining a single seed.
     before = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
-    # What it would free has an end that runs then, and its moment is no part of the seed.
+    # Garbage collection runs finalizers at times that the seed does not determine.
     gc.disable()
     try:
         entry_count_max = 3 if shape.is_small else voter.ENTRY_COUNT_MAX
@@ -107,7 +107,7 @@ def simulate(seed: int, rules: Any = complete_rules, **options: Any) -> Run:
 
 @contextmanager
 def _messages(entry_count_max: int) -> Iterator[None]:
-    """Let an AppendEntries have at most so many entries."""
+    """Limit the number of entries in an AppendEntries."""
     before = voter.ENTRY_COUNT_MAX
     voter.ENTRY_COUNT_MAX = entry_count_max
     try:
@@ -163,11 +163,11 @@ async def _load_and_heal(cluster: SimulatedCluster, history: History, shape: Sha
 
 
 async def settled(cluster: SimulatedCluster) -> bool:
-    """Wait until every member has applied the same, and no learner is left; tell whether they have."""
+    """Wait until all members have applied the same entries and no learner is left; return whether they did."""
 
     def equal() -> bool:
         if cluster.leader() is None:
-            # Nodes that have just come back are equal in what they have applied again: who leads next brings the rest.
+            # Restarted nodes may agree only on their replayed entries.  The next leader supplies the rest.
             return False
         configuration = cluster.configuration()
         if configuration is None or configuration.learners:
@@ -208,7 +208,7 @@ async def whole_log(machine: Machine, name: str = "") -> list[StoredBatch]:
 
 
 def _known(batch: StoredBatch) -> StoredBatch:
-    """Return a batch that a node of another version may have read as this version has it."""
+    """Convert a batch read by a node of another version to this version's type."""
     return StoredBatch(*(getattr(batch, field.name) for field in fields(StoredBatch)))
 
 
@@ -216,7 +216,7 @@ def file_differences(disks: dict[str, SimulatedDisk]) -> list[str]:
     """Compare the files of all topics of stopped nodes, byte for byte where they keep the same offsets."""
     mounted = SimulatedDisk()
     for name, disk in disks.items():
-        # One tree with the disk of each machine under its name: what is compared must be on one disk.
+        # Mount each machine's disk under its name in one tree, because the comparison needs a single disk.
         mounted._root.names[name] = disk._root
     first, *others = disks
     differences = []

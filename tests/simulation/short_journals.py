@@ -20,7 +20,7 @@ Story = Callable[[SimulatedCluster], Awaitable[None]]
 
 
 def simulated(story: Story, *, seed: int = 1, **options: Any) -> SimulatedCluster:
-    """Run a story on a started cluster whose journals are small, in virtual time, and compare all nodes at the end."""
+    """Run a scenario in virtual time on a started cluster with small journals, and compare all nodes at the end."""
     clusters: list[SimulatedCluster] = []
 
     async def run() -> None:
@@ -40,7 +40,7 @@ def simulated(story: Story, *, seed: int = 1, **options: Any) -> SimulatedCluste
 
 
 async def compare(cluster: SimulatedCluster) -> None:
-    """Have all nodes come to the same end, and their files with them."""
+    """Wait until all nodes have the same end, and compare their files."""
     await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
     assert await settled(cluster), cluster.failures
     logs = [await whole_log(machine) for machine in cluster.machines.values()]
@@ -57,12 +57,12 @@ async def append_many(log: ReplicatedLog, topic: str, count: int, size: int = 80
                 await log.propose_append(topic, block(b"%d " % number + bytes(size)))
                 break
             except Overloaded:
-                # Such a small journal is full before a slow disk has a checkpoint; clients wait a moment, too.
+                # Such a small journal fills before a slow disk finishes a checkpoint.  Real clients would wait too.
                 await asyncio.sleep(0.05)
 
 
 async def left_behind(cluster: SimulatedCluster, count: int = 120) -> tuple[ReplicatedLog, Machine]:
-    """Have one node miss more than the journals of the others keep; return the leader's log, and the node, which is down."""
+    """Stop one node and let it miss more than the other journals keep; return the leader's log and the stopped node."""
     log = await led(cluster)
     await log.create_topic("events", LIMITS)
     await append_many(log, "", 5)

@@ -1,4 +1,4 @@
-"""Without any one rule something is violated, and the schedules see it: each by the quickest that is known to."""
+"""Disabling any one rule violates an invariant.  Each test uses the quickest known schedule that shows it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.simulation.ablation import DIRECTED, directed
 from tests.simulation.schedule import simulate
 from tests.support.missing_rules import MISSING, without
 
-# What random schedules find without a rule: a seed, and how the sentence begins.
+# For each rule, a seed that fails without it, and the start of the failure's text.
 QUICKEST = {
     "persistence_gate": (0, "committed means durable"),
     "commit_gate": (0, "committed means durable"),
@@ -25,13 +25,13 @@ def test_every_rule_is_left_out_once() -> None:
 
 
 @pytest.mark.parametrize("rule", QUICKEST)
-def test_without_a_rule_a_random_schedule_finds_a_violation(rule: str) -> None:
+def test_random_schedule_finds_missing_rule(rule: str) -> None:
     number, violated = QUICKEST[rule]
     failures = simulate(number, without(rule)).failures
     assert any(failure.startswith(violated) for failure in failures), failures
 
 
 @pytest.mark.parametrize("rule", DIRECTED)
-def test_without_a_rule_its_directed_schedule_finds_a_violation(rule: str) -> None:
+def test_directed_schedule_finds_missing_rule(rule: str) -> None:
     assert directed(rule) is not None
     assert DIRECTED[rule](complete_rules) is None, "and with it none"

@@ -1,4 +1,4 @@
-"""Empty machines that are all started alike become one cluster, once, and stay it."""
+"""Empty machines with the same configuration form exactly one cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SIX = (*FIVE, "n6")
 
 
 def unstarted(story: Any, seed: int, names: tuple[str, ...], **options: Any) -> None:
-    """Tell a story of machines of which none is started."""
+    """Run a scenario on machines that have not started."""
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
@@ -61,7 +61,7 @@ async def all_belong(cluster: SimulatedCluster) -> None:
     assert await cluster.wait_until(belong, "all belong to one cluster")
 
 
-def test_three_machines_that_are_started_alike_form_a_cluster_of_three() -> None:
+def test_three_identical_machines_form_cluster() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", block(b"first"))
@@ -83,7 +83,7 @@ def test_three_machines_that_are_started_alike_form_a_cluster_of_three() -> None
 
 
 @pytest.mark.seeds(12)
-def test_whenever_they_start_and_crash_they_form_one_cluster(seed: int) -> None:
+def test_any_starts_and_crashes_form_one_cluster(seed: int) -> None:
     random = Random(seed)
     names = FIVE[: 3 + seed % 3]
 
@@ -108,7 +108,7 @@ def test_whenever_they_start_and_crash_they_form_one_cluster(seed: int) -> None:
     unstarted(story, seed, names)
 
 
-def test_who_comes_later_joins_as_a_learner_and_forms_nothing() -> None:
+def test_late_machine_joins_as_learner() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         for name in ("n0", "n4"):
@@ -127,7 +127,7 @@ def test_who_comes_later_joins_as_a_learner_and_forms_nothing() -> None:
 @pytest.mark.seeds(4)
 @pytest.mark.parametrize("by_name", [False, True])
 @pytest.mark.parametrize("first", [SIX[:3], SIX[3:]])
-def test_as_many_more_that_start_together_join_and_form_none_of_their_own(
+def test_second_wave_joins_and_forms_no_cluster(
     first: tuple[str, ...], by_name: bool, seed: int
 ) -> None:
     random = Random(seed)
@@ -153,7 +153,7 @@ def test_as_many_more_that_start_together_join_and_form_none_of_their_own(
     unstarted(story, seed, SIX, **({"discovery": where} if where else {}))
 
 
-def test_machines_that_find_each_other_by_a_name_need_no_list() -> None:
+def test_dns_discovery_needs_no_list() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         for machine in cluster.machines.values():
             machine.way = "alone"
@@ -166,7 +166,7 @@ def test_machines_that_find_each_other_by_a_name_need_no_list() -> None:
 
 
 @pytest.mark.parametrize("way", ["bootstrap", "alone"])
-def test_a_machine_that_has_agreed_to_one_cluster_does_not_begin_another(way: str) -> None:
+def test_agreed_machine_starts_no_other_cluster(way: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         machine = cluster.machines["n1"]
         directory = DataDirectory.open(machine.disk, "data", "n1", Random(1))
@@ -179,7 +179,7 @@ def test_a_machine_that_has_agreed_to_one_cluster_does_not_begin_another(way: st
     unstarted(story, 1, ("n1",))
 
 
-def test_machines_that_expect_different_numbers_say_so_and_form_nothing(
+def test_different_expect_counts_form_nothing(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -200,7 +200,7 @@ def test_machines_that_expect_different_numbers_say_so_and_form_nothing(
     )
 
 
-def test_before_there_are_enough_of_them_they_say_how_many_are_missing(
+def test_waiting_machines_report_missing_count(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)

@@ -1,4 +1,4 @@
-"""Nodes that are too far behind for the journals of the others: they copy a checkpoint and segments, whatever happens meanwhile."""
+"""Nodes that fall behind the other nodes' journals copy a checkpoint and segments, under any faults."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led
 
 
-def test_a_node_that_lacks_what_no_journal_keeps_copies_a_checkpoint_and_goes_on() -> None:
+def test_far_behind_node_installs_snapshot() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, away = await left_behind(cluster)
         assert log.status().journal_size < SETTINGS.journal_size_max
@@ -36,11 +36,11 @@ def test_a_node_that_lacks_what_no_journal_keeps_copies_a_checkpoint_and_goes_on
     simulated(story)
 
 
-def test_a_copy_has_every_partition_and_no_files_for_empty_ones() -> None:
+def test_snapshot_has_all_partitions_no_empty_files() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         away = followers(cluster)[0]
-        # Every member must know partitions before there are any.
+        # Every member must support partitions before any are created.
         await log.create_topic("orders", LIMITS, partition_count=2)
         await log.propose_append("orders:1", block(b"known before"))
         await settled(cluster)
@@ -53,7 +53,7 @@ def test_a_copy_has_every_partition_and_no_files_for_empty_ones() -> None:
         assert await settled(cluster)
         assert away.log is not None
         assert away.log.topic("orders") == log.topic("orders")
-        # `default`, and the three that have records.
+        # `default`, and the three partitions that have records.
         assert len(away.disk.list_directory("data/groups/0/topics")) == 4
         await append_many(log, "orders:20", 1)
 
@@ -61,7 +61,7 @@ def test_a_copy_has_every_partition_and_no_files_for_empty_ones() -> None:
 
 
 async def wait_for_copy(cluster: SimulatedCluster, away: Machine) -> None:
-    """Wait until a node has some of what it copies."""
+    """Wait until a node's transfer has made some progress."""
 
     def has_begun() -> bool:
         progress = progress_of(away)
@@ -87,7 +87,7 @@ async def caught_up(cluster: SimulatedCluster, log: ReplicatedLog, away: Machine
     assert await cluster.wait_until(is_level, "it has caught up"), cluster.failures
 
 
-def test_writes_go_on_while_a_node_copies() -> None:
+def test_writes_continue_during_transfer() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, away = await left_behind(cluster)
         await away.start()
@@ -98,7 +98,7 @@ def test_writes_go_on_while_a_node_copies() -> None:
     simulated(story, copy_rate_max=2 << 20)
 
 
-def test_a_copy_goes_on_from_another_peer_when_its_source_crashes() -> None:
+def test_transfer_fails_over_when_source_crashes() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         _, away = await left_behind(cluster)
         await away.start()
@@ -109,7 +109,7 @@ def test_a_copy_goes_on_from_another_peer_when_its_source_crashes() -> None:
         assert leader is not None
         assert progress.source != leader.name, "a leader has enough to do"
         cluster.machines[progress.source].crash()
-        # Nobody leads with one node that has everything and one that copies; reads of files need no leader.
+        # One complete node and one that is still copying elect no leader, but serving files needs none.
         await asyncio.sleep(3.0)
         await cluster.restart_all()
         await caught_up(cluster, await led(cluster), away)
@@ -117,7 +117,7 @@ def test_a_copy_goes_on_from_another_peer_when_its_source_crashes() -> None:
     simulated(story, copy_rate_max=1 << 20)
 
 
-def test_a_copy_goes_on_under_another_leader() -> None:
+def test_transfer_survives_leader_change() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, away = await left_behind(cluster)
         await away.start()
@@ -130,7 +130,7 @@ def test_a_copy_goes_on_under_another_leader() -> None:
     simulated(story, copy_rate_max=1 << 20)
 
 
-def test_what_is_staged_is_not_copied_again_after_a_crash_of_the_node_that_copies() -> None:
+def test_staged_data_survives_receiver_crash() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, away = await left_behind(cluster)
         await away.start()
@@ -157,7 +157,7 @@ def test_what_is_staged_is_not_copied_again_after_a_crash_of_the_node_that_copie
     simulated(story, copy_rate_max=1 << 20)
 
 
-def test_a_node_that_copies_answers_reads_of_what_it_has_and_says_how_far_it_is() -> None:
+def test_receiver_serves_reads_and_shows_progress() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, away = await left_behind(cluster)
         await away.start()
@@ -174,7 +174,7 @@ def test_a_node_that_copies_answers_reads_of_what_it_has_and_says_how_far_it_is(
     simulated(story, copy_rate_max=1 << 20)
 
 
-def test_topics_that_came_and_went_while_a_node_was_away_are_as_with_the_others() -> None:
+def test_missed_topic_changes_are_transferred() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("gone", LIMITS)
@@ -194,7 +194,7 @@ def test_topics_that_came_and_went_while_a_node_was_away_are_as_with_the_others(
     simulated(story)
 
 
-def test_a_copy_waits_for_space_and_goes_on_when_there_is_some() -> None:
+def test_transfer_waits_for_space() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, away = await left_behind(cluster)
         await away.start()
@@ -215,8 +215,8 @@ def test_a_copy_waits_for_space_and_goes_on_when_there_is_some() -> None:
 
 
 @pytest.mark.seeds(6)
-def test_whatever_crashes_during_copies_all_nodes_are_equal_in_the_end(seed: int) -> None:
-    """Both nodes that have what is copied, and the one that copies, crash again and again, most often in a disk operation."""
+def test_nodes_converge_despite_transfer_crashes(seed: int) -> None:
+    """The receiver and both sources crash repeatedly, usually within a disk operation."""
 
     async def story(cluster: SimulatedCluster) -> None:
         _, away = await left_behind(cluster)
@@ -247,8 +247,8 @@ def test_whatever_crashes_during_copies_all_nodes_are_equal_in_the_end(seed: int
     simulated(story, seed=seed, copy_rate_max=4 << 20)
 
 
-def test_a_checkpoint_that_this_node_does_not_need_changes_nothing() -> None:
-    """What a journal holds behind such a checkpoint may be acknowledged: it never goes."""
+def test_unneeded_checkpoint_changes_nothing() -> None:
+    """The journal's entries after such a checkpoint may be acknowledged, so they must stay."""
 
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
@@ -277,7 +277,7 @@ def test_a_checkpoint_that_this_node_does_not_need_changes_nothing() -> None:
     simulated(story)
 
 
-def test_a_node_is_stopped_in_order_while_it_copies_and_while_it_goes_over() -> None:
+def test_clean_stop_during_transfer_and_install() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, away = await left_behind(cluster)
         for _ in range(2):
@@ -302,8 +302,8 @@ def test_a_node_is_stopped_in_order_while_it_copies_and_while_it_goes_over() -> 
     simulated(story, copy_rate_max=1 << 20)
 
 
-def test_what_happens_to_a_state_that_is_left_reaches_nobody() -> None:
-    """Its leader may be lost, and entries applied, while it waits for its last syncs."""
+def test_events_of_replaced_state_are_ignored() -> None:
+    """While the old state waits for its last syncs, it may lose its leader and apply entries."""
 
     async def story(cluster: SimulatedCluster) -> None:
         log, away = await left_behind(cluster)
@@ -328,7 +328,7 @@ def test_what_happens_to_a_state_that_is_left_reaches_nobody() -> None:
     simulated(story)
 
 
-def test_a_copy_of_a_single_segment_survives_the_loss_of_its_connection() -> None:
+def test_segment_copy_survives_lost_connection() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await append_many(log, "", 5)
@@ -351,7 +351,7 @@ def test_a_copy_of_a_single_segment_survives_the_loss_of_its_connection() -> Non
     simulated(story, copy_rate_max=100 << 10)
 
 
-def test_a_copy_of_a_single_segment_that_finds_no_space_goes_on_saying_so() -> None:
+def test_segment_copy_keeps_reporting_full_disk() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await append_many(log, "", 5)
@@ -374,7 +374,7 @@ def test_a_copy_of_a_single_segment_that_finds_no_space_goes_on_saying_so() -> N
     simulated(story)
 
 
-def test_a_node_that_joins_after_the_journals_forgot_their_beginning_copies_and_votes() -> None:
+def test_late_joiner_installs_snapshot_and_votes() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("events", LIMITS)
@@ -393,8 +393,8 @@ def test_a_node_that_joins_after_the_journals_forgot_their_beginning_copies_and_
     simulated(story, spares=("n4",))
 
 
-def test_a_node_that_could_not_go_over_to_a_copy_lives_on_with_the_members_that_it_knew() -> None:
-    """Its journal has them and no checkpoint does: they come into force again when it is opened again."""
+def test_failed_install_keeps_known_members() -> None:
+    """The members are in its journal and in no checkpoint.  They take effect again when the journal is reopened."""
 
     async def story(cluster: SimulatedCluster) -> None:
         joined = await join(cluster, "n4")

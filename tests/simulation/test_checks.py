@@ -1,4 +1,4 @@
-"""The checks of the simulation see what they are there for: each with a fault that was planted."""
+"""Each check of the simulation detects a planted fault."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ from tests.support.watch import Watch
 
 
 class Named:
-    """As much of a machine as a watch looks at."""
+    """The part of a machine that a watch reads."""
 
     def __init__(self, name: str) -> None:
         self.name = name
 
 
 class Part:
-    """As much of a group as a watch looks at: a journal, and a state machine that applies everything."""
+    """The part of a replica that a watch reads: a journal, and a state machine that applies everything."""
 
     def __init__(self, name: str) -> None:
         self.journal = Journal.open(SimulatedDisk(), "journal")
         self.journal.append(b"", 1, 0)
         self.state_machine = self
-        # What it knows of the members: three, of which it is one.
+        # Its configuration has three members, including itself.
         directory_id = f"directory-of-{name}"
         self.configuration = Configuration(
             "cluster", {each: f"directory-of-{each}" for each in "abc"}
@@ -52,7 +52,7 @@ class Part:
 
 
 class Watched:
-    """Three groups that do what a test says."""
+    """Three replicas that the test controls."""
 
     def __init__(self) -> None:
         self.failures: list[str] = []
@@ -69,7 +69,7 @@ class Watched:
         self.parts[name].apply_payload(raft_index, term, payload)
 
 
-def test_two_leaders_of_a_term_are_seen() -> None:
+def test_two_leaders_in_one_term_are_detected() -> None:
     watched = Watched()
     watched.watch.leads("a", 3)
     watched.watch.leads("b", 4)
@@ -79,7 +79,7 @@ def test_two_leaders_of_a_term_are_seen() -> None:
     assert watched.failures == ["one leader per term: term 3 has a and b"]
 
 
-def test_journals_that_do_not_match_are_seen() -> None:
+def test_mismatched_journals_are_detected() -> None:
     watched = Watched()
     watched.append("a", b"x", 2, 1)
     watched.append("a", b"y", 3, 2)
@@ -87,7 +87,7 @@ def test_journals_that_do_not_match_are_seen() -> None:
     assert watched.failures == []
     watched.append("c", b"z", 2, 1)
     assert "log matching: entry 2" in watched.failures[0]
-    # The entry itself is the same, and the one before it is not.
+    # The entry is the same, but its predecessor differs.
     watched.append("c", b"y", 3, 2)
     other = Watched()
     other.append("a", b"x", 2, 1)
@@ -97,7 +97,7 @@ def test_journals_that_do_not_match_are_seen() -> None:
     assert ["log matching: entry 3" in failure for failure in other.failures] == [True]
 
 
-def test_what_is_applied_before_a_majority_has_it_is_seen() -> None:
+def test_apply_without_majority_is_detected() -> None:
     watched = Watched()
     for name in "ab":
         watched.append(name, b"x", 2, 1)
@@ -114,7 +114,7 @@ def test_what_is_applied_before_a_majority_has_it_is_seen() -> None:
     assert "state machine safety" in other.failures[0]
 
 
-def test_what_a_disk_had_that_is_gone_was_acknowledged_and_what_it_had_not_was_not() -> None:
+def test_lost_disk_counts_only_for_its_entries() -> None:
     for count, is_synced in ((0, True), (1, False)):
         watched = Watched()
         for name in "ab":
@@ -122,13 +122,13 @@ def test_what_a_disk_had_that_is_gone_was_acknowledged_and_what_it_had_not_was_n
         watched.parts["a"].sync()
         if is_synced:
             watched.parts["b"].sync()
-        # Its acknowledgement is on its way to the leader.
+        # The node's acknowledgement is in flight to the leader.
         watched.watch.add("b")
         watched.apply("a", b"x", 2, 1)
         assert len(watched.failures) == count, watched.failures
 
 
-def test_an_applied_entry_that_is_cut_is_seen() -> None:
+def test_truncated_applied_entry_is_detected() -> None:
     watched = Watched()
     for name in "ab":
         watched.append(name, b"x", 2, 1)
@@ -139,7 +139,7 @@ def test_an_applied_entry_that_is_cut_is_seen() -> None:
 
 
 def log_with(disk: SimulatedDisk, path: str, records: list[bytes]) -> list[StoredBatch]:
-    """Make a log of these records, one a batch, and return what is in it."""
+    """Create a log with one batch for each record, and return its contents."""
     for length in range(1, len(path.split("/"))):
         disk.make_directory("/".join(path.split("/")[:length]))
     log = Log.create(disk, path, SegmentLimits())
@@ -161,9 +161,7 @@ def log_with(disk: SimulatedDisk, path: str, records: list[bytes]) -> list[Store
         ([b"a", b"b", b"c", b"no"], "was refused and is there"),
     ],
 )
-def test_a_log_that_is_not_what_the_clients_were_told_is_seen(
-    records: list[bytes], problem: str | None
-) -> None:
+def test_log_contradicting_history_is_detected(records: list[bytes], problem: str | None) -> None:
     history = History()
     history.sent[0] = [b"a", b"b", b"c"]
     history.refused.add(b"no")
@@ -174,7 +172,7 @@ def test_a_log_that_is_not_what_the_clients_were_told_is_seen(
     )
 
 
-def test_an_offset_that_changes_is_seen() -> None:
+def test_changed_offset_is_detected() -> None:
     history = History()
     history.acknowledge(b"a", 1)
     history.acknowledge(b"a", 1)
@@ -184,7 +182,7 @@ def test_an_offset_that_changes_is_seen() -> None:
 
 
 @pytest.mark.parametrize("suffix", ["log", "idx", "batch"])
-def test_files_that_differ_in_a_byte_are_seen(suffix: str) -> None:
+def test_one_differing_byte_is_detected(suffix: str) -> None:
     disks = {name: SimulatedDisk() for name in ("n1", "n2")}
     path = f"{TOPICS_PATH}/{1:020d}"
     for disk in disks.values():
@@ -197,7 +195,7 @@ def test_files_that_differ_in_a_byte_are_seen(suffix: str) -> None:
     assert file_differences(disks) != []
 
 
-def test_a_campaign_that_saw_too_little_says_so() -> None:
+def test_campaign_below_minimums_fails() -> None:
     summary = Summary()
     for seed in range(FLOORS_FROM):
         summary.add(Run(seed, Counter({"runs": 1, **FLOORS})))

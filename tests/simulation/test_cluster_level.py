@@ -1,4 +1,4 @@
-"""The cluster level, and clusters whose nodes are of two versions: the released one is its own code."""
+"""The cluster level, and clusters with nodes of two versions.  Old nodes run the release's own code."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ CHECKPOINT = "data/groups/0/checkpoint"
 
 
 def new_block(value: bytes = b"new") -> Block:
-    """Return something that a cluster at level 1 does not take."""
+    """Return a block that a cluster at level 1 refuses."""
     return Block.from_kafka(kafka_batch([value]))
 
 
@@ -45,7 +45,7 @@ def level_of(machine: Machine) -> int:
 
 
 async def everybody_is_there(cluster: SimulatedCluster) -> None:
-    """Wait until the leader, which is of this version, knows of every member that it knows level 2."""
+    """Wait until the leader, which runs this version, knows that every member supports level 2."""
 
     def known() -> bool:
         leader = cluster.leader()
@@ -63,7 +63,7 @@ async def everybody_is_connected(cluster: SimulatedCluster) -> None:
 
 
 async def led_by_new(cluster: SimulatedCluster) -> Machine:
-    """Return the machine that leads, when one of this version does."""
+    """Wait until a node of this version leads; return its machine."""
     while True:
         await led(cluster)
         leader = cluster.leader()
@@ -71,7 +71,7 @@ async def led_by_new(cluster: SimulatedCluster) -> Machine:
         if not leader.release:
             return leader
         target = next(each.name for each in cluster.machines.values() if not each.release)
-        # Who has just come back may need a moment before it can lead.
+        # A restarted node may need a moment before it can lead.
         with suppress(LeadershipNotTransferred):
             await log_of(leader).transfer_leadership(target)
 
@@ -85,7 +85,7 @@ def commands_of(replica: Replica) -> Iterator[Command]:
             yield from decode_entry(payload).commands
 
 
-def test_nodes_are_replaced_one_at_a_time_and_the_level_rises_after_the_last() -> None:
+def test_level_rises_after_last_node_is_upgraded() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         load = Load(cluster, pause_s=0.01)
@@ -115,7 +115,7 @@ def test_nodes_are_replaced_one_at_a_time_and_the_level_rises_after_the_last() -
     simulated(story, released=THREE)
 
 
-def test_a_subject_with_a_blank_is_in_the_policy_when_every_node_knows_such_names() -> None:
+def test_subject_with_space_needs_full_upgrade() -> None:
     rules = Permission("root", "*", "*"), Permission("Jane Doe", "*", "consume")
 
     async def story(cluster: SimulatedCluster) -> None:
@@ -137,7 +137,7 @@ def test_a_subject_with_a_blank_is_in_the_policy_when_every_node_knows_such_name
     simulated(story, released=("n3",))
 
 
-def test_partitions_are_refused_until_the_last_node_is_of_this_version() -> None:
+def test_partitions_need_full_upgrade() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await led_by_new(cluster)
         log = log_of(leader)
@@ -193,7 +193,7 @@ def test_nodes_of_level_3_are_replaced_under_load_and_both_versions_lead() -> No
 
 
 @pytest.mark.parametrize("version", RELEASES)
-def test_a_cluster_that_uses_nothing_new_goes_back_to_the_release(version) -> None:
+def test_cluster_without_new_features_downgrades(version) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", block(b"first"))
@@ -209,7 +209,7 @@ def test_a_cluster_that_uses_nothing_new_goes_back_to_the_release(version) -> No
     simulated(story)
 
 
-def test_the_level_is_raised_before_the_first_command_that_needs_it() -> None:
+def test_level_rises_before_command_that_needs_it() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         leader = cluster.leader()
@@ -233,7 +233,7 @@ def test_the_level_is_raised_before_the_first_command_that_needs_it() -> None:
     simulated(story)
 
 
-def test_the_level_is_kept_by_checkpoints_and_restarts() -> None:
+def test_level_survives_checkpoint_and_restart() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", new_block())
@@ -249,7 +249,7 @@ def test_the_level_is_kept_by_checkpoints_and_restarts() -> None:
     simulated(story)
 
 
-def test_a_member_that_is_away_keeps_the_level_from_rising() -> None:
+def test_absent_member_blocks_level_raise() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         away = followers(cluster)[0]
@@ -269,7 +269,7 @@ def test_a_member_that_is_away_keeps_the_level_from_rising() -> None:
     simulated(story)
 
 
-def test_a_leader_that_is_cut_off_before_the_level_has_risen_changes_nothing() -> None:
+def test_isolated_leader_does_not_raise_level() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         old = cluster.leader()
@@ -290,8 +290,8 @@ def test_a_leader_that_is_cut_off_before_the_level_has_risen_changes_nothing() -
     simulated(story)
 
 
-def test_a_deposed_leader_does_not_say_that_an_upgrade_is_needed() -> None:
-    """It sees nobody, and its successor may have raised the level already."""
+def test_deposed_leader_does_not_demand_upgrade() -> None:
+    """It sees no other member, and its successor may have raised the level already."""
 
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
@@ -336,14 +336,14 @@ def test_an_old_node_cannot_join_above_level_1(caplog: pytest.LogCaptureFixture)
     assert any("level 2, but n4 runs an older version" in each for each in told)
 
 
-def test_a_member_that_was_downgraded_is_told_so_and_comes_back(
+def test_downgraded_member_is_refused_then_returns(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         machine = followers(cluster)[0]
         await log.propose_append("", new_block(b"before"))
-        # It dies before it has a checkpoint of level 2: with one it would not even start.
+        # It dies before it has a checkpoint of level 2, with which it would not even start.
         machine.crash()
         image = read_checkpoint(machine.disk, CHECKPOINT)
         assert image is None or image.level == 1
@@ -362,7 +362,7 @@ def test_a_member_that_was_downgraded_is_told_so_and_comes_back(
     assert any("start it with the version of the other members" in each for each in told)
 
 
-def test_an_old_node_that_joins_while_the_level_rises_is_a_member_or_the_level_stays() -> None:
+def test_old_joiner_and_raise_exclude_each_other() -> None:
     async def story(cluster: SimulatedCluster, moment_s: float) -> bool:
         log = await led(cluster)
         machine = cluster.machines["n4"]
@@ -391,7 +391,7 @@ def test_an_old_node_that_joins_while_the_level_rises_is_a_member_or_the_level_s
     assert set(outcomes) == {True, False}, "the moment in which it becomes a member is among them"
 
 
-def test_a_member_that_is_being_added_counts_before_its_entry_is_in_the_journal() -> None:
+def test_pending_member_counts_before_its_entry() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         leader = cluster.leader()
@@ -399,7 +399,7 @@ def test_a_member_that_is_being_added_counts_before_its_entry_is_in_the_journal(
         replica = leader.replica
         assert await cluster.wait_until(lambda: replica.membership.is_settled, "members may change")
         replica.membership.ask("n4", "d4", Addresses("n4:8401", "n4:8400"), 1)
-        # No await: all of it happens in one step of the loop.
+        # No await: everything happens in one step of the loop.
         replica.membership.step()
         assert "n4" not in replica.configuration.members
         with pytest.raises(UpgradeNeeded, match="n4"):
@@ -408,7 +408,7 @@ def test_a_member_that_is_being_added_counts_before_its_entry_is_in_the_journal(
     simulated(story)
 
 
-def test_a_node_that_has_asked_to_join_is_not_added_when_the_level_has_risen_above_it() -> None:
+def test_queued_old_joiner_is_refused_after_raise() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         leader = cluster.leader()

@@ -1,4 +1,4 @@
-"""Whole-cluster schedules: whatever happens, nothing acknowledged is lost, doubled, reordered or different anywhere."""
+"""Whole-cluster schedules: no acknowledged record is ever lost, duplicated, reordered or different between nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.simulation.schedule import simulate
 
 @pytest.mark.seeds(SEED_COUNT)
 @pytest.mark.timeout(600)
-def test_a_cluster_keeps_every_promise_under_any_schedule(seed: int, campaign: Campaign) -> None:
+def test_invariants_hold_under_any_schedule(seed: int, campaign: Campaign) -> None:
     run = campaign.run(seed)
     print(describe(run))
     assert not run.failures, "\n".join(run.failures)
@@ -19,7 +19,7 @@ def test_a_cluster_keeps_every_promise_under_any_schedule(seed: int, campaign: C
 
 
 @pytest.mark.timeout(600)
-def test_the_schedules_together_saw_enough_of_everything(campaign: Campaign) -> None:
+def test_schedules_reach_minimum_counts(campaign: Campaign) -> None:
     """A sample can miss a rare event by chance.  It then grows, up to the full count of seeds."""
     for each in campaign.seeds:
         campaign.run(each)
@@ -33,7 +33,7 @@ def test_the_schedules_together_saw_enough_of_everything(campaign: Campaign) -> 
 
 @pytest.mark.parametrize("number", [2, 3])
 def test_a_seed_reproduces_a_run_exactly(number: int, campaign: Campaign) -> None:
-    """In this process and in another one, whose hashes are others."""
+    """In this process, and in another one with a different hash seed."""
     again = simulate(campaign.seeds[0] + number)
     there = campaign.run(again.seed)
     assert (again.trace, again.counts) == (there.trace, there.counts)

@@ -1,4 +1,4 @@
-"""A simulated cluster whose nodes find each other: by gossip, of which much is lost, and by a name."""
+"""Discovery in a simulated cluster: by lossy gossip, and by DNS."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BY_NAME = DiscoverySettings(Backend.DNS, "distlog.example", CLIENT_PORT)
 
 
 def statuses(machine: Machine) -> dict[str, Liveness]:
-    """Return what the node that runs there sees."""
+    """Return the statuses that this machine's node sees."""
     assert machine.node is not None
     return {node_id: each.status for node_id, each in machine.node.discovery.members().items()}
 
@@ -39,9 +39,10 @@ async def all_see(cluster: SimulatedCluster, *names: str) -> None:
 
 
 def lose_gossip(machine: Machine, share: float) -> None:
-    """Lose a share of the frames of gossip that a node sends from now on; unless it is all, never three to one node in a row.
+    """Drop a share of a node's gossip frames from now on.  Unless it drops all, never drop three in a row to one node.
 
-    By chance alone one run of 60 s in twenty loses so many in a row, directly and by the third node, that a node is rightly missed.
+    Without that limit, one 60 s run in twenty loses enough consecutive frames, direct and relayed, that a node is rightly marked as
+    failed.
     """
     assert machine.node is not None
     peers, random = machine.node.discovery._peers, machine.cluster.random
@@ -64,7 +65,7 @@ def lose_gossip(machine: Machine, share: float) -> None:
     peers.send_later = lossy(peers.send_later)  # type: ignore[method-assign]
 
 
-def test_members_see_each_other_as_they_come_go_and_are_killed() -> None:
+def test_members_see_joins_leaves_and_kills() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         await all_see(cluster, "n1")
@@ -91,7 +92,7 @@ def test_members_see_each_other_as_they_come_go_and_are_killed() -> None:
     simulated(story, **GROWING)
 
 
-def test_gossip_of_which_a_third_is_lost_changes_nothing_for_writes_and_blames_nobody() -> None:
+def test_losing_a_third_of_gossip_is_harmless() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await all_see(cluster, *cluster.names)
@@ -113,7 +114,7 @@ def test_gossip_of_which_a_third_is_lost_changes_nothing_for_writes_and_blames_n
     simulated(story)
 
 
-def test_without_any_gossip_the_cluster_elects_writes_and_changes_its_members_as_before() -> None:
+def test_cluster_works_without_any_gossip() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         for machine in cluster.machines.values():
@@ -132,7 +133,7 @@ def test_without_any_gossip_the_cluster_elects_writes_and_changes_its_members_as
     simulated(story, spares=SPARES)
 
 
-def test_a_node_that_flaps_is_a_member_throughout() -> None:
+def test_flapping_node_stays_a_member() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         flapping = next(each for each in cluster.machines.values() if each is not cluster.leader())
@@ -152,7 +153,7 @@ def test_a_node_that_flaps_is_a_member_throughout() -> None:
     simulated(story)
 
 
-def test_a_second_node_with_an_id_that_is_taken_is_not_in_the_view(
+def test_node_with_taken_id_is_not_in_view(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
@@ -178,10 +179,10 @@ def test_a_second_node_with_an_id_that_is_taken_is_not_in_the_view(
     assert any("has this node id" in each and "--node-id" in each for each in told), told
 
 
-# --- By a name --------------------------------------------------------------------------------------
+# --- DNS ------------------------------------------------------------------------------------------
 
 
-def test_a_node_with_an_empty_directory_finds_the_members_by_a_name_and_joins() -> None:
+def test_empty_node_finds_members_by_dns_and_joins() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         for name in ("n2", "n3"):
@@ -195,7 +196,7 @@ def test_a_node_with_an_empty_directory_finds_the_members_by_a_name_and_joins() 
     simulated(story, discovery=BY_NAME, **GROWING)
 
 
-def test_a_node_that_finds_nobody_waits_and_begins_no_cluster() -> None:
+def test_lonely_node_waits_and_forms_no_cluster() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         cluster.lacks_name_server = True
         await led(cluster)
@@ -211,7 +212,7 @@ def test_a_node_that_finds_nobody_waits_and_begins_no_cluster() -> None:
     simulated(story, discovery=BY_NAME, **GROWING)
 
 
-def test_gossip_is_sent_to_none_but_those_who_say_that_they_take_it() -> None:
+def test_gossip_goes_only_to_nodes_that_support_it() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         silent = cluster.machines["n3"]
@@ -230,11 +231,11 @@ def test_gossip_is_sent_to_none_but_those_who_say_that_they_take_it() -> None:
     simulated(story)
 
 
-# --- What follows from it ----------------------------------------------------------------------------
+# --- Uses of the view -----------------------------------------------------------------------------
 
 
 def servers(machine: Machine) -> dict[str, str]:
-    """Return what GetServers says there: the client address of each member."""
+    """Return this node's GetServers result: the client address of each member."""
     return {
         each.node_id: each.client_address
         for each in log_of(machine).status(with_topics=False).members
@@ -242,7 +243,7 @@ def servers(machine: Machine) -> dict[str, str]:
 
 
 async def moved(cluster: SimulatedCluster, name: str, to: str) -> Machine:
-    """Have a node come back on another machine, with its disk and at other addresses."""
+    """Restart a node on another machine, with its disk and at new addresses."""
     old = cluster.machines[name]
     if old.node is not None:
         old.kill()
@@ -257,7 +258,7 @@ async def moved(cluster: SimulatedCluster, name: str, to: str) -> Machine:
 
 
 @pytest.mark.seeds(5)
-def test_every_node_says_who_the_members_are_within_a_second_of_a_change(seed: int) -> None:
+def test_member_change_spreads_within_a_second(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         await all_see(cluster, *cluster.names)
@@ -288,7 +289,7 @@ def test_every_node_says_who_the_members_are_within_a_second_of_a_change(seed: i
     simulated(story, seed=seed, spares=SPARES)
 
 
-def test_a_member_that_moved_is_known_by_gossip_to_one_that_cannot_reach_it() -> None:
+def test_gossip_locates_unreachable_moved_member() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         await all_see(cluster, *cluster.names)
@@ -299,7 +300,7 @@ def test_a_member_that_moved_is_known_by_gossip_to_one_that_cannot_reach_it() ->
             cluster.network.block(source, destination)
         await moved(cluster, follower.name, "elsewhere")
         expected = f"elsewhere:{CLIENT_PORT}"
-        # It finds the leader when it has given up the one that it cannot reach.
+        # The moved node reaches the leader once it gives up on the unreachable node.
         assert await cluster.wait_until(
             lambda: servers(leader)[follower.name] == expected, "the leader knows"
         )
@@ -317,7 +318,7 @@ def test_a_member_that_moved_is_known_by_gossip_to_one_that_cannot_reach_it() ->
     simulated(story)
 
 
-def test_a_whole_cluster_that_comes_back_at_other_addresses_is_found_by_its_name() -> None:
+def test_moved_cluster_is_found_by_dns() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         for name in ("n2", "n3"):

@@ -1,6 +1,6 @@
-"""Nodes that promise what is written and not synced yet: whoever is killed keeps every promise, and a power cut is seen by the checks.
+"""Nodes that acknowledge before they sync: kills lose no acknowledged record, and the checks detect losses from power cuts.
 
-Beyond that, whatever a power cut takes, no term has two leaders and nodes that go on have the same log.
+Whatever a power cut loses, no term has two leaders, and the surviving nodes have the same log.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from tests.support.virtual_loop import VirtualLoop
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 OS, FSYNC = Durability.OS, Durability.FSYNC
-# Of all nodes; the first and the third of them; all but the first.
+# Durability OS on all nodes; on the first and third; on all but the first.
 DURABILITIES = ((OS,), (OS, FSYNC), (FSYNC, OS, OS))
-# Schedules in which power cuts take promises.
+# Schedules in which power cuts lose acknowledged entries.
 CUT_SEEDS = range(20)
-# What must not be said of any run, and what a power cut of promises that were not synced may lead to.
+# Failures that no run may have, and those that losing unsynced acknowledged entries may cause.
 NEVER = (
     "one leader per term",
     "log matching",
@@ -45,7 +45,7 @@ NEVER = (
     "reordered",
 )
 LOST = "is not there"
-# "the leader conflicts with", "the leader disagrees about"
+# Matches "the leader conflicts with" and "the leader disagrees about".
 REFUSED = "applied entry"
 
 
@@ -63,20 +63,20 @@ def cut(seed: int) -> Run:
 
 
 @pytest.mark.seeds(30)
-def test_a_cluster_that_is_only_ever_killed_keeps_every_promise(seed: int) -> None:
+def test_kills_alone_violate_no_invariant(seed: int) -> None:
     run = killed(seed)
     print(describe(run))
     assert not run.failures, "\n".join(run.failures)
     assert run.counts["acknowledged"] > 0
 
 
-def test_the_schedules_kill_nodes_that_have_promised_what_they_have_not_synced() -> None:
+def test_schedules_kill_nodes_with_unsynced_acks() -> None:
     counts = [killed(seed).counts["crashes with unsynced promises"] for seed in range(6)]
     assert sum(counts) > 6
 
 
 def harm(run: Run) -> list[str]:
-    """Return what went wrong that no loss of records explains."""
+    """Return the failures that lost records do not explain."""
     return [
         failure
         for failure in run.failures
@@ -86,28 +86,28 @@ def harm(run: Run) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", CUT_SEEDS)
-def test_whatever_power_cuts_take_no_term_has_two_leaders_and_logs_stay_equal(seed: int) -> None:
+def test_power_cuts_keep_one_leader_and_equal_logs(seed: int) -> None:
     assert harm(cut(seed)) == []
 
 
-def test_power_cuts_take_promises_and_the_checks_see_it() -> None:
+def test_checks_detect_losses_from_power_cuts() -> None:
     failures = [failure for seed in CUT_SEEDS for failure in cut(seed).failures]
     assert any(LOST in failure for failure in failures)
     assert any("state machine safety" in failure for failure in failures)
 
 
-# --- Stories --------------------------------------------------------------------------------------
+# --- Scenarios ------------------------------------------------------------------------------------
 
 
 def story(
     body: Callable[[SimulatedCluster], Awaitable[None]], names: tuple[str, ...] = THREE
 ) -> list[str]:
-    """Run a story of nodes that promise what is written; return what the cluster's own checks saw."""
+    """Run a scenario on nodes with durability OS; return the failures of the cluster's own checks."""
 
     async def run() -> list[str]:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
-        # Checkpoints are the test's.
+        # The test controls the checkpoints.
         cluster = SimulatedCluster(
             loop, 1, names=names, durabilities=(OS,), checkpoint_interval_s=1000.0
         )
@@ -120,14 +120,14 @@ def story(
 
 
 async def append(cluster: SimulatedCluster, *records: bytes) -> None:
-    """Have the cluster acknowledge records, one by one."""
+    """Append records one by one, each acknowledged."""
     for record in records:
         log = await led(cluster)
         await log.propose_append("", block(record))
 
 
 async def until_synced(cluster: SimulatedCluster) -> None:
-    """Wait until nobody has promised what a power cut could take; the timer of the sync must be enough for that."""
+    """Wait until all acknowledged entries are synced.  The sync timer alone must achieve that."""
     watch = cluster.watch
     synced_by = cluster.loop.time() + 2 * FLUSH_INTERVAL_S
     assert await cluster.wait_until(
@@ -137,13 +137,13 @@ async def until_synced(cluster: SimulatedCluster) -> None:
 
 
 def lose_everything_unsynced(machines: Iterable[Machine]) -> None:
-    """Cut the power of machines whose disks keep nothing but what was synced."""
+    """Cut the power of machines, keeping only their synced data."""
     for machine in machines:
         machine._die(machine.disk.crash_keeping([]))
 
 
 async def restarted(cluster: SimulatedCluster) -> list[list[bytes]]:
-    """Bring everybody back; return the records of each, when all have the same number."""
+    """Restart all nodes; return each one's records once all have the same number."""
     await cluster.restart_all()
     await append(cluster, b"after")
 
@@ -155,7 +155,7 @@ async def restarted(cluster: SimulatedCluster) -> list[list[bytes]]:
     return [await records_of(log_of(machine)) for machine in cluster.machines.values()]
 
 
-def test_a_power_cut_of_all_within_the_interval_takes_an_acknowledged_record_everywhere() -> None:
+def test_early_power_cut_of_all_loses_acked_record() -> None:
     async def body(cluster: SimulatedCluster) -> None:
         await append(cluster, b"early")
         await until_synced(cluster)
@@ -168,7 +168,7 @@ def test_a_power_cut_of_all_within_the_interval_takes_an_acknowledged_record_eve
     assert all("state machine safety" in failure for failure in failures)
 
 
-def test_a_power_cut_of_all_after_the_interval_takes_nothing() -> None:
+def test_late_power_cut_of_all_loses_nothing() -> None:
     async def body(cluster: SimulatedCluster) -> None:
         await append(cluster, b"early", b"late")
         await until_synced(cluster)
@@ -179,7 +179,7 @@ def test_a_power_cut_of_all_after_the_interval_takes_nothing() -> None:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_power_cut_of_one_takes_nothing_and_it_is_sent_again_what_it_had_acknowledged(
+def test_power_cut_of_one_node_loses_nothing(
     role: str,
 ) -> None:
     async def body(cluster: SimulatedCluster) -> None:
@@ -196,10 +196,8 @@ def test_a_power_cut_of_one_takes_nothing_and_it_is_sent_again_what_it_had_ackno
     assert story(body) == []
 
 
-def test_a_node_that_kept_what_the_others_lost_stops_rather_than_differ_and_follows_them_after_a_restart() -> (
-    None
-):
-    """A record on two of three, the power cut of one of them, and the other one cut off."""
+def test_diverging_node_stops_and_later_follows() -> None:
+    """A record is on two of three nodes.  One of them loses power, and the other is isolated."""
 
     async def body(cluster: SimulatedCluster) -> None:
         await append(cluster, b"early")
@@ -234,7 +232,9 @@ def test_a_node_that_kept_what_the_others_lost_stops_rather_than_differ_and_foll
 
 
 async def an_acknowledgement_of_what_is_lost(cluster: SimulatedCluster) -> None:
-    """Five nodes: one acknowledges an entry and loses it, and is cut off; then another one acknowledges it, the third with the leader."""
+    """Five nodes.  One acknowledges an entry, loses it, and is isolated.  Then another acknowledges it, which makes three with the
+    leader.
+    """
     await append(cluster, b"early")
     await settled(cluster, 1)
     await until_synced(cluster)
@@ -266,11 +266,11 @@ async def an_acknowledgement_of_what_is_lost(cluster: SimulatedCluster) -> None:
     )
     cluster.network.heal()
     assert await cluster.wait_until(late.done, "its fate is known")
-    # Whoever leads next, it is there or not, and with all of them.
+    # Under the next leader, the record is on all nodes or on none.
     late.exception()
 
 
-def test_a_leader_does_not_count_what_a_voter_acknowledged_before_it_was_lost_from_sight() -> None:
+def test_leader_discounts_acks_of_lost_voter() -> None:
     async def body(cluster: SimulatedCluster) -> None:
         await an_acknowledgement_of_what_is_lost(cluster)
         records = await restarted(cluster)
@@ -279,7 +279,7 @@ def test_a_leader_does_not_count_what_a_voter_acknowledged_before_it_was_lost_fr
     assert story(body, FIVE) == []
 
 
-def test_a_leader_that_goes_on_counting_it_commits_what_two_of_five_have(
+def test_counting_lost_acks_commits_with_minority(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Library, "forget_match", lambda *_: None)
@@ -293,8 +293,8 @@ def harm_of(failures: list[str]) -> list[str]:
     return harm(run)
 
 
-def test_a_checkpoint_of_a_loaded_node_waits_for_the_sync_of_what_it_rests_on() -> None:
-    """Also where records come all the time, so that there is always something that is only written."""
+def test_checkpoint_under_load_waits_for_sync() -> None:
+    """This holds under constant writes too, when some entries are always unsynced."""
 
     async def body(cluster: SimulatedCluster) -> None:
         machines = cluster.machines.values()
@@ -304,13 +304,13 @@ def test_a_checkpoint_of_a_loaded_node_waits_for_the_sync_of_what_it_rests_on() 
         assert all(cluster.watch.is_unsynced(machine.name) for machine in machines)
         lose_everything_unsynced(machines)
         await cluster.restart_all()
-        # A checkpoint beyond its journal would keep a node from starting.
+        # A checkpoint ahead of its journal would prevent a node from starting.
         assert [machine.node is not None for machine in machines] == [True] * 3
 
     simulated(body, durabilities=(OS,), checkpoint_interval_s=0.2)
 
 
-def test_a_node_that_stops_in_order_leaves_nothing_unsynced() -> None:
+def test_clean_stop_leaves_nothing_unsynced() -> None:
     async def body(cluster: SimulatedCluster) -> None:
         await append(cluster, b"early", b"late")
         for machine in cluster.machines.values():

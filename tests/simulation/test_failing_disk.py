@@ -1,4 +1,4 @@
-"""Failing disks on simulated machines: a node whose fsync fails, whose disk turns read-only, or that may open no more files."""
+"""Failing disks on simulated machines: a failed fsync, a read-only disk, and exhausted file descriptors."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from distlog.errors import DescriptorsExhausted, DiskFailed, DistlogError
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led, log_of, records_of, settled, simulated
 
-# What needs a descriptor, and what a read-only file system refuses.
+# The operations that need a descriptor, and those that a read-only file system refuses.
 OPENING = ("open", "map", "sync directory", "make directory")
 WRITING = ("write", "reserve", "truncate", "rename", "remove", "make directory", "sync")
 
@@ -48,12 +48,12 @@ def victim_of(cluster: SimulatedCluster, role: str) -> Machine:
 
 
 class Load:
-    """A client that appends, some records at a time, until it is told to end."""
+    """A client that appends a few records at a time until it is stopped."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self.acknowledged: list[bytes] = []
-        # What may be in the log although nobody said so.
+        # Records that may be in the log without an acknowledgement.
         self._doubtful: list[bytes] = []
         self._is_ending = False
         self._task = asyncio.create_task(self._run())
@@ -80,14 +80,14 @@ class Load:
             self.acknowledged.append(record)
 
     async def more(self, count: int = 30) -> None:
-        """Wait until so many more are acknowledged."""
+        """Wait for the given number of further acknowledgements."""
         wanted = len(self.acknowledged) + count
         assert await self._cluster.wait_until(
             lambda: len(self.acknowledged) >= wanted, "more is acknowledged"
         )
 
     async def finish(self) -> None:
-        """End, and check that everything acknowledged is in every log, once, and nothing else but what is doubtful."""
+        """Stop, and check that every log has each acknowledged record once, and otherwise only uncertain ones."""
         self._is_ending = True
         await self._task
         await settled(self._cluster, (await led(self._cluster)).topic("").high_watermark)
@@ -101,7 +101,7 @@ class Load:
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("power", ["kept", "cut"])
 @pytest.mark.parametrize("breaks", [fail_syncs, turn_read_only])
-def test_a_node_whose_disk_fails_stops_and_comes_back_with_what_its_disk_has(
+def test_disk_failure_stops_node_and_it_recovers(
     breaks: Callable[[Machine], None], power: str, role: str
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
@@ -115,7 +115,7 @@ def test_a_node_whose_disk_fails_stops_and_comes_back_with_what_its_disk_has(
         assert await cluster.wait_until(node.failed.done, "it stops")
         error = node.failed.exception()
         assert isinstance(error, DiskFailed)
-        # It has stopped itself, as it must; its process ends, and perhaps its machine too.
+        # The node has stopped itself, as it must.  Its process ends, and perhaps its machine too.
         cluster.failures.remove(f"{victim.name} stopped itself: {error!r}")
         if power == "cut":
             victim.crash()
@@ -131,7 +131,7 @@ def test_a_node_whose_disk_fails_stops_and_comes_back_with_what_its_disk_has(
 
 
 @pytest.mark.parametrize("role", ["leader", "follower", "all"])
-def test_a_node_that_may_open_no_files_lives_and_goes_on_when_it_may_again(role: str) -> None:
+def test_node_survives_descriptor_shortage(role: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         load = Load(cluster)

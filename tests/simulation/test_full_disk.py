@@ -1,4 +1,4 @@
-"""Full disks on simulated machines: writes are refused, or go where there is space; reads go on; nobody restarts anything."""
+"""Full disks on simulated machines: writes are refused or go where there is space, reads continue, and no restart is needed."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from tests.support.sparse_disk import SparseDisk
 from tests.support.stories import block, followers, led, log_of, records_of, settled, simulated
 
 RECORD = b"x" * 20_000
-# What says for certain that nothing was written.
+# Errors that guarantee that nothing was written.
 REFUSALS = (StorageFull, NotLeader, NoLeader)
 
 
 def fill(machine: Machine, *, left: int = 0) -> None:
-    """Leave so many bytes of a machine's disk, as another program would that writes there."""
+    """Fill a machine's disk except for the given number of bytes, as another program might."""
     machine.disk.capacity = machine.disk.used + left
 
 
@@ -29,7 +29,7 @@ def free(machine: Machine) -> None:
 
 
 async def append(cluster: SimulatedCluster, record: bytes, timeout_s: float = 30.0) -> int:
-    """Append as a client does that goes where the leader is, and repeats what was refused."""
+    """Append like a client that follows the leader and retries refusals."""
     async with asyncio.timeout(timeout_s):
         while True:
             leader = cluster.leader()
@@ -47,7 +47,7 @@ async def append_for_ever(cluster: SimulatedCluster) -> None:
 
 
 async def until_refused(log: ReplicatedLog, count_max: int = 2000) -> int:
-    """Append until the log says that the disk is full, and return how many appends were acknowledged."""
+    """Append until the log reports a full disk; return the number of acknowledged appends."""
     for count in range(count_max):
         try:
             await log.propose_append("", block(RECORD))
@@ -56,7 +56,7 @@ async def until_refused(log: ReplicatedLog, count_max: int = 2000) -> int:
     raise AssertionError("it never fills up")
 
 
-def test_a_single_node_refuses_writes_while_its_disk_is_full_and_takes_them_again() -> None:
+def test_single_node_refuses_writes_while_full() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         machine = cluster.machines["n1"]
@@ -72,9 +72,7 @@ def test_a_single_node_refuses_writes_while_its_disk_is_full_and_takes_them_agai
     simulated(story, names=("n1",))
 
 
-def test_what_was_proposed_when_the_disk_fills_up_is_acknowledged_or_refused_and_nothing_else() -> (
-    None
-):
+def test_filling_disk_leaves_no_unknown_outcome() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         leader = cluster.leader()
@@ -103,10 +101,10 @@ def test_what_was_proposed_when_the_disk_fills_up_is_acknowledged_or_refused_and
     simulated(story)
 
 
-def test_no_outcome_is_unknown_where_the_file_system_reserves_nothing(
+def test_no_unknown_outcome_without_preallocation(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """As on ZFS, where the reserve cannot pay for what was accepted."""
+    """As on ZFS, where the reserve cannot cover accepted entries."""
     monkeypatch.setattr(tests.support.simulated_machine, "SimulatedDisk", SparseDisk)
 
     async def story(cluster: SimulatedCluster) -> None:
@@ -123,7 +121,7 @@ def test_no_outcome_is_unknown_where_the_file_system_reserves_nothing(
     assert "this file system reserves no space for files" in caplog.text
 
 
-def test_a_leader_whose_disk_is_full_hands_over_and_goes_on_reading() -> None:
+def test_full_leader_hands_over_and_serves_reads() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         first = cluster.leader()
@@ -141,7 +139,7 @@ def test_a_leader_whose_disk_is_full_hands_over_and_goes_on_reading() -> None:
     simulated(story)
 
 
-def test_a_follower_whose_disk_is_full_lives_says_so_and_catches_up() -> None:
+def test_full_follower_reports_and_catches_up() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         full = followers(cluster)[0]
@@ -163,7 +161,7 @@ def test_a_follower_whose_disk_is_full_lives_says_so_and_catches_up() -> None:
     simulated(story)
 
 
-def test_with_all_disks_full_reads_go_on_and_writes_when_one_more_has_space() -> None:
+def test_full_cluster_reads_and_later_resumes_writes() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         offset = (await log.propose_append("", block(b"kept"))).base_offset
@@ -186,8 +184,8 @@ def test_with_all_disks_full_reads_go_on_and_writes_when_one_more_has_space() ->
     simulated(story)
 
 
-def test_with_all_disks_full_leadership_stays_where_it_is_and_goes_to_who_has_space_again() -> None:
-    """A full follower that had to refuse nothing has space for entries, and none to lead with."""
+def test_full_leader_stays_until_a_node_has_space() -> None:
+    """A full follower that has refused nothing has space for entries, but not enough to lead."""
 
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
@@ -195,7 +193,7 @@ def test_with_all_disks_full_leadership_stays_where_it_is_and_goes_to_who_has_sp
         await asyncio.sleep(1)
         for machine in cluster.machines.values():
             fill(machine)
-            # As a write does that finds no space: each of them is full, and none has refused an entry.
+            # Imitate a write that finds no space: each node is full, and none has refused an entry.
             assert machine.node is not None
             machine.node.reserve.give_up(1)
             fill(machine)
@@ -215,7 +213,7 @@ def test_with_all_disks_full_leadership_stays_where_it_is_and_goes_to_who_has_sp
     simulated(story)
 
 
-def test_a_node_starts_on_a_full_disk_with_everything_that_was_acknowledged() -> None:
+def test_start_on_full_disk_keeps_acked_records() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         machine = cluster.machines["n1"]
@@ -226,7 +224,7 @@ def test_a_node_starts_on_a_full_disk_with_everything_that_was_acknowledged() ->
         fill(machine, left=10_000)
         count += await until_refused(log)
         machine.crash()
-        # What the cut gave back is gone: another program was faster.
+        # Another program has taken the space that truncation freed.
         fill(machine)
         await machine.start()
         log = await led(cluster)
@@ -239,9 +237,7 @@ def test_a_node_starts_on_a_full_disk_with_everything_that_was_acknowledged() ->
     simulated(story, names=("n1",))
 
 
-def test_a_full_disk_does_not_keep_a_node_from_its_checkpoint_and_the_journal_from_being_forgotten() -> (
-    None
-):
+def test_full_disk_allows_checkpoint_and_compaction() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         machine = cluster.machines["n1"]
@@ -256,10 +252,8 @@ def test_a_full_disk_does_not_keep_a_node_from_its_checkpoint_and_the_journal_fr
     simulated(story, names=("n1",))
 
 
-def test_files_that_a_reader_held_at_the_checkpoint_go_although_nothing_is_written_any_more() -> (
-    None
-):
-    """A full node takes no writes, so perhaps no other checkpoint comes: space that was freed must not wait for one."""
+def test_files_held_by_reader_go_without_new_writes() -> None:
+    """A full node takes no writes, so there may be no further checkpoint.  Freeing space must not wait for one."""
 
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
@@ -290,8 +284,8 @@ def test_files_that_a_reader_held_at_the_checkpoint_go_although_nothing_is_writt
 
 
 @pytest.mark.parametrize("way", ["emptied", "deleted"])
-def test_an_operator_who_takes_the_reserve_away_loses_nothing(way: str) -> None:
-    """What somebody does in the night who looks for space: the disk fills up, and the file named reserve is large."""
+def test_deleting_reserve_loses_nothing(way: str) -> None:
+    """An operator who looks for space on a full disk may well delete the large file named reserve."""
 
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
@@ -308,7 +302,7 @@ def test_an_operator_who_takes_the_reserve_away_loses_nothing(way: str) -> None:
         fill(machine)
         await machine.start()
         await asyncio.sleep(5)
-        # Without a byte to write its vote to it may not even lead, but it lives.
+        # Without space to write its vote, the node may not be able to lead, but it stays up.
         assert log_of(machine).status().is_storage_full
         free(machine)
         await led(cluster)

@@ -1,4 +1,4 @@
-"""Strange requests about consumer groups: each gets an answer, no node ends, and nobody else waits."""
+"""Unusual consumer group requests each get a response, stop no node, and delay no other client."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ JOINING = JoinRequest("", "", "test", "/::1", 5.0, 5.0, "consumer", (("range", b
 LONG = "x" * 70_000
 
 
-def test_names_that_no_entry_can_hold_are_refused() -> None:
+def test_unencodable_names_are_refused() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         for strange in (
@@ -43,7 +43,7 @@ def test_names_that_no_entry_can_hold_are_refused() -> None:
     simulated(story)
 
 
-def test_commits_of_strangers_hold_up_nobody() -> None:
+def test_commits_of_non_members_delay_nobody() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         offsets = [NewOffset("default", 0, 0)]
@@ -62,13 +62,13 @@ def test_commits_of_strangers_hold_up_nobody() -> None:
     simulated(story)
 
 
-def test_commits_beyond_the_size_of_an_entry_are_refused_or_divided() -> None:
+def test_oversized_commits_are_refused_or_split() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         full = NewOffset("default", 0, 0, metadata="x" * 4096)
         with pytest.raises(InvalidRequest, match="metadata"):
             await groups.commit("workers", [full] * 3000)
-        # Those that come together share an entry only up to its limit.
+        # Concurrent commits share an entry only up to its size limit.
         answers = await asyncio.gather(*(groups.commit("workers", [full] * 250) for _ in range(12)))
         assert answers == [[None] * 250] * 12
         assert (await groups.committed("workers"))[

@@ -1,4 +1,4 @@
-"""Consumer groups in a simulated cluster: members stay members when the leader changes, and offsets survive everything."""
+"""Consumer groups in a simulated cluster: membership survives leader changes, and offsets survive all faults."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_new_leader_knows_members_and_offsets() -> None:
         assert log.groups.heartbeat("readers", member, "", joined.generation) is GroupProblem.NONE
         synced = await log.groups.sync("readers", member, "", joined.generation, {})
         assert synced.assignment == b"everything"
-        # Nothing has changed for it, so the answer comes when it is time to attend again.
+        # Nothing has changed for the member, so the response comes when its next heartbeat is due.
         again = await log.groups.member_heartbeat(
             "workers", attendance(first.generation, 3, first.partitions)
         )
@@ -73,7 +73,7 @@ def test_a_new_leader_knows_members_and_offsets() -> None:
     simulated(story)
 
 
-def test_two_members_of_kafka_s_protocol_share_and_a_silent_one_is_taken_out() -> None:
+def test_kafka_members_share_and_silent_one_expires() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         one, two = await asyncio.gather(
@@ -88,7 +88,7 @@ def test_two_members_of_kafka_s_protocol_share_and_a_silent_one_is_taken_out() -
             groups.sync("readers", leader.member_id, "", 1, shares),
         )
         assert [each.assignment for each in shared] == [b"right", b"left"]
-        # Only one of them lives on.
+        # Only one member keeps sending heartbeats.
         problem = GroupProblem.NONE
         while not problem:
             await asyncio.sleep(1.0)
@@ -100,7 +100,7 @@ def test_two_members_of_kafka_s_protocol_share_and_a_silent_one_is_taken_out() -
     simulated(story)
 
 
-def test_who_has_left_is_no_member_for_anybody_else() -> None:
+def test_leave_takes_effect_once_stored() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("jobs", SegmentLimits(4096, 16))
@@ -117,7 +117,7 @@ def test_who_has_left_is_no_member_for_anybody_else() -> None:
     simulated(story)
 
 
-def test_commits_that_come_together_share_entries() -> None:
+def test_concurrent_commits_share_entries() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", block(*[b"x"] * 100))
@@ -127,13 +127,13 @@ def test_commits_that_come_together_share_entries() -> None:
             for number in range(100)
         )
         assert await asyncio.gather(*commits) == [[None]] * 100
-        # One of them raises the level of the cluster.
+        # One of the entries raises the cluster level.
         assert log.status().last_index - before <= 4
 
     simulated(story)
 
 
-def test_a_commit_that_waits_for_others_is_told_of_the_new_leader_at_once(
+def test_batched_commit_fails_fast_on_leader_change(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(group_coordinator, "GATHER_COMMITS_S", 30.0)
@@ -150,7 +150,7 @@ def test_a_commit_that_waits_for_others_is_told_of_the_new_leader_at_once(
     simulated(story)
 
 
-def test_a_fault_in_one_group_ends_neither_the_node_nor_other_groups(
+def test_fault_in_one_group_is_contained(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     tick = ClassicGroup.tick
@@ -202,7 +202,7 @@ def test_a_refused_commit_fails_no_other_in_its_batch() -> None:
     simulated(story)
 
 
-def test_what_cannot_be_committed_is_named() -> None:
+def test_invalid_commit_is_named() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         refused = await groups.commit(
@@ -225,7 +225,7 @@ def test_what_cannot_be_committed_is_named() -> None:
     simulated(story)
 
 
-def test_a_group_has_members_of_one_protocol_and_may_change_over_without_any() -> None:
+def test_only_empty_group_changes_protocol() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("jobs", SegmentLimits(4096, 16))
@@ -246,13 +246,13 @@ def test_a_group_has_members_of_one_protocol_and_may_change_over_without_any() -
     simulated(story)
 
 
-# --- Members while everything goes wrong -----------------------------------------------------------
+# --- Members under faults -------------------------------------------------------------------------
 
 FAULTS_S = 6.0
 
 
 def simulate_members(seed: int) -> SimulatedCluster:
-    """Run one schedule; `failures` of the cluster says what went wrong."""
+    """Run one schedule.  The cluster's `failures` list the violations."""
 
     async def run() -> SimulatedCluster:
         loop = asyncio.get_running_loop()
@@ -277,7 +277,7 @@ async def _work(cluster: SimulatedCluster) -> None:
     faults = Faults(cluster)
     for number in range(3, 6):
         await faults.run(cluster.loop.time() + FAULTS_S / 3)
-        # One dies without a word, and another one comes.
+        # One member dies silently, and another joins.
         members.pop(0).die()
         members.append(Member(cluster, f"m{number}", progress))
     await faults.heal()
@@ -300,17 +300,17 @@ async def _work(cluster: SimulatedCluster) -> None:
 
 @pytest.mark.seeds(8)
 @pytest.mark.timeout(600)
-def test_no_record_is_skipped_and_what_is_committed_is_not_repeated(seed: int) -> None:
+def test_no_skips_and_no_committed_repeats(seed: int) -> None:
     cluster = simulate_members(seed)
     assert not cluster.failures, "\n".join(cluster.failures)
     assert cluster.counts["processed"] == 800
 
 
-# --- The schedules find a fault --------------------------------------------------------------------
+# --- Planted faults -------------------------------------------------------------------------------
 
 
 def takes_every_commit(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Only a member that others have taken for dead commits too late.
+    # Only an evicted member commits too late.
     monkeypatch.setattr(group_members, "STANDSTILL_CHANCE", 0.02)
     monkeypatch.setattr(GroupTable, "check_commit", lambda *_: None)
     monkeypatch.setattr(CooperativeGroup, "check_commit", lambda *_: None)
@@ -341,7 +341,7 @@ def forgets_offsets_at_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
         (forgets_offsets_at_a_restart, "was committed"),
     ],
 )
-def test_a_coordinator_with_a_fault_is_found(
+def test_faulty_coordinator_is_detected(
     plant: Callable[[pytest.MonkeyPatch], None], violated: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)

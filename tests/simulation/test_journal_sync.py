@@ -1,4 +1,4 @@
-"""When a journal with durability OS goes to its disk: writes at once, syncs behind them, and never two of those at a time."""
+"""Journal I/O with durability OS: writes happen at once, syncs follow later, and syncs never overlap."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class HeldWorker:
         return self.submit(file.sync)
 
     async def run_next(self) -> None:
-        """Run a job, and what follows from its end."""
+        """Run a job and its completion callbacks."""
         future, job = self.jobs.popleft()
         try:
             future.set_result(job())
@@ -49,7 +49,7 @@ class HeldWorker:
 
 
 class Synced:
-    """A journal that a JournalSync brings to its disk."""
+    """A journal driven by a JournalSync."""
 
     def __init__(self) -> None:
         self.disk = SimulatedDisk()
@@ -79,7 +79,7 @@ class Synced:
 
 
 def on_virtual_time(body: Callable[[Synced], Awaitable[None]]) -> list[BaseException]:
-    """Run a story; return what stopped the node."""
+    """Run a scenario; return the errors that stopped the node."""
 
     async def run() -> list[BaseException]:
         synced = Synced()
@@ -91,7 +91,7 @@ def on_virtual_time(body: Callable[[Synced], Awaitable[None]]) -> list[BaseExcep
         return runner.run(run())
 
 
-def test_what_is_little_is_promisable_at_once_and_synced_after_a_while() -> None:
+def test_small_write_acks_at_once_and_syncs_later() -> None:
     async def body(synced: Synced) -> None:
         synced.append()
         synced.append()
@@ -115,7 +115,7 @@ def test_what_is_little_is_promisable_at_once_and_synced_after_a_while() -> None
     assert on_virtual_time(body) == []
 
 
-def test_much_is_synced_at_once() -> None:
+def test_large_write_is_synced_at_once() -> None:
     async def body(synced: Synced) -> None:
         size = FLUSH_SIZE // 3
         for number in range(3):
@@ -130,7 +130,7 @@ def test_much_is_synced_at_once() -> None:
     assert on_virtual_time(body) == []
 
 
-def test_a_vote_is_synced_at_once_and_after_a_sync_under_way() -> None:
+def test_vote_is_synced_right_after_running_sync() -> None:
     async def body(synced: Synced) -> None:
         synced.append()
         await asyncio.sleep(FLUSH_INTERVAL_S * 1.1)
@@ -147,7 +147,7 @@ def test_a_vote_is_synced_at_once_and_after_a_sync_under_way() -> None:
     assert on_virtual_time(body) == []
 
 
-def test_who_asks_for_it_gets_everything_synced_that_was_promised() -> None:
+def test_explicit_sync_covers_all_acknowledged() -> None:
     async def body(synced: Synced) -> None:
         await synced.sync.flush()
         synced.append()
@@ -157,7 +157,7 @@ def test_who_asks_for_it_gets_everything_synced_that_was_promised() -> None:
         await synced.worker.run_next()
         await asked
         assert synced.journal.durable_index == 2
-        # Also while a ticket is being synced.
+        # This also holds while a ticket is being synced.
         synced.journal.set_term_vote(2, "n2")
         synced.sync.start()
         asked = asyncio.ensure_future(synced.sync.flush())
@@ -170,7 +170,7 @@ def test_who_asks_for_it_gets_everything_synced_that_was_promised() -> None:
     assert on_virtual_time(body) == []
 
 
-def test_a_stop_syncs_what_is_written_and_what_is_queued() -> None:
+def test_stop_syncs_written_and_queued_entries() -> None:
     async def body(synced: Synced) -> None:
         synced.append()
         synced.journal.append(b"queued", 3, 1)
@@ -184,7 +184,7 @@ def test_a_stop_syncs_what_is_written_and_what_is_queued() -> None:
 
 
 @pytest.mark.parametrize("size", [5_000, 100_000], ids=["on the loop", "by the worker"])
-def test_a_write_that_finds_no_space_keeps_nothing_else_from_being_synced(size: int) -> None:
+def test_write_without_space_blocks_no_sync(size: int) -> None:
     async def body(synced: Synced) -> None:
         synced.append()
         synced.disk.capacity = synced.disk.used
@@ -207,7 +207,7 @@ def test_a_write_that_finds_no_space_keeps_nothing_else_from_being_synced(size: 
     assert on_virtual_time(body) == []
 
 
-def test_a_vote_that_finds_no_space_waits_for_the_sync_of_what_was_written_before() -> None:
+def test_vote_without_space_awaits_earlier_sync() -> None:
     async def body(synced: Synced) -> None:
         synced.append()
         synced.disk.capacity = synced.disk.used
@@ -229,7 +229,7 @@ def test_a_vote_that_finds_no_space_waits_for_the_sync_of_what_was_written_befor
     assert on_virtual_time(body) == []
 
 
-def test_a_failed_sync_behind_the_promises_stops_the_node() -> None:
+def test_failed_background_sync_stops_node() -> None:
     async def body(synced: Synced) -> None:
         synced.append()
         await asyncio.sleep(FLUSH_INTERVAL_S * 1.1)

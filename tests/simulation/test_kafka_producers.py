@@ -1,4 +1,4 @@
-"""Idempotent Kafka producers while everything goes wrong: no batch is lost, doubled or reordered."""
+"""Idempotent Kafka producers under faults: no batch is lost, duplicated or reordered."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FAULTS_S = 3.0
 
 
 def simulate_producers(seed: int) -> SimulatedCluster:
-    """Run one schedule; `failures` of the cluster says what went wrong."""
+    """Run one schedule.  The cluster's `failures` list the violations."""
 
     async def run() -> SimulatedCluster:
         loop = asyncio.get_running_loop()
@@ -49,7 +49,7 @@ async def _load(cluster: SimulatedCluster) -> None:
     faults = Faults(cluster)
     for _ in range(2):
         await faults.run(cluster.loop.time() + FAULTS_S / 2)
-        # All nodes at once, in the middle of what the producers have on its way.
+        # Crash all nodes at once, while the producers have batches in flight.
         for machine in cluster.machines.values():
             if machine.process is not None:
                 machine.process.let_be()
@@ -75,13 +75,13 @@ async def _load(cluster: SimulatedCluster) -> None:
 
 @pytest.mark.seeds(12)
 @pytest.mark.timeout(600)
-def test_kafka_producers_write_each_batch_once_and_in_order(seed: int) -> None:
+def test_each_batch_is_written_once_in_order(seed: int) -> None:
     cluster = simulate_producers(seed)
     assert not cluster.failures, "\n".join(cluster.failures)
     assert cluster.counts["acknowledged"] > 50
 
 
-# --- The schedules find a fault -------------------------------------------------------------------
+# --- Planted faults -------------------------------------------------------------------------------
 
 
 def appends_every_repeat(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -99,7 +99,7 @@ def forgets_all_windows_at_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def refuses_some(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have leaders refuse a batch now and then, as with a full queue.  Those behind it then come with a gap."""
+    """Make leaders sometimes refuse a batch, as with a full queue.  The following batches then arrive with a gap."""
     add, random = Proposals.add, Random(1)
 
     def refusing(proposals: Proposals, command: Command, waiter: Waiter) -> None:
@@ -128,7 +128,7 @@ def tells_clients_of_gaps_that_it_made_itself(monkeypatch: pytest.MonkeyPatch) -
         (tells_clients_of_gaps_that_it_made_itself, "comes next"),
     ],
 )
-def test_a_node_with_a_fault_is_found(
+def test_faulty_node_is_detected(
     plant: Callable[[pytest.MonkeyPatch], None], violated: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
@@ -138,7 +138,7 @@ def test_a_node_with_a_fault_is_found(
 
 @pytest.mark.seeds(3)
 @pytest.mark.timeout(600)
-def test_batches_behind_a_refused_one_come_again_in_order(
+def test_batches_after_refusal_are_resent_in_order(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refuses_some(monkeypatch)

@@ -1,4 +1,4 @@
-"""Who leads a simulated cluster: what disturbs a leader, what replaces one, and how one hands over."""
+"""Leadership in a simulated cluster: harmless faults, failover, and transfers."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from tests.support.missing_rules import without
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import THREE, block, followers, led, log_of, records_of, simulated
 
-# What RaftSettings has, and tests/simulation does not change.
+# The default of RaftSettings, which the simulation does not change.
 ELECTION_MAX_S = 1.2
-# Longer than any time-out but below the 6 s after which a silent connection is given up.
+# Longer than any election timeout, but below the 6 s after which a silent connection is closed.
 AWAY_S = 5.0
 
 
 @contextmanager
 def unchanged(cluster: SimulatedCluster) -> Iterator[None]:
-    """Within this nothing may change who leads, nor anybody's term."""
+    """Assert that no leader and no term changes within the block."""
 
     def state() -> dict[str, tuple[str, int]]:
         logs = {name: log_of(machine) for name, machine in cluster.machines.items()}
@@ -40,7 +40,7 @@ def unchanged(cluster: SimulatedCluster) -> Iterator[None]:
 
 
 async def settled_leader(cluster: SimulatedCluster) -> Machine:
-    """Return the leader when everybody knows it."""
+    """Wait until all nodes know the leader; return it."""
     await led(cluster)
 
     def agreed() -> bool:
@@ -53,14 +53,14 @@ async def settled_leader(cluster: SimulatedCluster) -> Machine:
     return leader
 
 
-# --- What does not disturb ------------------------------------------------------------------------
+# --- Harmless faults ------------------------------------------------------------------------------
 
 
 def cut_off_and_back(cluster: SimulatedCluster, name: str) -> None:
     cluster.network.partition([name], [other for other in THREE if other != name])
 
 
-def test_a_node_that_was_cut_off_comes_back_and_no_term_changes() -> None:
+def test_returning_node_changes_no_term() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
         away = followers(cluster)[0]
@@ -75,7 +75,7 @@ def test_a_node_that_was_cut_off_comes_back_and_no_term_changes() -> None:
     simulated(story)
 
 
-def test_without_the_pre_vote_it_deposes_the_leader() -> None:
+def test_without_pre_vote_returner_deposes_leader() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
         term = log_of(leader).status().term
@@ -88,9 +88,7 @@ def test_without_the_pre_vote_it_deposes_the_leader() -> None:
     simulated(story, rules=without("pre_vote"))
 
 
-def test_a_node_that_was_away_so_long_that_its_connections_were_given_up_disturbs_nobody_either() -> (
-    None
-):
+def test_return_after_connection_timeout_is_harmless() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await settled_leader(cluster)
         away = followers(cluster)[0]
@@ -104,7 +102,7 @@ def test_a_node_that_was_away_so_long_that_its_connections_were_given_up_disturb
 
 
 @pytest.mark.parametrize("way", ["hears nothing", "is not heard"])
-def test_a_follower_that_is_cut_off_in_one_direction_disturbs_nobody(way: str) -> None:
+def test_one_way_partition_of_follower_is_harmless(way: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await settled_leader(cluster)
         away = followers(cluster)[0]
@@ -121,7 +119,7 @@ def test_a_follower_that_is_cut_off_in_one_direction_disturbs_nobody(way: str) -
     simulated(story)
 
 
-def test_a_follower_whose_connection_to_the_leader_breaks_disturbs_nobody() -> None:
+def test_broken_follower_connection_is_harmless() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
         with unchanged(cluster):
@@ -132,11 +130,11 @@ def test_a_follower_whose_connection_to_the_leader_breaks_disturbs_nobody() -> N
     simulated(story)
 
 
-# --- What replaces a leader -----------------------------------------------------------------------
+# --- Failover -------------------------------------------------------------------------------------
 
 
 @pytest.mark.seeds(8)
-def test_a_leader_whose_process_dies_is_replaced_at_once(seed: int) -> None:
+def test_killed_leader_is_replaced_at_once(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
         died_at = cluster.loop.time()
@@ -147,7 +145,7 @@ def test_a_leader_whose_process_dies_is_replaced_at_once(seed: int) -> None:
     simulated(story, seed=seed)
 
 
-def test_a_leader_whose_machine_loses_its_power_is_replaced_after_the_election_time_out() -> None:
+def test_powerless_leader_is_replaced_after_timeout() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
         died_at = cluster.loop.time()
@@ -159,7 +157,7 @@ def test_a_leader_whose_machine_loses_its_power_is_replaced_after_the_election_t
 
 
 @pytest.mark.parametrize("way", ["both", "hears nothing", "is not heard"])
-def test_a_leader_that_is_cut_off_steps_down_and_another_one_leads(way: str) -> None:
+def test_isolated_leader_steps_down_and_is_replaced(way: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         deposed = await settled_leader(cluster)
         others = followers(cluster)
@@ -174,7 +172,7 @@ def test_a_leader_that_is_cut_off_steps_down_and_another_one_leads(way: str) -> 
         )
         assert stepped_down
         assert cluster.loop.time() - cut_at < 2 * ELECTION_MAX_S + 0.2
-        # One that hears the others may have heard by now who leads.
+        # If it still hears the other nodes, it may know the new leader by now.
         refusals = (NoLeader, NotLeader) if way == "is not heard" else NoLeader
         with pytest.raises(refusals):
             log_of(deposed).propose_append("", block(b"x"))
@@ -188,7 +186,7 @@ def test_a_leader_that_is_cut_off_steps_down_and_another_one_leads(way: str) -> 
     simulated(story)
 
 
-def test_a_leader_with_a_majority_leads_on() -> None:
+def test_leader_with_majority_stays() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await settled_leader(cluster)
         followers(cluster)[0].crash()
@@ -201,11 +199,11 @@ def test_a_leader_with_a_majority_leads_on() -> None:
     simulated(story)
 
 
-# --- Handing over ---------------------------------------------------------------------------------
+# --- Transfers ------------------------------------------------------------------------------------
 
 
 @pytest.mark.seeds(4)
-def test_under_load_leadership_goes_round_and_no_append_fails(seed: int) -> None:
+def test_transfers_under_load_fail_no_append(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await settled_leader(cluster)
         loads = [Load(cluster) for _ in range(3)]
@@ -226,14 +224,14 @@ def test_under_load_leadership_goes_round_and_no_append_fails(seed: int) -> None
     simulated(story, seed=seed)
 
 
-def test_a_leader_that_is_stopped_hands_over_first() -> None:
+def test_stopping_leader_transfers_first() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
         load = Load(cluster)
         task = asyncio.ensure_future(load.run())
         await asyncio.sleep(0.2)
         await leader.stop()
-        # It leads; on a disk that is slow at this moment it takes a little until it may say so.
+        # The node has won, but on a slow disk it needs a moment before it reports that it leads.
         assert await cluster.wait_until(
             lambda: cluster.leader() not in (None, leader), "another one leads", 0.25
         )
@@ -245,7 +243,7 @@ def test_a_leader_that_is_stopped_hands_over_first() -> None:
     simulated(story)
 
 
-def test_a_target_that_is_cut_off_costs_a_moment_and_then_the_leader_leads_on() -> None:
+def test_transfer_to_isolated_node_only_pauses() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
         target = followers(cluster)[0].name
@@ -264,7 +262,7 @@ def test_a_target_that_is_cut_off_costs_a_moment_and_then_the_leader_leads_on() 
     simulated(story)
 
 
-def test_appends_that_wait_are_refused_with_the_new_leader() -> None:
+def test_waiting_appends_fail_naming_new_leader() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         leader = await settled_leader(cluster)
         target = followers(cluster)[0].name
@@ -280,7 +278,7 @@ def test_appends_that_wait_are_refused_with_the_new_leader() -> None:
     simulated(story)
 
 
-def test_a_cluster_of_one_has_nobody_to_hand_over_to() -> None:
+def test_single_node_cannot_transfer() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         with pytest.raises(LeadershipNotTransferred, match="no other voter"):

@@ -1,4 +1,4 @@
-"""Members of a simulated cluster come and go, and nobody is taken for somebody else."""
+"""Members join and leave a simulated cluster, and identities are never confused."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, led, log_of, records_of, simulated
 
 
-def test_a_cluster_grows_from_one_to_five_and_shrinks_back_under_load() -> None:
+def test_grows_to_five_and_shrinks_under_load() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         load = Load(cluster)
@@ -21,7 +21,7 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_back_under_load() -> None:
         for name in ("n2", "n3", "n4", "n5"):
             await join(cluster, name)
         assert voters(cluster) == ["n1", "n2", "n3", "n4", "n5"]
-        # The leader is among them, and hands over first.
+        # The leader is among them, and transfers leadership first.
         for name in ("n1", "n2", "n3", "n4"):
             await remove(cluster, name)
             await asyncio.sleep(0.5)
@@ -36,7 +36,7 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_back_under_load() -> None:
     simulated(story, **GROWING)
 
 
-def test_a_fixed_set_takes_a_new_node_and_goes_on_without_an_old_one() -> None:
+def test_fixed_set_gains_and_loses_a_node() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", block(b"before"))
@@ -60,7 +60,7 @@ def test_a_fixed_set_takes_a_new_node_and_goes_on_without_an_old_one() -> None:
     simulated(story, spares=SPARES)
 
 
-def test_a_removed_node_is_told_so_and_disturbs_nobody(caplog: pytest.LogCaptureFixture) -> None:
+def test_removed_node_is_told_and_harmless(caplog: pytest.LogCaptureFixture) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         leader = cluster.leader()
@@ -82,7 +82,7 @@ def test_a_removed_node_is_told_so_and_disturbs_nobody(caplog: pytest.LogCapture
     assert any("was removed from the cluster" in each and "--join" in each for each in told)
 
 
-def test_a_removed_identity_stays_refused_and_an_empty_disk_joins_again() -> None:
+def test_removed_identity_rejoins_only_when_wiped() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         machine = await join(cluster, "n4")
@@ -98,7 +98,7 @@ def test_a_removed_identity_stays_refused_and_an_empty_disk_joins_again() -> Non
     simulated(story, spares=SPARES)
 
 
-def test_a_wiped_voter_is_nobody_until_it_is_removed() -> None:
+def test_wiped_voter_is_refused_until_removed() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         name = next(
@@ -123,8 +123,8 @@ def test_a_wiped_voter_is_nobody_until_it_is_removed() -> None:
     simulated(story, spares=SPARES)
 
 
-def test_an_old_backup_of_a_data_directory_does_not_vote(caplog: pytest.LogCaptureFixture) -> None:
-    """What was acknowledged meanwhile is on one other disk only, and would be voted away with it."""
+def test_restored_old_backup_does_not_vote(caplog: pytest.LogCaptureFixture) -> None:
+    """The records acknowledged since are on only one other disk, and the backup's vote could discard them."""
 
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
@@ -152,7 +152,7 @@ def test_an_old_backup_of_a_data_directory_does_not_vote(caplog: pytest.LogCaptu
     )
 
 
-def test_two_processes_on_copies_of_one_directory_are_told_apart(
+def test_cloned_directory_is_detected(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
@@ -161,7 +161,7 @@ def test_two_processes_on_copies_of_one_directory_are_told_apart(
         copy = Machine(cluster, "copy", node_id=original.name)
         copy.disk = original.disk.kill()
         cluster.watch.add("copy")
-        # It is not one of the machines: it only listens and dials.
+        # The clone is not one of the cluster's machines: it only listens and dials.
         await copy.start()
         await asyncio.sleep(5.0)
         term = log.status().term
@@ -174,7 +174,7 @@ def test_two_processes_on_copies_of_one_directory_are_told_apart(
     assert any("one of the two directories is a copy" in each for each in told)
 
 
-def test_a_removal_that_would_leave_no_majority_is_refused() -> None:
+def test_removal_that_loses_quorum_is_refused() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         first, second = [m for m in cluster.machines.values() if m is not cluster.leader()]
@@ -187,7 +187,7 @@ def test_a_removal_that_would_leave_no_majority_is_refused() -> None:
     simulated(story)
 
 
-def test_only_the_very_member_that_is_meant_is_removed() -> None:
+def test_removal_targets_exact_identity() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         second = next(m for m in cluster.machines.values() if m is not cluster.leader())

@@ -1,4 +1,4 @@
-"""Data directories of stopped nodes that cannot go on as the members that they were, and what becomes of them."""
+"""Offline recovery of data directories whose nodes cannot continue as the same members."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def again(
 
 
 async def with_a_lost_journal(cluster: SimulatedCluster) -> Machine:
-    """Have a node, which is down, with a journal that lost what was durable."""
+    """Prepare a stopped node whose journal has lost durable entries."""
     log = await led(cluster)
     created = await log.create_topic("events", LIMITS)
     await append_many(log, "events", 30)
@@ -55,7 +55,7 @@ async def with_a_lost_journal(cluster: SimulatedCluster) -> Machine:
     return victim
 
 
-def test_a_node_whose_journal_is_lost_names_the_command_and_joins_with_what_it_kept() -> None:
+def test_lost_journal_names_command_and_node_rejoins() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_a_lost_journal(cluster)
         with pytest.raises(CorruptJournal, match="distlog cluster rejoin"):
@@ -73,7 +73,7 @@ def test_a_node_whose_journal_is_lost_names_the_command_and_joins_with_what_it_k
         after.close()
         await remove(cluster, victim.name)
         cluster.watch.add(victim.name)
-        # The others forget what it would have needed.
+        # Make the other nodes compact the entries that it would need.
         await append_many(await led(cluster), "", 60)
         await join(cluster, victim.name)
         assert copies_of(victim) == 1
@@ -90,7 +90,7 @@ def test_a_node_whose_journal_is_lost_names_the_command_and_joins_with_what_it_k
     simulated(story)
 
 
-def test_what_was_staged_is_removed_when_the_node_gets_on_without_it() -> None:
+def test_unneeded_staged_segments_are_removed() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("events", LIMITS)
@@ -105,7 +105,7 @@ def test_what_was_staged_is_removed_when_the_node_gets_on_without_it() -> None:
         assert kept_count == 3
         await remove(cluster, victim.name)
         cluster.watch.add(victim.name)
-        # The journals of the others have everything from the first entry on.
+        # The other nodes' journals are complete from the first entry.
         await join(cluster, victim.name)
         assert copies_of(victim) == 0
         assert victim.node is not None
@@ -118,9 +118,7 @@ def test_what_was_staged_is_removed_when_the_node_gets_on_without_it() -> None:
     simulated(story, checkpoint_interval_s=1000.0)
 
 
-def test_a_node_that_lost_what_its_journal_goes_on_from_names_the_command_and_it_is_enough() -> (
-    None
-):
+def test_lost_active_segment_needs_only_rejoin() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         created = await log.create_topic("events", LIMITS)
@@ -147,7 +145,7 @@ def test_a_node_that_lost_what_its_journal_goes_on_from_names_the_command_and_it
     simulated(story)
 
 
-def test_a_damaged_segment_goes_aside_and_everything_is_kept() -> None:
+def test_damaged_segment_is_set_aside_not_deleted() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_a_lost_journal(cluster)
         disk = victim.disk
@@ -160,7 +158,7 @@ def test_a_damaged_segment_goes_aside_and_everything_is_kept() -> None:
         after = set(files_of(disk, PATH).values())
         kept = {path: data for path, data in before.items() if "/LOCK" not in path}
         assert all(data in after for data in kept.values() if len(data) > 0)
-        # Once more: it is the directory of nobody's member by now, and stays one.
+        # Repeat the command.  The directory no longer belongs to a member, and stays that way.
         node_id, _, damaged = again(disk, now="20260131T120001Z")
         assert (node_id, damaged) == (victim.name, ())
         await cluster.machines[victim.name].start()
@@ -169,7 +167,7 @@ def test_a_damaged_segment_goes_aside_and_everything_is_kept() -> None:
     told(story, replicated_log=SETTINGS)
 
 
-def test_a_command_that_was_interrupted_anywhere_is_repeated_and_no_node_starts_meanwhile() -> None:
+def test_interrupted_rejoin_blocks_start_and_resumes() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_a_lost_journal(cluster)
         whole = victim.disk.kill()
@@ -198,7 +196,7 @@ def test_a_command_that_was_interrupted_anywhere_is_repeated_and_no_node_starts_
         try:
             await story(cluster)
         except CorruptJournal:
-            # The one of the original disk, which nobody has mended.
+            # This error comes from the original disk, which was not repaired.
             return
 
     told(quiet, replicated_log=SETTINGS)
@@ -220,7 +218,7 @@ def one_left(check: Callable[[SimulatedCluster, Machine, list[bytes]], Awaitable
     told(story, replicated_log=SETTINGS)
 
 
-def test_a_node_that_is_left_alone_becomes_a_cluster_with_all_that_it_has() -> None:
+def test_sole_survivor_recovers_with_all_its_data() -> None:
     async def check(cluster: SimulatedCluster, machine: Machine, records: list[bytes]) -> None:
         disk = machine.disk
         before = files_of(disk, PATH)
@@ -255,7 +253,7 @@ def test_a_node_that_is_left_alone_becomes_a_cluster_with_all_that_it_has() -> N
     one_left(check)
 
 
-def test_a_node_that_is_left_alone_says_what_it_lost_and_has_the_rest() -> None:
+def test_sole_survivor_reports_loss_and_keeps_rest() -> None:
     async def check(cluster: SimulatedCluster, machine: Machine, records: list[bytes]) -> None:
         store = f"{PATH}/groups/0/topics/{3:020d}/{4:020d}.log"
         machine.disk.remove(store)
@@ -283,7 +281,7 @@ def test_a_node_that_is_left_alone_says_what_it_lost_and_has_the_rest() -> None:
     one_left(check)
 
 
-def test_a_recovery_that_was_interrupted_anywhere_is_repeated_and_no_node_starts_half_way() -> None:
+def test_interrupted_recovery_is_atomic_and_resumes() -> None:
     async def check(cluster: SimulatedCluster, machine: Machine, records: list[bytes]) -> None:
         interrupted = machine.disk.kill()
         old = DataDirectory.open_offline(machine.disk, PATH)
@@ -304,7 +302,7 @@ def test_a_recovery_that_was_interrupted_anywhere_is_repeated_and_no_node_starts
                 else:
                     image = read_checkpoint(survivor, started.checkpoint_path)
                     assert image is not None
-                    # What it was, or what it will be: never the one's identity with the other's state.
+                    # The node has its old or its new form, never one's identity with the other's state.
                     assert started.cluster_id == image.configuration.cluster_id
                     is_old = started.directory_id == old_id
                     started.close()
@@ -322,7 +320,7 @@ def test_a_recovery_that_was_interrupted_anywhere_is_repeated_and_no_node_starts
     one_left(check)
 
 
-def test_what_a_node_keeps_when_it_rejoins_is_in_its_backup_too() -> None:
+def test_rejoin_backup_includes_kept_segments() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_a_lost_journal(cluster)
         before = {
@@ -334,7 +332,7 @@ def test_what_a_node_keeps_when_it_rejoins_is_in_its_backup_too() -> None:
         backup = f"{PATH}/backup-{NOW}/topics"
         for path, data in before.items():
             kept = files_of(victim.disk, backup)[path.replace(f"{PATH}/groups/0/topics", backup)]
-            # Without the space that was reserved beyond what is in it.
+            # Compare without the preallocated space.
             assert data.startswith(kept)
             assert not any(data[len(kept) :])
 
@@ -344,7 +342,7 @@ def test_what_a_node_keeps_when_it_rejoins_is_in_its_backup_too() -> None:
     told(quiet, replicated_log=SETTINGS)
 
 
-def test_the_others_never_speak_with_the_new_cluster() -> None:
+def test_old_members_never_join_recovered_cluster() -> None:
     async def check(cluster: SimulatedCluster, machine: Machine, records: list[bytes]) -> None:
         force_new_cluster(machine.disk, PATH, random=Random(5), now=NOW)
         with DataDirectory.hold(machine.disk, PATH) as directory:
@@ -359,7 +357,7 @@ def test_the_others_never_speak_with_the_new_cluster() -> None:
     one_left(check)
 
 
-def test_neither_touches_the_directory_of_a_node_that_runs_or_what_is_none() -> None:
+def test_commands_refuse_running_or_invalid_directory() -> None:
     disk = SimulatedDisk()
     running = DataDirectory.open(disk, PATH, "n1", Random(1))
     for command in (
@@ -376,7 +374,7 @@ def test_neither_touches_the_directory_of_a_node_that_runs_or_what_is_none() -> 
         rejoin(disk, "other", random=Random(1), now=NOW, progress=lambda size: None)
 
 
-def test_a_directory_that_does_not_say_whose_it_is_needs_the_name() -> None:
+def test_directory_without_identity_needs_node_id() -> None:
     disk = SimulatedDisk()
     DataDirectory.open(disk, PATH, "n1", Random(1)).close()
     disk.open(f"{PATH}/node.json").truncate(5)

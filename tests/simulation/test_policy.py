@@ -1,4 +1,4 @@
-"""The replicated policy on whole clusters: one for all nodes, whatever restarts and whoever was away."""
+"""The replicated policy is the same on all nodes of a cluster, across restarts and absences."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def changed(cluster: SimulatedCluster, *added: Permission | RoleMembership
     return log
 
 
-def test_all_nodes_have_the_same_policy_and_keep_it_through_a_restart_of_all() -> None:
+def test_policy_is_shared_and_survives_restart() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await changed(cluster, ROOT, ALICE)
         await log.policy.change((ROLE,), (ALICE,))
@@ -49,7 +49,7 @@ def test_all_nodes_have_the_same_policy_and_keep_it_through_a_restart_of_all() -
     simulated(story)
 
 
-def test_a_node_that_copies_a_checkpoint_has_the_policy_and_acts_on_later_changes() -> None:
+def test_snapshot_carries_policy_and_changes_follow() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await changed(cluster, ROOT)
         log, away = await left_behind(cluster)
@@ -62,7 +62,7 @@ def test_a_node_that_copies_a_checkpoint_has_the_policy_and_acts_on_later_change
     simulated(story)
 
 
-def test_every_node_denies_what_was_taken_away_as_soon_as_it_has_applied_that() -> None:
+def test_revocation_takes_effect_when_applied() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await changed(cluster, ROOT, ALICE)
         authorizers = []
@@ -81,21 +81,21 @@ def test_every_node_denies_what_was_taken_away_as_soon_as_it_has_applied_that() 
     simulated(story)
 
 
-def test_a_change_that_is_repeated_after_the_leader_was_lost_comes_to_the_same() -> None:
+def test_change_retried_after_failover_is_idempotent() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await changed(cluster, ROOT)
         leader = cluster.leader()
         assert leader is not None
         assert leader.log is not None
         pending = [asyncio.ensure_future(leader.log.policy.change((ALICE,), ())) for _ in range(3)]
-        # Proposed, and nothing more.
+        # The change is only proposed.
         await asyncio.sleep(0)
         await leader.stop()
         for each in pending:
             try:
                 await each
             except DistlogError:
-                # Refused, or nobody knows.
+                # The change was refused, or its outcome is unknown.
                 continue
         await changed(cluster, ALICE)
         await leader.start()

@@ -1,4 +1,4 @@
-"""What becomes of the members of a whole cluster when nodes die, flap, are cut off, leave and are replaced."""
+"""Membership of a whole cluster when nodes die, flap, are isolated, leave and are replaced."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def other_than_leader(cluster: SimulatedCluster) -> Machine:
 
 
 @pytest.mark.parametrize("options", [ALIKE, GROWN], ids=["target 3", "no target"])
-def test_a_dead_node_is_replaced_by_one_that_joins(options: dict[str, Any]) -> None:
+def test_dead_node_is_replaced_by_joiner(options: dict[str, Any]) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
         load = Load(cluster)
@@ -51,7 +51,7 @@ def test_a_dead_node_is_replaced_by_one_that_joins(options: dict[str, Any]) -> N
         await asyncio.sleep(5.0)
         dead.crash()
         cluster.unused.add(dead.name)
-        # Everybody knows that it has failed.
+        # Wait until all nodes know that it has failed.
         await asyncio.sleep(8.0)
         await start(cluster, "n4")
         left = sorted({"n1", "n2", "n3", "n4"} - {dead.name})
@@ -67,7 +67,7 @@ def test_a_dead_node_is_replaced_by_one_that_joins(options: dict[str, Any]) -> N
     simulated(story, **options)
 
 
-def test_a_dead_node_that_nobody_replaces_stays_and_the_status_says_why() -> None:
+def test_unreplaced_dead_node_stays_with_reason() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
         dead = other_than_leader(cluster)
@@ -84,8 +84,8 @@ def test_a_dead_node_that_nobody_replaces_stays_and_the_status_says_why() -> Non
     simulated(story, **ALIKE)
 
 
-def test_a_rolling_crash_in_which_discovery_hears_little_changes_nobodys_vote() -> None:
-    """Three of ten messages of gossip are lost."""
+def test_rolling_crash_with_lossy_gossip_keeps_voters() -> None:
+    """Three in ten gossip messages are lost."""
 
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
@@ -121,7 +121,7 @@ def _lose_gossip(machine: Machine, losses: Random) -> None:
     discovery.frame_received = received  # type: ignore[method-assign]
 
 
-def test_a_node_that_flaps_keeps_its_vote() -> None:
+def test_flapping_node_keeps_its_vote() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
         await start(cluster, "n4")
@@ -136,7 +136,7 @@ def test_a_node_that_flaps_keeps_its_vote() -> None:
     simulated(story, **ALIKE)
 
 
-def test_the_side_of_a_partition_without_a_majority_acknowledges_and_removes_nothing() -> None:
+def test_minority_acknowledges_and_removes_nothing() -> None:
     five = ("n1", "n2", "n3", "n4", "n5")
 
     async def story(cluster: SimulatedCluster) -> None:
@@ -153,7 +153,7 @@ def test_the_side_of_a_partition_without_a_majority_acknowledges_and_removes_not
             return any(each.log is not None and each.log.is_leader for each in majority)
 
         assert await cluster.wait_until(leads, "the majority leads itself")
-        # Long after the others count as dead.
+        # Wait until long after the others count as dead.
         await asyncio.sleep(60.0)
         assert not lost.done() or lost.exception() is not None
         assert voters(cluster) == list(five)
@@ -166,7 +166,7 @@ def test_the_side_of_a_partition_without_a_majority_acknowledges_and_removes_not
 
 
 @pytest.mark.parametrize("leads", [False, True])
-def test_a_node_leaves_under_load_and_no_write_is_lost(leads: bool) -> None:
+def test_leave_under_load_loses_no_write(leads: bool) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
         load = Load(cluster)
@@ -197,7 +197,7 @@ def test_a_node_leaves_under_load_and_no_write_is_lost(leads: bool) -> None:
 async def a_leader_dies(
     cluster: SimulatedCluster, delay_ms: float, away_s: float, timeout_s: float
 ) -> tuple[Machine, asyncio.Future[None]]:
-    """Have a follower leave, kill the leader meanwhile, start it again; return who left, and how that ended."""
+    """Let a follower leave, and kill and restart the leader meanwhile; return the follower and the leave's result."""
     leading, leaving = cluster.leader(), other_than_leader(cluster)
     assert leading is not None
     assert leaving.node is not None
@@ -211,12 +211,10 @@ async def a_leader_dies(
     return leaving, asked
 
 
-# The removal is not asked for yet, is in the log of the dead leader only, decides with that of another, is committed.
+# The kill comes before the removal is requested, when only the dead leader has it, when another node has it too, and after its commit.
 @pytest.mark.parametrize("delay_ms", [0.25, 0.5, 0.75, 1, 1.5, 2, 2.5, 5])
 @pytest.mark.parametrize("is_back_in_time", [True, False])
-def test_whatever_dies_a_node_that_left_is_no_member_and_one_that_did_not_is_told_so(
-    delay_ms: float, is_back_in_time: bool
-) -> None:
+def test_leave_result_is_true_despite_crashes(delay_ms: float, is_back_in_time: bool) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
         load = Load(cluster)
@@ -229,7 +227,7 @@ def test_whatever_dies_a_node_that_left_is_no_member_and_one_that_did_not_is_tol
         process = leaving.node.leaving
         problem = asked.exception()
         if isinstance(problem, OutcomeUnknown) and not is_back_in_time:
-            # The entry may be in a log that decides, and nobody speaks with who was removed: asking again settles it.
+            # The entry may be in the next leader's log, and no node contacts a removed one.  Asking again resolves that.
             await asyncio.sleep(10.0)
             await leaving.process.run(process.leave())
         elif problem is not None:
@@ -250,8 +248,8 @@ def test_whatever_dies_a_node_that_left_is_no_member_and_one_that_did_not_is_tol
     simulated(story, **ALIKE)
 
 
-def test_a_node_whose_removal_no_majority_has_is_not_told_that_it_is_no_member() -> None:
-    """It would stop for good, and what it has acknowledged with it, while the removal is lost with the leader that has it."""
+def test_uncommitted_removal_is_not_reported_as_done() -> None:
+    """Otherwise the node would stop permanently with its acknowledged records, while the removal is lost with the leader."""
 
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
@@ -262,7 +260,7 @@ def test_a_node_whose_removal_no_majority_has_is_not_told_that_it_is_no_member()
         process = leaving.node.leaving
         apart = {"n1", "n2", "n3"} - {leading.name, leaving.name}
         cluster.network.partition(sorted(apart), [leading.name, leaving.name])
-        # The second asks again while the removal is under way, and what it is told is no word about the first.
+        # The second caller asks during the removal.  Its response says nothing about the first request.
         asked = [leaving.process.create_task(process.leave(5.0)) for _ in range(2)]
         await asyncio.wait(asked)
         assert [type(each.exception()) for each in asked] == [OutcomeUnknown] * 2
@@ -277,7 +275,7 @@ def test_a_node_whose_removal_no_majority_has_is_not_told_that_it_is_no_member()
     simulated(story, **ALIKE)
 
 
-def test_the_only_voter_does_not_leave_and_neither_does_who_would_leave_no_majority() -> None:
+def test_leave_is_refused_if_quorum_would_be_lost() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
         leaving, gone = (each for each in followers(cluster) if each.node is not None)
@@ -301,7 +299,7 @@ def test_the_only_voter_does_not_leave_and_neither_does_who_would_leave_no_major
 
 
 @pytest.mark.parametrize("leads", [False, True])
-def test_a_node_that_says_good_bye_is_removed_and_never_by_itself(leads: bool) -> None:
+def test_node_that_left_gossip_is_removed_by_others(leads: bool) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
         await asyncio.sleep(5.0)
@@ -322,7 +320,7 @@ def test_a_node_that_says_good_bye_is_removed_and_never_by_itself(leads: bool) -
 
 
 class Trickle:
-    """A client that appends a record now and then, where the leader is; it never repeats what may have been written."""
+    """A client that occasionally appends a record at the leader.  It never retries a record that may have been written."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
@@ -351,8 +349,8 @@ class Trickle:
 
 
 @pytest.mark.seeds(5)
-def test_whatever_happens_to_the_nodes_nothing_is_lost_and_three_vote_in_the_end(seed: int) -> None:
-    """Crashes, power cuts, partitions and lost gossip, with two spares and a short patience with the dead."""
+def test_random_faults_end_with_three_voters_no_loss(seed: int) -> None:
+    """Crashes, power cuts, partitions and lost gossip, with two spares and a short replacement timeout."""
     random = Random(seed)
 
     async def story(cluster: SimulatedCluster) -> None:
@@ -396,7 +394,7 @@ def test_whatever_happens_to_the_nodes_nothing_is_lost_and_three_vote_in_the_end
 
 
 async def _empty_the_removed(cluster: SimulatedCluster) -> None:
-    """Do what an operator does with a node that was told that it is no member any more."""
+    """Wipe and restart removed nodes, as an operator would."""
     configuration = cluster.configuration()
     assert configuration is not None
     for machine in cluster.machines.values():

@@ -1,4 +1,4 @@
-"""The replicated log as its callers see it, on simulated machines: what is refused, what waits, and what survives."""
+"""The replicated log as its callers see it, on simulated machines: refusals, waits, and durability."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ LIMITS = SegmentLimits(store_size_max=4096, row_count_max=64)
 # --- Writes --------------------------------------------------------------------------------------
 
 
-def test_appends_of_one_step_share_an_entry_and_keep_their_order() -> None:
+def test_appends_of_one_step_share_entry_in_order() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         before = log.status().last_index
@@ -58,7 +58,7 @@ def test_appends_of_one_step_share_an_entry_and_keep_their_order() -> None:
     simulated(story)
 
 
-def test_a_record_is_readable_on_every_node_soon_after_it_is_acknowledged() -> None:
+def test_acked_record_is_soon_readable_everywhere() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", block(b"x"))
@@ -69,7 +69,7 @@ def test_a_record_is_readable_on_every_node_soon_after_it_is_acknowledged() -> N
     simulated(story)
 
 
-def test_a_follower_names_the_leader_and_where_it_is() -> None:
+def test_follower_names_leader_and_address() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         leader = cluster.leader()
@@ -86,7 +86,7 @@ def test_a_follower_names_the_leader_and_where_it_is() -> None:
     simulated(story)
 
 
-def test_until_every_node_was_there_once_a_node_says_for_whom_it_waits() -> None:
+def test_unformed_node_names_missing_nodes() -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
@@ -106,7 +106,7 @@ def test_until_every_node_was_there_once_a_node_says_for_whom_it_waits() -> None
         runner.run(run())
 
 
-def test_without_a_majority_nothing_is_acknowledged_and_the_leader_steps_down() -> None:
+def test_no_majority_acks_nothing_and_leader_quits() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         leader = cluster.leader()
@@ -124,7 +124,7 @@ def test_without_a_majority_nothing_is_acknowledged_and_the_leader_steps_down() 
     simulated(story)
 
 
-def test_more_proposals_than_the_limit_are_refused_at_once() -> None:
+def test_excess_proposals_are_refused_at_once() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         futures: list[asyncio.Future[Any]] = []
@@ -144,7 +144,7 @@ def test_more_proposals_than_the_limit_are_refused_at_once() -> None:
 
 
 async def append_in_the_end(log: ReplicatedLog, appended: Block) -> None:
-    """Append, as often as the log says to slow down: a checkpoint may have met a disk that takes a fifth of a second."""
+    """Append, and retry while the log is overloaded: a checkpoint may have met a disk delay of a fifth of a second."""
     for _ in range(20):
         try:
             await log.propose_append("", appended)
@@ -155,7 +155,7 @@ async def append_in_the_end(log: ReplicatedLog, appended: Block) -> None:
     raise AssertionError("a second has made no room")
 
 
-def test_the_journal_stays_within_its_limit_and_the_others_go_on_while_a_voter_is_away() -> None:
+def test_journal_stays_bounded_while_voter_is_away() -> None:
     limit = 2 << 20
 
     async def story(cluster: SimulatedCluster) -> None:
@@ -180,7 +180,7 @@ def test_the_journal_stays_within_its_limit_and_the_others_go_on_while_a_voter_i
     )
 
 
-def test_a_journal_that_no_checkpoint_lets_forget_refuses_writes_and_says_so() -> None:
+def test_uncompactable_journal_refuses_writes() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         leader = cluster.leader()
@@ -188,7 +188,7 @@ def test_a_journal_that_no_checkpoint_lets_forget_refuses_writes_and_says_so() -
         assert leader.node is not None
         group = leader.node.replica
         assert group is not None
-        # As if the worker that writes it never came to an end.
+        # Imitate a checkpoint worker that never finishes.
         group.checkpoints._task = asyncio.get_running_loop().create_future()  # type: ignore[assignment]
 
         opened = await log.open_producer()
@@ -201,7 +201,7 @@ def test_a_journal_that_no_checkpoint_lets_forget_refuses_writes_and_says_so() -
 
         with pytest.raises(Overloaded, match="the journal, which waits for a checkpoint,"):
             await append_many()
-        # A repeat needs no room: refused, it could be too old to be recognized when it comes again.
+        # A retry needs no room.  If it were refused, it could fall out of the window before its next attempt.
         again = await log.propose_append("", block(b"once"), stamp)
         assert (again.base_offset, again.duplicate) == (written.base_offset, True)
         group.checkpoints._task = None
@@ -211,14 +211,14 @@ def test_a_journal_that_no_checkpoint_lets_forget_refuses_writes_and_says_so() -
     simulated(story, replicated_log=ReplicatedLogSettings(journal_size_max=1 << 20))
 
 
-def test_an_entry_that_is_larger_than_the_journal_may_be_is_followed_by_others() -> None:
+def test_entry_above_journal_limit_blocks_no_others() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         missing = followers(cluster)[0]
         await missing.stop()
         await log.propose_append("", block(b"x" * (300 << 10)))
         for _ in range(3):
-            # Until a checkpoint has it.
+            # Wait until a checkpoint covers the entry.
             await asyncio.sleep(1)
             await log.propose_append("", block(b"x" * (300 << 10)))
         await missing.start()
@@ -230,7 +230,7 @@ def test_an_entry_that_is_larger_than_the_journal_may_be_is_followed_by_others()
 # --- Exactly once --------------------------------------------------------------------------------
 
 
-def test_a_repeat_gets_the_first_answer_in_flight_applied_and_after_a_power_cut() -> None:
+def test_retry_always_gets_first_result() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         opened = await log.open_producer()
@@ -267,7 +267,7 @@ def test_a_gap_and_an_unknown_producer_are_refused() -> None:
     simulated(story)
 
 
-def test_a_leader_that_is_cut_off_denies_nothing_that_its_successor_has_accepted() -> None:
+def test_isolated_leader_never_contradicts_successor() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("old", LIMITS)
@@ -303,7 +303,7 @@ def test_a_leader_that_is_cut_off_denies_nothing_that_its_successor_has_accepted
     simulated(story)
 
 
-def test_a_leader_that_still_leads_proves_what_it_refuses() -> None:
+def test_leader_confirms_its_refusals() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         with pytest.raises(ProducerUnknown):
@@ -322,7 +322,7 @@ async def told(
     stamp: ProducerStamp | None,
     expected_offset: int | None = None,
 ) -> Any:
-    """Append as a service does: what is refused at once is proven before the client is told."""
+    """Append as a service does: confirm an immediate refusal before the client sees it."""
     try:
         proposed = log.propose_append(topic, block(b"x"), stamp, expected_offset)
     except DistlogError as error:
@@ -333,7 +333,7 @@ async def told(
 # --- Reads ---------------------------------------------------------------------------------------
 
 
-def test_the_end_of_the_log_is_proven_before_an_offset_is_called_out_of_range() -> None:
+def test_out_of_range_needs_proven_end() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", block(b"x"))
@@ -345,7 +345,7 @@ def test_the_end_of_the_log_is_proven_before_an_offset_is_called_out_of_range() 
     simulated(story)
 
 
-def test_a_restarted_follower_never_answers_not_there_for_an_acknowledged_record() -> None:
+def test_restarted_follower_never_denies_acked_record() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         for number in range(20):
@@ -369,7 +369,7 @@ def test_a_restarted_follower_never_answers_not_there_for_an_acknowledged_record
     simulated(story, checkpoint_interval_s=1000.0)
 
 
-def test_a_node_that_is_cut_off_says_that_it_cannot_tell_unless_local_is_enough() -> None:
+def test_isolated_node_serves_only_local_reads() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append("", block(b"x"))
@@ -388,7 +388,7 @@ def test_a_node_that_is_cut_off_says_that_it_cannot_tell_unless_local_is_enough(
     simulated(story)
 
 
-def test_a_thousand_idle_readers_at_the_end_cost_nothing_and_all_wake() -> None:
+def test_idle_readers_cost_nothing_and_all_wake() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         readers = [asyncio.ensure_future(log.wait_for("", 0)) for _ in range(1000)]
@@ -400,7 +400,7 @@ def test_a_thousand_idle_readers_at_the_end_cost_nothing_and_all_wake() -> None:
     simulated(story)
 
 
-def test_an_append_looks_only_at_the_readers_of_its_own_topic(
+def test_append_checks_only_readers_of_its_topic(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     looked_at: list[int] = []
@@ -432,7 +432,7 @@ def test_an_append_looks_only_at_the_readers_of_its_own_topic(
     simulated(story, names=("n1",))
 
 
-def test_readers_at_the_end_are_told_when_the_node_stops() -> None:
+def test_stop_notifies_waiting_readers() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         reader = asyncio.ensure_future(log.wait_for("", 0))
@@ -449,7 +449,7 @@ def test_readers_at_the_end_are_told_when_the_node_stops() -> None:
 # --- Topics --------------------------------------------------------------------------------------
 
 
-def test_topics_are_created_trimmed_deleted_and_made_again_on_every_node() -> None:
+def test_topic_lifecycle_reaches_every_node() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         first = await log.create_topic("events", LIMITS)
@@ -476,7 +476,7 @@ def test_topics_are_created_trimmed_deleted_and_made_again_on_every_node() -> No
     simulated(story, checkpoint_interval_s=0.5)
 
 
-def test_who_waits_for_records_of_a_deleted_topic_is_told_its_name() -> None:
+def test_waiter_on_deleted_topic_gets_its_name() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("events", LIMITS)
@@ -492,7 +492,7 @@ def test_who_waits_for_records_of_a_deleted_topic_is_told_its_name() -> None:
 # --- One node, and identity ----------------------------------------------------------------------
 
 
-def test_a_cluster_of_one_keeps_what_it_acknowledged_through_power_cuts() -> None:
+def test_single_node_survives_power_cuts() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         for number in range(5):
             log = await led(cluster)
@@ -504,7 +504,7 @@ def test_a_cluster_of_one_keeps_what_it_acknowledged_through_power_cuts() -> Non
     simulated(story, names=("n1",))
 
 
-def test_a_wiped_node_and_a_late_one_elect_nobody_until_the_one_with_the_data_is_back() -> None:
+def test_wiped_and_late_node_wait_for_node_with_data() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         n1, n2, n3 = (cluster.machines[name] for name in THREE)

@@ -1,4 +1,4 @@
-"""Topics that do not keep everything, on whole clusters: every node cuts the same, and nobody is told a wrong thing meanwhile."""
+"""Retention on whole clusters: every node trims alike, and no client gets a wrong result meanwhile."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ ATTEMPT_S = 2.0
 
 
 def simulated(story: Callable[[SimulatedCluster], Awaitable[None]], **options: Any) -> None:
-    """Run a story on a started cluster in virtual time."""
+    """Run a scenario on a started cluster in virtual time."""
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
@@ -72,7 +72,7 @@ async def append_many(log: ReplicatedLog, topic: str, count: int, size: int = 10
 
 
 def files_of(machine: Machine, topic_id: int) -> dict[str, bytes]:
-    """Return the bytes of a topic's segments on a machine that was stopped in order."""
+    """Return the bytes of a topic's segments on a cleanly stopped machine."""
     path = f"data/groups/0/topics/{topic_id:020d}"
     found = {}
     for name in machine.disk.list_directory(path):
@@ -83,12 +83,12 @@ def files_of(machine: Machine, topic_id: int) -> dict[str, bytes]:
     return found
 
 
-def test_a_topic_is_kept_to_its_size_and_all_nodes_have_the_same_files() -> None:
+def test_size_retention_leaves_identical_files() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = leader_of(cluster)
         created = await log.create_topic("events", LIMITS, Retention(size=KEPT_SIZE))
         await append_many(log, "events", 100)
-        # Four records a segment: three segments are 12 records, and the active one is not full.
+        # Each segment holds four records: three segments hold 12, and the active one is not full.
         assert await cluster.wait_until(
             lambda: all(each.topic("events").start_offset == 88 for each in logs_of(cluster)),
             "all nodes trim",
@@ -113,7 +113,7 @@ def test_a_topic_is_kept_to_its_size_and_all_nodes_have_the_same_files() -> None
     simulated(story)
 
 
-def test_a_topic_is_kept_to_an_age_and_then_to_another_one() -> None:
+def test_age_retention_applies_and_can_change() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = leader_of(cluster)
         await log.create_topic("events", LIMITS, Retention(age_ms=10_000))
@@ -143,7 +143,7 @@ def test_the_default_topic_is_configured_like_any_other() -> None:
     simulated(story)
 
 
-def test_a_reader_and_a_tail_that_are_overtaken_are_told_where_the_topic_begins() -> None:
+def test_overtaken_readers_get_start_offset() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = leader_of(cluster)
         await log.create_topic("events", LIMITS, Retention(size=1))
@@ -159,7 +159,7 @@ def test_a_reader_and_a_tail_that_are_overtaken_are_told_where_the_topic_begins(
     simulated(story)
 
 
-def test_a_topic_of_another_ones_name_is_not_deleted_by_a_repeat() -> None:
+def test_retried_delete_spares_recreated_topic() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = leader_of(cluster)
         first = await log.create_topic("events", LIMITS)
@@ -176,7 +176,7 @@ def test_a_topic_of_another_ones_name_is_not_deleted_by_a_repeat() -> None:
 # --- Times ---------------------------------------------------------------------------------------
 
 
-def test_a_time_is_found_on_any_node_and_none_is_said_only_with_proof() -> None:
+def test_time_lookup_needs_proof_only_on_miss() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = leader_of(cluster)
         await log.create_topic("events", LIMITS)
@@ -197,7 +197,7 @@ def test_a_time_is_found_on_any_node_and_none_is_said_only_with_proof() -> None:
         cluster.network.partition([machine.name], others)
         await append_many(log, "events", 1)
         cut_off = log_of(machine)
-        # What it has is final; that there is no more it cannot tell.
+        # The node's own records are final, but it cannot prove that there are no more.
         found = await cut_off.offset_for_time("events", times[7])
         assert found == OffsetAtTime(7, True, times[7])
         with pytest.raises((NoLeader, TimeoutError)):
@@ -216,7 +216,7 @@ def test_a_time_is_found_on_any_node_and_none_is_said_only_with_proof() -> None:
 
 
 async def fill_with_events(cluster: SimulatedCluster) -> int:
-    """Append until the disks that have a capacity are full; return how many were acknowledged."""
+    """Append until the limited disks are full; return the number of acknowledged appends."""
     for count in range(5000):
         try:
             async with asyncio.timeout(30):
@@ -227,7 +227,7 @@ async def fill_with_events(cluster: SimulatedCluster) -> int:
 
 
 def limit_disks(cluster: SimulatedCluster, left: int) -> None:
-    """Leave so much space for the topics themselves to fill."""
+    """Leave the given free space for the topics to fill."""
     for machine in cluster.machines.values():
         machine.disk.capacity = machine.disk.used + left
 
@@ -248,12 +248,10 @@ async def goes_on(cluster: SimulatedCluster, topic: str) -> None:
 
 @pytest.mark.parametrize("names", [("n1",), ("n1", "n2", "n3")], ids=["one node", "three nodes"])
 @pytest.mark.parametrize("action", ["trim", "delete", "configure before"])
-def test_disks_that_their_own_topics_filled_are_freed_by_what_lets_records_go(
-    names: tuple[str, ...], action: str
-) -> None:
+def test_removing_records_frees_full_disks(names: tuple[str, ...], action: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = leader_of(cluster)
-        # Much later, when everything is full.
+        # This age expires much later, when the disks are already full.
         age_ms = 100_000 if action == "configure before" else 0
         await log.create_topic("events", LIMITS, Retention(age_ms=age_ms))
         await log.create_topic("other", LIMITS)
@@ -281,12 +279,12 @@ def test_disks_that_their_own_topics_filled_are_freed_by_what_lets_records_go(
 
 
 class Load:
-    """Producers and readers of one topic that is trimmed all the time, and what they must never see."""
+    """Producers and readers of one constantly trimmed topic, and their invariants."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
         self.random = Random(cluster.random.getrandbits(64))
-        # offset -> record, of what was acknowledged.
+        # Offset -> acknowledged record.
         self.acknowledged: dict[int, bytes] = {}
         self.stopping = False
 
@@ -392,7 +390,7 @@ async def run_schedule(seed: int) -> SimulatedCluster:
 
 
 async def check_log(load: Load, machine: Machine, start: int, end: int) -> None:
-    """Read the whole topic from one machine; everything acknowledged that is kept is there."""
+    """Read the whole topic from one machine, and check that it has every retained acknowledged record."""
     found: list[bytes] = []
     while start + len(found) < end:
         for batch in await log_of(machine).read("events", start + len(found), size_max=1 << 20):
@@ -403,7 +401,7 @@ async def check_log(load: Load, machine: Machine, start: int, end: int) -> None:
 
 
 @pytest.mark.seeds(4)
-def test_retention_loses_nothing_that_is_to_be_kept_under_any_crash_schedule(seed: int) -> None:
+def test_retention_keeps_due_records_under_crashes(seed: int) -> None:
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         cluster = runner.run(run_schedule(seed))
     print(f"seed {seed}: {dict(cluster.counts)}")

@@ -1,4 +1,4 @@
-"""Bytes that a disk has changed, on whole clusters: they are found, and replaced from a peer while everything goes on."""
+"""Disk corruption on whole clusters is detected, and repaired from a peer while the cluster keeps working."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def simulated(story: Callable[[SimulatedCluster], Awaitable[None]], scrub: Scrub
 
 
 def rot(machine: Machine, topic_id: int, base_offset: int, suffix: str, position: int) -> None:
-    """Flip a bit of a segment's file below the node, as a disk does."""
+    """Flip a bit in a segment's file under a running node."""
     path = f"data/groups/0/topics/{topic_id:020d}/{base_offset:020d}{suffix}"
     file = machine.disk.open(path)
     file.write_at(position, [bytes([file.read_at(position, 1)[0] ^ 4])])
@@ -33,7 +33,7 @@ def rot(machine: Machine, topic_id: int, base_offset: int, suffix: str, position
 
 
 def lose(machine: Machine, topic_id: int, base_offset: int, *suffixes: str) -> None:
-    """Take files of a segment from a node that is down."""
+    """Delete a segment's files from a stopped node."""
     machine.is_disk_damaged = True
     for suffix in suffixes:
         machine.disk.remove(f"data/groups/0/topics/{topic_id:020d}/{base_offset:020d}{suffix}")
@@ -42,7 +42,7 @@ def lose(machine: Machine, topic_id: int, base_offset: int, *suffixes: str) -> N
 async def with_events(
     cluster: SimulatedCluster, count: int
 ) -> tuple[ReplicatedLog, int, list[Machine]]:
-    """Have records of one topic everywhere, about two in a segment; return the leader's log, the topic's id, and the followers."""
+    """Replicate records of one topic, about two per segment; return the leader's log, the topic's id, and the followers."""
     log = await led(cluster)
     created = await log.create_topic("events", LIMITS)
     await append_many(log, "events", count)
@@ -57,7 +57,7 @@ def scrub_of(machine: Machine) -> ScrubStatus:
 
 
 @pytest.mark.parametrize("suffix", SUFFIXES)
-def test_a_flipped_bit_in_a_sealed_segment_is_found_and_replaced_without_a_restart(
+def test_bit_flip_in_sealed_segment_is_repaired(
     suffix: str,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
@@ -75,13 +75,13 @@ def test_a_flipped_bit_in_a_sealed_segment_is_found_and_replaced_without_a_resta
     simulated(story, OFTEN)
 
 
-def test_damage_that_a_read_finds_is_replaced_at_once() -> None:
+def test_damage_found_by_read_is_repaired_at_once() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, topic_id, (victim, _) = await with_events(cluster, 20)
         rot(victim, topic_id, 4, ".log", 50)
         with pytest.raises(CorruptBatch):
             await log_of(victim).read("events", 4, size_max=1)
-        # What is beside it can be read meanwhile.
+        # The undamaged records stay readable meanwhile.
         assert (await log_of(victim).read("events", 5, size_max=1))[0].base_offset == 5
         assert await cluster.wait_until(
             lambda: scrub_of(victim).repaired_count == 1, "it is replaced", 5.0
@@ -91,7 +91,7 @@ def test_damage_that_a_read_finds_is_replaced_at_once() -> None:
     simulated(story, NEVER)
 
 
-def test_damage_in_the_segment_that_is_written_is_said_and_replaced_once_it_is_sealed() -> None:
+def test_active_segment_is_repaired_once_sealed() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, topic_id, (victim, _) = await with_events(cluster, 3)
         rot(victim, topic_id, 2, ".log", 50)
@@ -107,7 +107,7 @@ def test_damage_in_the_segment_that_is_written_is_said_and_replaced_once_it_is_s
     simulated(story, OFTEN)
 
 
-def test_a_peer_with_damage_of_its_own_is_passed_over() -> None:
+def test_damaged_peer_is_skipped() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         _, topic_id, (one, other) = await with_events(cluster, 20)
         for machine in (one, other):
@@ -121,7 +121,7 @@ def test_a_peer_with_damage_of_its_own_is_passed_over() -> None:
     simulated(story, OFTEN)
 
 
-def test_a_peer_that_goes_away_during_a_repair_costs_nothing_but_time() -> None:
+def test_peer_loss_only_delays_repair() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         _, topic_id, (victim, _) = await with_events(cluster, 20)
         for _ in range(4):
@@ -143,7 +143,7 @@ def lost_of(machine: Machine) -> int:
 
 
 async def with_lost_segments(cluster: SimulatedCluster) -> Machine:
-    """Have a node, which is down, that lacks two segments of one topic and a part of another one."""
+    """Prepare a stopped node that lacks two segments of one topic and a part of another."""
     _, topic_id, (victim, _) = await with_events(cluster, 30)
     await victim.stop()
     lose(victim, topic_id, 4, *SUFFIXES)
@@ -153,9 +153,7 @@ async def with_lost_segments(cluster: SimulatedCluster) -> Machine:
     return victim
 
 
-def test_a_node_that_lost_sealed_segments_starts_says_so_and_has_them_replaced_while_it_runs() -> (
-    None
-):
+def test_lost_segments_are_reported_and_restored() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_lost_segments(cluster)
         await victim.start()
@@ -163,7 +161,7 @@ def test_a_node_that_lost_sealed_segments_starts_says_so_and_has_them_replaced_w
         for offset in (4, 6, 13):
             with pytest.raises(CorruptBatch):
                 await log_of(victim).read("events", offset, size_max=1)
-        # What is around them can be read meanwhile, and it takes part.
+        # Meanwhile the other records are readable, and the node takes part in the cluster.
         assert (await log_of(victim).read("events", 8, size_max=1))[0].base_offset == 8
         leading = cluster.leader()
         assert leading is not None
@@ -181,11 +179,11 @@ def test_a_node_that_lost_sealed_segments_starts_says_so_and_has_them_replaced_w
         victim.is_disk_damaged = False
         await victim.start()
 
-    # At this pace the copies take a while.
+    # At this rate the copies take a while.
     simulated_with_copies(story, scrub=NEVER, copy_rate_max=20 << 10)
 
 
-def test_a_node_leads_while_it_lacks_what_the_others_have_and_loses_nothing() -> None:
+def test_node_with_lost_segments_can_lead_safely() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_lost_segments(cluster)
         await victim.start()
@@ -210,9 +208,7 @@ def test_a_node_leads_while_it_lacks_what_the_others_have_and_loses_nothing() ->
     simulated_with_copies(story, scrub=NEVER, copy_rate_max=5 << 10)
 
 
-def test_a_node_that_crashes_while_lost_segments_are_replaced_has_some_of_them_and_goes_on() -> (
-    None
-):
+def test_crash_during_restore_keeps_progress() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_lost_segments(cluster)
         await victim.start()
@@ -230,7 +226,7 @@ def test_a_node_that_crashes_while_lost_segments_are_replaced_has_some_of_them_a
     simulated_with_copies(story, scrub=NEVER, copy_rate_max=20 << 10)
 
 
-def test_a_node_that_was_alone_goes_on_without_what_it_lost() -> None:
+def test_sole_node_continues_without_lost_segments() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_lost_segments(cluster)
         others = [machine for machine in cluster.machines.values() if machine is not victim]
@@ -238,7 +234,7 @@ def test_a_node_that_was_alone_goes_on_without_what_it_lost() -> None:
             await machine.stop()
         await victim.start()
         assert await cluster.wait_until(lambda: len(scrub_of(victim).damaged) == 3, "it is said")
-        # Nobody has it: it is tried again now and then, and what is there is served.
+        # No node has the segment.  The node retries from time to time, and serves the rest.
         files = victim.node.files if victim.node is not None else None
         assert files is not None
         assert await cluster.wait_until(
@@ -253,7 +249,7 @@ def test_a_node_that_was_alone_goes_on_without_what_it_lost() -> None:
     simulated_with_copies(story, scrub=NEVER)
 
 
-def test_two_nodes_that_each_lack_what_the_other_has_mend_each_other() -> None:
+def test_two_damaged_nodes_repair_each_other() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log, topic_id, damaged = await with_events(cluster, 30)
         expected = await records_of(log, "events")
@@ -265,7 +261,7 @@ def test_two_nodes_that_each_lack_what_the_other_has_mend_each_other() -> None:
         for machine, base_offsets in zip(damaged, ((2, 6, 10), (4, 8, 12)), strict=True):
             for base_offset in base_offsets:
                 lose(machine, topic_id, base_offset, *SUFFIXES)
-        # The only whole copy stays away: a majority that lacks six segments between the two of them.
+        # The only intact node stays down.  The two others are a majority that lacks six segments in total.
         for machine in damaged:
             await machine.start()
         assert await cluster.wait_until(

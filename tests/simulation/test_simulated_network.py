@@ -1,4 +1,4 @@
-"""The network of the simulations: as unkind as TCP can be, and not more."""
+"""The simulated network can misbehave exactly as much as TCP."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PORT = 7000
 
 
 class End(asyncio.Protocol):
-    """Remembers what happens at one end of a connection, and when."""
+    """Records the events at one end of a connection, with their times."""
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -46,7 +46,7 @@ class End(asyncio.Protocol):
 
 
 class World:
-    """A network, and the ends that were made on it."""
+    """A network and its connection ends."""
 
     def __init__(self, seed: int, options: dict[str, Any]) -> None:
         self.loop = cast(VirtualLoop, asyncio.get_running_loop())
@@ -76,7 +76,7 @@ def simulate(
         return runner.run(run())
 
 
-def test_bytes_travel_in_order_within_the_delay_of_their_direction() -> None:
+def test_bytes_arrive_in_order_within_delay() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         world.network.set_delay("b", "a", 0.1, 0.5)
@@ -95,7 +95,7 @@ def test_bytes_travel_in_order_within_the_delay_of_their_direction() -> None:
     simulate(main)
 
 
-def test_a_transport_says_where_it_is_and_takes_what_asyncio_takes() -> None:
+def test_transport_has_addresses_and_asyncio_api() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         assert near.transport.get_extra_info("peername") == ("a", PORT)
@@ -130,7 +130,7 @@ def test_listening_picks_free_ports_and_refuses_taken_ones() -> None:
     simulate(main)
 
 
-def test_close_sends_what_was_written_and_tells_both_ends_once() -> None:
+def test_close_flushes_and_notifies_both_ends_once() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         near.transport.write(b"x" * 1_000_000)
@@ -146,7 +146,7 @@ def test_close_sends_what_was_written_and_tells_both_ends_once() -> None:
     simulate(main)
 
 
-def test_abort_loses_what_was_not_sent_and_resets_the_far_end() -> None:
+def test_abort_drops_unsent_bytes_and_resets_peer() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         near.transport.write(b"x" * 1_000_000)
@@ -159,7 +159,7 @@ def test_abort_loses_what_was_not_sent_and_resets_the_far_end() -> None:
     simulate(main)
 
 
-def test_writing_to_an_end_that_is_closed_is_answered_by_a_reset() -> None:
+def test_write_to_closed_end_gets_reset() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         world.network.block("a", "b")
@@ -175,7 +175,7 @@ def test_writing_to_an_end_that_is_closed_is_answered_by_a_reset() -> None:
     simulate(main)
 
 
-def test_a_reader_that_pauses_fills_the_write_buffer_and_nothing_else() -> None:
+def test_paused_reader_fills_only_write_buffer() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         near.transport.set_write_buffer_limits(high=100_000)
@@ -196,7 +196,7 @@ def test_a_reader_that_pauses_fills_the_write_buffer_and_nothing_else() -> None:
     simulate(main)
 
 
-def test_a_blocked_direction_holds_bytes_and_dials_and_the_other_goes_on() -> None:
+def test_block_holds_one_direction_only() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         world.network.block("b", "a")
@@ -214,7 +214,7 @@ def test_a_blocked_direction_holds_bytes_and_dials_and_the_other_goes_on() -> No
     simulate(main)
 
 
-def test_a_partition_cuts_every_pair_between_its_groups_and_heals() -> None:
+def test_partition_cuts_all_pairs_and_heals() -> None:
     async def main(world: World) -> None:
         ab, bc = await world.connect("b", "a"), await world.connect("b", "c")
         world.network.partition(["a"], ["b", "c"])
@@ -230,7 +230,7 @@ def test_a_partition_cuts_every_pair_between_its_groups_and_heals() -> None:
     simulate(main)
 
 
-def test_a_paused_host_is_cut_off_from_everybody() -> None:
+def test_paused_host_is_isolated() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         world.network.pause("a")
@@ -245,7 +245,7 @@ def test_a_paused_host_is_cut_off_from_everybody() -> None:
     simulate(main)
 
 
-def test_refusing_a_direction_leaves_its_connections_alone() -> None:
+def test_refuse_keeps_existing_connections() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         world.network.refuse("b", "a")
@@ -260,7 +260,7 @@ def test_refusing_a_direction_leaves_its_connections_alone() -> None:
     simulate(main)
 
 
-def test_a_broken_connection_keeps_a_prefix_and_each_end_finds_out_by_itself() -> None:
+def test_break_keeps_prefix_and_ends_notice_apart() -> None:
     lengths = set()
 
     async def main(world: World) -> None:
@@ -279,7 +279,7 @@ def test_a_broken_connection_keeps_a_prefix_and_each_end_finds_out_by_itself() -
     assert len(lengths) > 5
 
 
-def test_a_break_that_one_end_never_notices_leaves_it_writing_into_the_void() -> None:
+def test_unnoticed_break_swallows_writes() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         world.network.break_connections("a", "b", noticed_by=["b"], notice_s=0.0)
@@ -294,7 +294,7 @@ def test_a_break_that_one_end_never_notices_leaves_it_writing_into_the_void() ->
     simulate(main)
 
 
-def test_the_kernel_of_a_killed_process_closes_its_connections() -> None:
+def test_kill_closes_connections() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         far.transport.write(b"last words")
@@ -310,7 +310,7 @@ def test_the_kernel_of_a_killed_process_closes_its_connections() -> None:
     simulate(main)
 
 
-def test_a_host_without_power_is_silent_until_it_is_back_and_then_denies_everything() -> None:
+def test_powerless_host_is_silent_then_resets() -> None:
     async def main(world: World) -> None:
         near, far = await world.connect()
         far.transport.write(b"last words")
@@ -330,7 +330,7 @@ def test_a_host_without_power_is_silent_until_it_is_back_and_then_denies_everyth
     simulate(main)
 
 
-def test_a_dial_that_was_given_up_leaves_nothing_behind() -> None:
+def test_abandoned_dial_leaks_nothing() -> None:
     async def main(world: World) -> None:
         await world.network.host("a").listen(world.accept, "a", PORT)
         world.network.block("a", "b")
@@ -345,7 +345,7 @@ def test_a_dial_that_was_given_up_leaves_nothing_behind() -> None:
     simulate(main)
 
 
-def test_what_a_protocol_raises_goes_to_the_loop_and_ends_the_connection() -> None:
+def test_protocol_error_goes_to_loop_and_closes() -> None:
     class Faulty(End):
         def data_received(self, data: bytes) -> None:
             raise ValueError("no")
@@ -379,7 +379,7 @@ def trace(seed: int, noise: bool) -> list[float]:
     return cast(list[float], simulate(main, seed, piece_size_max=30))
 
 
-def test_a_seed_decides_everything_and_links_do_not_disturb_each_other() -> None:
+def test_runs_are_seeded_and_links_independent() -> None:
     assert trace(1, noise=False) == trace(1, noise=False)
     assert trace(1, noise=False) == trace(1, noise=True)
     assert trace(1, noise=False) != trace(2, noise=False)

@@ -1,4 +1,4 @@
-"""The loop that the simulations run on: time jumps, order is kept, nothing hangs."""
+"""The simulation's event loop: time jumps, order is kept, and nothing hangs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def run(main: Coroutine[Any, Any, Any], loop: VirtualLoop | None = None) -> Any:
         return runner.run(main)
 
 
-def test_hours_pass_in_no_time_and_exactly() -> None:
+def test_hours_pass_instantly_and_exactly() -> None:
     async def main() -> float:
         for _ in range(1000):
             await asyncio.sleep(3.6)
@@ -30,7 +30,7 @@ def test_hours_pass_in_no_time_and_exactly() -> None:
     assert run(main()) == pytest.approx(3600.0)
 
 
-def test_timers_fire_in_the_order_of_their_times() -> None:
+def test_timers_fire_in_time_order() -> None:
     async def main() -> list[str]:
         fired: list[str] = []
         loop = asyncio.get_running_loop()
@@ -44,7 +44,7 @@ def test_timers_fire_in_the_order_of_their_times() -> None:
     assert run(main()) == ["now", "early", "late"]
 
 
-def test_work_that_takes_time_makes_timers_late() -> None:
+def test_slow_work_makes_timers_late() -> None:
     async def main() -> float:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
@@ -57,7 +57,7 @@ def test_work_that_takes_time_makes_timers_late() -> None:
     assert run(main()) == pytest.approx(2.5)
 
 
-def test_timeouts_work_as_ever() -> None:
+def test_timeouts_work_normally() -> None:
     async def main() -> float:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(5.0):
@@ -67,7 +67,7 @@ def test_timeouts_work_as_ever() -> None:
     assert run(main()) == pytest.approx(5.0)
 
 
-def test_waiting_for_what_can_never_happen_is_an_error_and_not_a_hang() -> None:
+def test_deadlock_raises_instead_of_hanging() -> None:
     async def main() -> None:
         await asyncio.Event().wait()
 
@@ -75,7 +75,7 @@ def test_waiting_for_what_can_never_happen_is_an_error_and_not_a_hang() -> None:
         run(main())
 
 
-def test_going_round_in_circles_ends_at_the_time_limit() -> None:
+def test_livelock_ends_at_time_limit() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
 
@@ -97,7 +97,7 @@ def test_threads_are_refused() -> None:
         run(main())
 
 
-def test_the_wall_clock_may_jump_and_the_monotonic_one_does_not() -> None:
+def test_only_wall_clock_may_jump() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)

@@ -1,4 +1,4 @@
-"""Who creates, extends, fills, configures, trims and deletes topics while everything goes wrong, and what must be left of them."""
+"""A client that creates, extends, fills, configures, trims and deletes topics under faults, and checks the result."""
 
 from __future__ import annotations
 
@@ -24,37 +24,37 @@ class KnownPartition:
     """One log."""
 
     name: str
-    # offset -> record, of what was acknowledged.
+    # Offset -> acknowledged record.
     acknowledged: dict[int, bytes] = field(default_factory=dict)
-    # The highest start that an acknowledged trim set, and that any trim asked for.
+    # The highest start offset of an acknowledged trim, and of any requested trim.
     start_offset_min: int = 0
     start_offset_max: int = 0
 
 
 @dataclass(slots=True)
 class KnownTopic:
-    """One topic by its id, which no other ever has."""
+    """One topic, identified by its unique id."""
 
     name: str
-    # Those that are known to exist; there may be one more.
+    # The partitions known to exist; there may be one more.
     partitions: list[KnownPartition] = field(default_factory=list)
-    # A delete was acknowledged; one was asked for.
+    # Whether a delete was acknowledged, and whether one was requested.
     is_deleted: bool = False
     may_be_deleted: bool = False
 
 
 class TopicClient:
-    """One client that asks whoever leads, and remembers what it was told."""
+    """A client that calls the current leader and remembers the responses."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._random = Random(cluster.random.getrandbits(64))
         self.topics: dict[int, KnownTopic] = {}
-        # Names and the topic's id as far as this client knows.
+        # Topic name -> id, as far as this client knows.
         self._ids: dict[str, int] = {}
         self._number = 0
         self.failures: list[str] = []
-        # Every other cluster stays at level 1, as long as nobody else raises it.
+        # Half of the clusters stay at level 1, unless another client raises it.
         self._uses_partitions = self._random.random() < 0.5
 
     async def run(self, stopping: asyncio.Event) -> None:
@@ -109,7 +109,7 @@ class TopicClient:
             )
             topic_id = created.topic_id
         except TopicExists:
-            # Of an earlier attempt whose outcome was not known.
+            # An earlier attempt with an unknown outcome has succeeded.
             described = await machine.ask(lambda log: log.confirmed_topic(name))
             topic_id, count = described.topic_id, described.partition_count
         self._ids[name] = topic_id
@@ -120,7 +120,7 @@ class TopicClient:
         try:
             await machine.ask(lambda log: log.add_partitions(known.name, count))
         except InvalidRequest:
-            # Of an earlier attempt whose outcome was not known.
+            # An earlier attempt with an unknown outcome has succeeded.
             described = await machine.ask(lambda log: log.confirmed_topic(known.name))
             count = described.partition_count
         _extend(known, count)
@@ -134,7 +134,7 @@ class TopicClient:
                 lambda log: log.propose_append(name, Block.from_records([record]))
             )
         except TopicNotFound:
-            # A delete whose outcome was not known has happened.
+            # A delete with an unknown outcome has succeeded.
             if not topic.may_be_deleted:
                 self.failures.append(f"topics: {name} is gone, and nobody deleted it")
             self._ids.pop(topic.name, None)
@@ -142,10 +142,10 @@ class TopicClient:
         if known.acknowledged.setdefault(result.base_offset, record) != record:
             self.failures.append(f"topics: {name} acknowledged two records at {result.base_offset}")
 
-    # --- What must be left ----------------------------------------------------------------------
+    # --- Final checks -----------------------------------------------------------------------------
 
     async def check(self, machine: Machine) -> list[str]:
-        """Compare one node with what this client was told."""
+        """Compare one node with this client's history."""
         problems = list(self.failures)
         log = machine.log
         assert log is not None

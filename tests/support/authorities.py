@@ -1,4 +1,4 @@
-"""Authorities and certificates in a test's own directory: good ones, and each kind of bad ones."""
+"""Test CAs and certificates: valid ones, and each kind of invalid ones."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NODE_NAME = "URI:distlog://node/{node}"
 
 
 class Pki:
-    """One authority, and the files of what it has signed."""
+    """One CA, and the files of the certificates that it has signed."""
 
     def __init__(self, directory: Path, name: str = "ca", days: float = 3650) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -40,7 +40,7 @@ class Pki:
         self.put(name, self.authority.issued)
 
     def put_below(self, root: Pki) -> None:
-        """Have another authority sign this one; the files name this one alone."""
+        """Make this CA an intermediate of another.  The CA file still contains only this one."""
         key = load_pem_private_key(self.authority.issued.key, None)
         above = load_pem_private_key(root.authority.issued.key, None)
         assert isinstance(key, ec.EllipticCurvePrivateKey)
@@ -64,7 +64,7 @@ class Pki:
         return str(self.directory / f"{self.name}.pem")
 
     def put(self, name: str, issued: IssuedCertificate) -> None:
-        """Write what was signed as the files NAME.pem and NAME.key, in place of what was there."""
+        """Write a certificate and its key to NAME.pem and NAME.key, replacing existing files."""
         for suffix, data in ((".key", issued.key), (".pem", issued.certificate)):
             new = self.directory / f"{name}{suffix}.new"
             new.touch(0o600)
@@ -72,12 +72,12 @@ class Pki:
             new.replace(self.directory / f"{name}{suffix}")
 
     def trust(self, other: Pki) -> None:
-        """Add another authority to the file that names this one."""
+        """Add another CA to this one's CA file."""
         both = Path(self.ca).read_bytes() + Path(other.ca).read_bytes()
         Path(self.ca).write_bytes(both)
 
     def paths(self, name: str, ca: str = "", peer_ca: str = "") -> TlsPaths:
-        """Return the files of a name; it trusts `ca`, or else this authority."""
+        """Return the files of a name.  They trust `ca`, or this CA by default."""
         stem = self.directory / name
         return TlsPaths(f"{stem}.pem", f"{stem}.key", ca or self.ca, peer_ca)
 
@@ -102,7 +102,7 @@ class Pki:
         return self.paths(name)
 
     def other(self, name: str, names: Sequence[str], unit: str = "") -> TlsPaths:
-        """Sign a certificate of no kind that distlog makes, for hosts and of an organizational unit."""
+        """Sign a certificate of a kind that distlog does not create, with hosts and an organizational unit."""
         end = self.now + timedelta(days=30)
         alternatives: list[x509.GeneralName] = [general_name(each) for each in names]
         issued = self.authority.sign(name, alternatives, [SERVER, CLIENT], self.now, end, unit)
@@ -115,7 +115,7 @@ class Pki:
         key: CertificateIssuerPrivateKeyTypes,
         key_usage: x509.KeyUsage | None = None,
     ) -> TlsPaths:
-        """Sign a certificate as that of a name, for another key, and perhaps another use of it."""
+        """Sign a name's certificate for another key, optionally with another key usage."""
         paths = self.paths(name)
         old = x509.load_pem_x509_certificate(Path(paths.cert).read_bytes())
         extensions: list[x509.Extension[Any]] = [

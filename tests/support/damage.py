@@ -1,6 +1,6 @@
-"""What can happen to a disk: bytes that are cut off, torn or flipped, and power cuts that keep some of what was not synced.
+"""Disk damage: truncated, torn and flipped bytes, and power cuts that keep part of the unsynced data.
 
-Every function returns a new disk and leaves the one that it is given as it is.
+Every function returns a new disk and leaves its argument unchanged.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from random import Random
 
 from tests.support.simulated_disk import SimulatedDisk
 
-# Operations that change nothing: a power cut before one is the same as before the next.
+# These operations change nothing, so a power cut before one equals a power cut before the next.
 READING = frozenset({"read", "map"})
-# All subsets of so many unsynced things are tried in the full product.
+# The full matrix tries all subsets of up to this many unsynced changes.
 SUBSETS_MAX = 8
 
 
@@ -55,7 +55,7 @@ def cut(disk: SimulatedDisk, path: str, size: int) -> SimulatedDisk:
 
 
 def torn(disk: SimulatedDisk, path: str, position: int, before: bytes) -> SimulatedDisk:
-    """Return the disk with a file that has, from `position` on, the bytes that it had `before`; zeros where it had none."""
+    """Return the disk with a file whose bytes from `position` on revert to `before`, or to zeros beyond its end."""
     twin = disk.kill()
     file = twin.open(path)
     size = file.size()
@@ -67,9 +67,10 @@ def torn(disk: SimulatedDisk, path: str, position: int, before: bytes) -> Simula
 def power_cuts(
     disk: SimulatedDisk, random: Random, *, count: int, full: bool, singles: bool = True
 ) -> Iterator[SimulatedDisk]:
-    """Yield what a power cut may leave: nothing unsynced, all of it, each single thing alone, and `count` random subsets.
+    """Yield the disks that a power cut may leave: with no unsynced change, with all, with each one alone, and with `count` random
+    subsets.
 
-    In the full product also all but each single thing, and all subsets where there are few.
+    The full matrix adds all but each one, and every subset if there are few.
     """
     items = disk.unsynced()
     yield disk.crash_keeping([])

@@ -1,4 +1,4 @@
-"""The real coordinator of consumer groups, over the topics of a fake log: what it wants stored is stored at once."""
+"""The real group coordinator over a fake log's topics.  Its changes are stored at once."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class FakeGroups:
         self.state: Any = FakeState(topics)
         self._require_leader = require_leader
         self._clock = LoopClock()
-        # Raised instead of storing anything.
+        # Raised instead of storing a change.
         self.refusing: DistlogError | None = None
         self.coordinator = GroupCoordinator(
             clock=self._clock,
@@ -100,7 +100,7 @@ class FakeGroups:
         self.coordinator.attach(self.state, Random(1))
 
     def pass_time(self, duration_s: float) -> None:
-        """Set the clock forward, and do what is due."""
+        """Advance the clock and run the timers that are due."""
         self._clock.ahead_s += duration_s
         self.coordinator.tick()
 

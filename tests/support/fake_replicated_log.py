@@ -1,7 +1,7 @@
-"""A replicated log in memory, without replication: what the services are tested against.
+"""An in-memory replicated log without replication, for testing the services.
 
-It keeps the promises of `consensus.ReplicatedLog` that a caller can see, and lets a test hold appends back, refuse them,
-take the leader away, and count what it is asked.
+It keeps the guarantees of `ReplicatedLog` that a caller can observe.  A test can hold back or refuse appends, remove the leader, and
+count calls.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class FakeTopic:
 
 @dataclass
 class Held:
-    """An append that waits for the test to let it through."""
+    """An append that waits until the test releases it."""
 
     topic: str
     block: Block
@@ -174,9 +174,9 @@ class FakeReplicatedLog:
     def __init__(self) -> None:
         self.policy = FakePolicy()
         self.users = FakeUsers()
-        # By the name of the log, so that a topic's further partitions are here, too.
+        # Keyed by log name, so it includes every partition of a topic.
         self.topics = {"default": FakeTopic(1, "default")}
-        # Every append proposed, in order, and those of them that are held back.
+        # All proposed appends in order, and the ones that are held back.
         self.proposed: list[Held] = []
         self.held: list[Held] = []
         self.holding = False
@@ -184,19 +184,19 @@ class FakeReplicatedLog:
         self.failure: Exception | None = None
         # Raised by every propose_append until it is None.
         self.refusing: DistlogError | None = None
-        # What every refused write turns out to be, if this node leads no more.
+        # If set, this node no longer leads, and every refused write turns into this error.
         self.successor: DistlogError | None = None
         self.is_leader = True
         self.has_leader = True
-        # False: it goes over to a copied one.
+        # False while the node installs a snapshot.
         self.has_state = True
-        # While there is nobody to prove anything: reads that need proof wait for ever.
+        # Imitates a lost quorum: linearizable reads wait forever.
         self.silent = False
         self.asked: Counter[str] = Counter()
         self.read_sizes: list[int] = []
         self.sequences: dict[tuple[int, int, str, int], int] = {}
         self.producers: dict[int, int] = {}
-        # The offset that each waits for, by the name of the log.
+        # The offsets that each waiter awaits, by log name.
         self.waiting: dict[asyncio.Future[None], dict[str, int]] = {}
         self.changed = asyncio.Event()
         self.callbacks: list[Callable[[], None]] = []
@@ -204,7 +204,7 @@ class FakeReplicatedLog:
         # Raised by every create_topic until it is None.
         self.creation_failure: Exception | None = None
         self.leader_id = "n1"
-        # What `nodes` has of each member.
+        # Each member's Kafka address in `nodes`.
         self.kafka_addresses = {"n1": ""}
         self.added: list[tuple[str, str]] = []
         self.removed: list[tuple[str, bool]] = []
@@ -212,7 +212,7 @@ class FakeReplicatedLog:
         self.planned: tuple[PlannedStep, ...] = ()
         self.has_left = False
         self.stored_groups = FakeGroups(lambda: self.topics, self.confirm, self._require_leader)
-        # Topics that a status has described.
+        # How many topics status calls have described.
         self.described_count = 0
 
     @property
@@ -220,10 +220,10 @@ class FakeReplicatedLog:
         return self.stored_groups.coordinator
 
     def add_group(self, name: str) -> None:
-        """Make a consumer group without members, unless it is there."""
+        """Create an empty consumer group, unless it exists."""
         self.stored_groups.state.groups.commit(name, [], 1)
 
-    # --- What the services call ----------------------------------------------------------------
+    # --- Called by the services -------------------------------------------------------------------
 
     def propose_append(
         self,
@@ -549,7 +549,7 @@ class FakeReplicatedLog:
     def on_role_change(self, callback: Callable[[], None]) -> None:
         self.callbacks.append(callback)
 
-    # --- What the tests call -------------------------------------------------------------------
+    # --- Called by the tests ----------------------------------------------------------------------
 
     def append(self, *records: bytes, topic: str = "default", attributes: int = 0) -> int:
         """Append one batch at once; return its base offset."""
@@ -587,7 +587,7 @@ class FakeReplicatedLog:
         del self.held[:count]
 
     def replace_topic(self, topic: FakeTopic) -> None:
-        """Delete a topic and create another one with its name; whoever waits on the old one is told."""
+        """Delete a topic and recreate it under the same name, notifying the old topic's waiters."""
         self.topics[topic.name] = topic
         for future, offsets in list(self.waiting.items()):
             if topic.name in offsets:
@@ -599,7 +599,7 @@ class FakeReplicatedLog:
             callback()
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Return when `condition` holds; it is looked at whenever something was proposed or began or ended to wait."""
+        """Wait until `condition` holds.  It is checked at each proposal, and whenever a wait begins or ends."""
         async with asyncio.timeout(20):
             while not condition():
                 await self.changed.wait()

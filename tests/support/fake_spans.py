@@ -1,4 +1,4 @@
-"""A tracer that writes down what it is asked to do, for parts that need no SDK."""
+"""A tracer that records its calls, for components that need no SDK."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from distlog.base.tracing.spans import NO_ATTRIBUTES, Attributes, Metadata, Pare
 
 
 class FakeSpan:
-    """One span: what it is called, and how it ended; None: it has not."""
+    """One span: its name, and its outcome (None while it is open)."""
 
     def __init__(self, tracer: FakeTracer, name: str, parent: FakeSpan | None = None) -> None:
         self.name = name
@@ -87,7 +87,7 @@ class FakeTracer:
         return None
 
     def named(self, name: str) -> list[str | None]:
-        """Return how the spans of a name have ended."""
+        """Return the outcomes of the spans with this name."""
         return [span.problem for span in self.spans if span.name == name]
 
     @property

@@ -1,4 +1,4 @@
-"""Users who change at once."""
+"""Fake users whose changes take effect at once."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from distlog.security.passwords import Mechanism, credential_of, salted
 from distlog.security.users import StoredUser
 from distlog.state.access import UserTable
 
-# Quick to check.
+# Few iterations, so that checks are quick.
 ITERATIONS = 4096
 SALT = bytes(range(16))
 
 
 class FakeUsers:
-    """What `consensus.ReplicatedUsers` is, without a cluster."""
+    """A fake `ReplicatedUsers` without a cluster."""
 
     def __init__(self) -> None:
         self._table = UserTable()
         self.changed: list[Callable[[], None]] = []
         # Raised by `learn` until it is None.
         self.unknown: DistlogError | None = None
-        # The same by changes.
+        # Raised by changes until it is None.
         self.refusal: DistlogError | None = None
 
     async def learn(self) -> None:
@@ -51,7 +51,7 @@ class FakeUsers:
         self._tell()
 
     def add(self, name: str, password: str) -> None:
-        """Have a user who can log in with every mechanism."""
+        """Add a user who can log in with every mechanism."""
         self._table.set(user_with(name, password))
         self._tell()
 

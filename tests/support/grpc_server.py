@@ -20,14 +20,13 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.listen import Listener
 from tests.support.fake_replicated_log import FakeReplicatedLog
 
-# Each channel has connections of its own, takes every message, and never repeats a call.
+# Each channel has its own connections, accepts messages of any size, and never retries.
 CHANNEL_OPTIONS = [
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_retries", 0),
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
-    # What a client takes that nobody reads from is a constant then, and not what gRPC has measured of the machine and its load: without a
-    # limit, tens of MiB.
+    # This fixes the receive buffer of an idle reader.  Otherwise gRPC sizes it by machine and load, up to tens of MiB.
     ("grpc.http2.bdp_probe", 0),
 ]
 INCIDENT_BYTES = bytes.fromhex("00112233445566778899")
@@ -36,7 +35,7 @@ INCIDENT_BYTES = bytes.fromhex("00112233445566778899")
 @dataclass
 class Serving:
     fake: FakeReplicatedLog
-    # How the node sees itself, as its listener is told; None: it has only begun to start.
+    # The node's own description, as given to its listener; None early in its start.
     itself: DiscoveredNode | None
     listener: Listener
     port: int
@@ -59,9 +58,9 @@ class Serving:
 
 
 async def calls_are_over() -> None:
-    """Let both ends of every call see that it is over.
+    """Let both ends of every call notice that it has ended.
 
-    A completion that gRPC delivers after its event loop has closed would be reported in some later test.
+    A completion that gRPC delivers after its event loop has closed would be reported in a later test.
     """
     calls: set[Any] = asyncio.all_tasks() - {asyncio.current_task()}
     if calls:

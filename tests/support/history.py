@@ -1,4 +1,4 @@
-"""What clients of a simulated cluster saw, and whether the logs agree with it."""
+"""The history of a simulated cluster's clients, and its check against the logs."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ class History:
     """Every append of every client, by its record, which is unique."""
 
     def __init__(self) -> None:
-        # record -> its offset, for what was acknowledged.
+        # Acknowledged record -> its offset.
         self.acknowledged: dict[bytes, int] = {}
         # Records of appends that were refused for certain: they must not exist.
         self.refused: set[bytes] = set()
-        # producer -> its records in the order sent; they must be in the log in this order, without a hole.
+        # Producer -> its records in sending order.  The log must have them in this order, without gaps.
         self.sent: dict[int, list[bytes]] = {}
         self.failures: list[str] = []
 

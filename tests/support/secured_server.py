@@ -1,4 +1,4 @@
-"""A listener that asks for certificates, over a fake log with a policy, and a channel for each subject."""
+"""A listener that requires certificates, over a fake log with a policy, and a channel for each subject."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ AUTHORITY = Authority.new("an authority of the tests", NOW, END)
 
 @dataclass
 class RecordedAudit:
-    """Keeps what it is told."""
+    """Records the audit entries."""
 
     notes: list[dict[str, str]] = field(default_factory=list)
-    # Set when there is one.
+    # Set when an entry is recorded.
     noted: asyncio.Event = field(default_factory=asyncio.Event)
 
     def note(self, **fields: str) -> None:
@@ -50,7 +50,7 @@ class Secured:
     channels: dict[str, grpc.aio.Channel] = field(default_factory=dict)
 
     def channel(self, subject: str) -> grpc.aio.Channel:
-        """Return the connection of a client with this subject, always the same one."""
+        """Return the cached channel of the client with this subject."""
         if subject not in self.channels:
             is_node = subject.startswith(NODE_SUBJECT)
             own = (

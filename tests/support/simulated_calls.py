@@ -1,11 +1,10 @@
-"""gRPC between a client and a simulated machine, without gRPC: the product's services and its client, on simulated connections.
+"""gRPC's stand-in between the real client and the real services, over simulated connections.
 
-    server = SimulatedServer(node.replicated_log, random)          routing = SimulatedRouting(network, "client", addresses, random)
-    await server.listen(network.host("n1"), "n1", 8400)            producer = Producer(routing, "", producer_id, epoch, ...)
+`SimulatedServer` serves a node's log on a simulated host.  `SimulatedRouting` connects a `Producer` to such servers.
 
-What the product does about a call is all its own: `Calls`, `LogService` and `ProduceStream` of the server; `Producer`, `Window`,
-`Routing`, `SingleRecords` of the client.  Only what carries messages is not: each call is a connection of its own, with frames of
-[kind u8][size u32][payload].  A connection that breaks is UNAVAILABLE, one that is refused too, and a machine without power is silent.
+All call handling is the product's own: `Calls`, `LogService` and `ProduceStream` in the server; `Producer`, `Window`, `Routing` and
+`SingleRecords` in the client.  Only the transport is simulated: each call has its own connection, with frames of [kind u8][size
+u32][payload].  A broken or refused connection gives UNAVAILABLE, and a machine without power is silent.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ ANSWERS = {method.name: method.output_type.name for method in SERVICE.methods}
 FRAME = Struct("<BI")
 CALL, MESSAGE, STATUS = range(3)
 CODES = {code.value[0]: code for code in grpc.StatusCode}
-# In place of the client's own: a schedule has no time for five seconds of patience.
+# Replaces the client's own timeout of five seconds, which is too long for a schedule.
 ANSWER_TIMEOUT_S = 1.0
 DRAIN_TIMEOUT_S = 1.0
 
@@ -75,7 +74,7 @@ def lost(code: grpc.StatusCode, text: str) -> grpc.aio.AioRpcError:
 
 
 class _Context:
-    """What a handler of the product sees of its call."""
+    """The call context that the product's handlers see."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, serialize: Any
@@ -99,11 +98,11 @@ class _Context:
         await self._cancelled()
 
     async def _cancelled(self) -> Any:
-        """Wait for the end of the handler: the client is gone, and gRPC says so by cancelling."""
+        """Wait for the handler to end.  gRPC cancels it when the client is gone."""
         await asyncio.get_running_loop().create_future()
 
     def peer(self) -> str:
-        """Tell the connections of clients apart, as gRPC does by their addresses: here each call has one of its own."""
+        """Identify a client's connection, as gRPC does by its address.  Here each call has its own connection."""
         return f"simulated:{id(self)}"
 
     async def send_initial_metadata(self, _metadata: Any) -> None:
@@ -116,7 +115,7 @@ class _Context:
 
 
 class SimulatedServer:
-    """The service `log.v1.Log` of one node, in the process that makes it."""
+    """One node's `log.v1.Log` service, running in the process that creates it."""
 
     def __init__(self, log: ReplicatedLog, random: Random) -> None:
         limits = ServerLimits()
@@ -140,7 +139,7 @@ class SimulatedServer:
         self._listening = await host.listen(accept, name, port)
 
     async def stop(self) -> None:
-        """Stop in the order of the product: no new call, an end to the streams, and a little patience for what runs."""
+        """Stop as the product does: refuse new calls, end the streams, and wait briefly for running calls."""
         self._calls.stopping = True
         self._streams.end_all()
         await self._calls.drain(DRAIN_TIMEOUT_S)
@@ -160,7 +159,7 @@ class SimulatedServer:
                 writer.write(frame(MESSAGE, method.response_serializer(answer)))
             writer.write(frame(STATUS, status_payload(grpc.StatusCode.OK, "", b"")))
         except (grpc.aio.AbortError, EOFError, ConnectionError):
-            # Refused and said so, or the client is gone.
+            # The refusal was already sent, or the client is gone.
             pass
         finally:
             writer.close()
@@ -179,7 +178,7 @@ class SimulatedServer:
         finally:
             for each in (task, gone):
                 each.cancel()
-                # Whatever it ends with has been taken note of, or nobody cares.
+                # The task's error is already handled, or irrelevant.
                 each.add_done_callback(lambda done: done.cancelled() or done.exception())
 
 
@@ -199,7 +198,7 @@ class _Connection:
         return self._writer is not None and self._writer.transport.is_closing()
 
     async def open(self) -> None:
-        """Raises AioRpcError, UNAVAILABLE, if nobody listens."""
+        """Raises AioRpcError with UNAVAILABLE if nothing listens."""
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(loop=loop)
         protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
@@ -218,7 +217,7 @@ class _Connection:
     async def write(self, message: Any) -> None:
         assert self._writer is not None
         try:
-            # Large requests come as they travel.
+            # Large requests are already serialized.
             is_raw = isinstance(message, bytes | bytearray | memoryview)
             payload = bytes(message) if is_raw else message.SerializeToString()
             self._writer.write(frame(MESSAGE, payload))
@@ -227,7 +226,7 @@ class _Connection:
             raise lost(grpc.StatusCode.UNAVAILABLE, str(error)) from None
 
     async def read(self) -> Any:
-        """Return the next answer, or EOF.  Raises AioRpcError."""
+        """Return the next response, or EOF.  Raises AioRpcError."""
         assert self._reader is not None
         try:
             kind, payload = await read_frame(self._reader)
@@ -245,7 +244,7 @@ class _Connection:
 
 
 class StreamCall:
-    """What the generated stub returns for a stream of requests and answers."""
+    """Stands in for gRPC's bidirectional streaming call."""
 
     def __init__(self, node: SimulatedNode, method: str) -> None:
         self._connection = _Connection(node, method)
@@ -271,7 +270,7 @@ class StreamCall:
 
 
 class _LogStub:
-    """In the place of the generated one, as far as it is called."""
+    """Stands in for the used part of the generated stub."""
 
     def __init__(self, node: SimulatedNode) -> None:
         self._node = node
@@ -296,7 +295,7 @@ class _LogStub:
 
 
 class SimulatedConnections:
-    """In the place of `connections.Connections`: each call has a connection of its own, so none is doubted for another's sake."""
+    """Stands in for `Connections`.  Each call has its own connection, so one call's failure affects no other."""
 
     def doubt(self, _stream: Any, _silent_s: float = 0.0) -> None:
         return
@@ -309,7 +308,7 @@ class SimulatedConnections:
 
 
 class SimulatedNode:
-    """In the place of `routing.Node`: one machine, as a client reaches it."""
+    """Stands in for the client's handle to one node."""
 
     def __init__(self, host: SimulatedHost, address: str) -> None:
         name, _, port = address.rpartition(":")

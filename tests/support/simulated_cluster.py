@@ -1,7 +1,7 @@
-"""A whole cluster in one process, on virtual time, simulated disks and a simulated network: the product's own `Node`s.
+"""A whole cluster of real `Node`s in one process, on virtual time, simulated disks and a simulated network.
 
-A seed decides everything: message delays, connection breaks, partitions, fsync times, crashes at any moment or in the middle of a
-disk operation, what a power cut leaves of unsynced pages, and what the clients do.  The same seed gives the same run.
+A seed determines everything: message delays, broken connections, partitions, fsync times, crashes at any moment or within a disk
+operation, the unsynced pages that survive a power cut, and the clients' actions.  The same seed gives the same run.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ __all__ = ["Machine", "PowerCut", "SimulatedCluster"]
 
 
 class SimulatedCluster:
-    """Machines, the network between them, and what must never be seen."""
+    """The machines, their network, and the invariants."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class SimulatedCluster:
         self.power_cuts = power_cuts
         self.network = SimulatedNetwork(loop, Random(self.random.getrandbits(64)))
         self.counts: Counter[str] = Counter()
-        # What went wrong, in sentences; a run is good when this stays empty.
+        # One sentence for each failure.  A run passes if this stays empty.
         self.failures: list[str] = []
         self.watch = Watch(self.counts, self.failures)
         self.expect = expect
@@ -84,7 +84,7 @@ class SimulatedCluster:
         # The one machine whose clock the faults may move by years.
         self.wild_clock: Machine | None = None
         self.spares = spares
-        # Machines on which nothing shall run.
+        # Machines that must not run a node.
         self.unused = set(spares)
         self.machines = {name: Machine(self, name) for name in (*names, *spares)}
         for machine in self.machines.values():
@@ -100,7 +100,7 @@ class SimulatedCluster:
             await self.machines[name].start()
 
     def durability_of(self, name: str) -> Durability:
-        """Return the setting of a machine, which may have come later."""
+        """Return a machine's durability setting.  The machine may have been added later."""
         place = self.names.index(name) if name in self.names else 0
         return self._durabilities[place % len(self._durabilities)]
 
@@ -111,11 +111,11 @@ class SimulatedCluster:
         return None if group is None else group.membership.committed
 
     def used(self) -> list[Machine]:
-        """Return the machines on which a node shall run."""
+        """Return the machines that should run a node."""
         return [each for each in self.machines.values() if each.name not in self.unused]
 
     def members(self) -> list[Machine]:
-        """Return the machines of the voters, by what the leader knows; all of them if nobody leads."""
+        """Return the voters' machines according to the leader, or all machines if there is no leader."""
         configuration = self.configuration()
         return [
             machine
@@ -132,12 +132,12 @@ class SimulatedCluster:
                 self.watch.leads(machine.name, status.term)
 
     def leader(self) -> Machine | None:
-        """Return a machine that believes it leads, if any; the one of the highest term."""
+        """Return the machine that believes it leads in the highest term, if any."""
         leading = [m for m in self.machines.values() if m.log is not None and m.log.is_leader]
         return max(leading, key=lambda m: m.log.status().term, default=None)  # type: ignore[union-attr]
 
     async def restart_all(self) -> None:
-        """Bring every machine that is down and not out of use back up."""
+        """Restart every machine that is down and in use."""
         for machine in self.machines.values():
             if machine.node is None and machine.name not in self.unused:
                 machine.disk.hook = None
@@ -146,7 +146,7 @@ class SimulatedCluster:
     async def wait_until(
         self, condition: Callable[[], bool], what: str, timeout_s: float = 60.0
     ) -> bool:
-        """Let virtual time pass until `condition` holds; note a failure and return False when it does not in time."""
+        """Advance virtual time until `condition` holds.  On timeout, record a failure and return False."""
         deadline = self.loop.time() + timeout_s
         while not condition():
             if self.loop.time() > deadline:

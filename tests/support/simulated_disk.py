@@ -1,15 +1,13 @@
-"""A file system in memory that forgets what was not synced: the twin of `RealDisk` in tests and in
-the simulation.
+"""An in-memory file system that loses unsynced data: the twin of `RealDisk` in tests and in the simulation.
 
-Every file has what a process reads now and what the medium holds; they differ by pages of 4 KiB, by
-sizes and by names until `sync` and `sync_directory` make them equal.  `crash` returns the disk that
-a machine finds after a power cut: what was synced, plus any subset of the rest, in any order, which
-is all that POSIX promises.  A page that is not kept has its synced content, or zeros if it never
-had one.  `kill` returns the disk that the next process finds when only the process died.
+Every file has a current state, which processes read, and a durable state on the medium.  They differ by 4 KiB pages, sizes and names
+until `sync` and `sync_directory` make them equal.  `crash` returns the disk after a power cut: the synced data plus any subset of the
+rest, in any order, which is all that POSIX guarantees.  A lost page has its synced content, or zeros if it had none.  `kill` returns
+the disk after only the process died.
 
-Faults: `capacity` (StorageFull), `descriptor_max` (DescriptorsExhausted), `fail_at` (the n-th operation is refused), `fail_syncs`
-(after which the pages look clean, see simulated_medium.py), and `hook`, which is called before each operation and may raise, crash or
-look around.  Writes through a map are not operations.  Nothing here draws randomness of its own: the same calls give the same bytes.
+Faults: `capacity` (StorageFull), `descriptor_max` (DescriptorsExhausted), `fail_at` (the n-th operation fails), `fail_syncs` (the pages
+then look clean, see simulated_medium.py), and `hook`, which is called before each operation and may raise, crash or inspect the disk.
+Writes through a map are not operations.  The disk has no randomness of its own: the same calls give the same bytes.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ from tests.support.simulated_medium import (
 
 # Free space of a disk without a capacity.
 UNLIMITED = 1 << 50
-# What many systems grant by themselves.
+# The default limit on many systems.
 OPEN_MAX = 1024
 
 Hook = Callable[[str, str], None]
@@ -46,9 +44,9 @@ class SimulatedDisk:
         hook: Hook | None = None,
         descriptor_max: int | None = None,
     ) -> None:
-        # Bytes that all files together may have, by their sizes; None for no limit.
+        # The limit on the total size of all files; None for no limit.
         self.capacity = capacity
-        # Descriptors that may be open at a time: one for each file, one for each map, as Python has it, and one for each lock.
+        # The limit on open descriptors.  Each file, each map (as in Python) and each lock takes one.
         self.descriptor_max = descriptor_max
         self.open_count = 0
         # The most that were open at one time.
@@ -61,19 +59,19 @@ class SimulatedDisk:
         self.fail_at: int | None = None
         self.fail_syncs = False
         self.used = 0
-        # How many unsynced pages the `crash` took that this disk comes from.
+        # How many unsynced pages were lost in the `crash` that produced this disk.
         self.lost_page_count = 0
         self._root = MediumDirectory()
         # Some file has, or had, two names.
         self._has_links = False
         self._locked: set[str] = set()
 
-    # --- What happens to the machine ------------------------------------------------------------
+    # --- Machine faults ---------------------------------------------------------------------------
 
     def crash(self, random: Random) -> SimulatedDisk:
-        """Return the disk as the machine finds it after a power cut now.
+        """Return the disk after a power cut at this moment.
 
-        This one, and what is open on it, stays as it is.
+        This disk and its open files are unchanged.
         """
         survival = RandomSurvival(random)
         disk = self._after_crash(survival)
@@ -81,11 +79,11 @@ class SimulatedDisk:
         return disk
 
     def unsynced(self) -> list[Unsynced]:
-        """Return everything that a power cut now keeps or takes, in the same order for the same calls."""
+        """Return the changes that a power cut now may keep or lose, in a deterministic order."""
         return list(self._root.unsynced(set()))
 
     def crash_keeping(self, kept: Collection[Unsynced]) -> SimulatedDisk:
-        """Return the disk after a power cut that took all of `unsynced` but `kept`."""
+        """Return the disk after a power cut that lost all of `unsynced` except `kept`."""
         return self._after_crash(ChosenSurvival(kept))
 
     def _after_crash(self, survival: Survival) -> SimulatedDisk:
@@ -202,7 +200,7 @@ class SimulatedDisk:
         directory.durable_names = dict(directory.names)
 
     def drop_cache(self, path: str) -> None:
-        # There is no memory that caches anything.
+        # The simulated disk has no cache to drop.
         self.open(path, writable=False).close()
 
     def lock(self, path: str) -> SimulatedLock:
@@ -220,10 +218,10 @@ class SimulatedDisk:
     def open_max(self) -> int:
         return OPEN_MAX if self.descriptor_max is None else self.descriptor_max
 
-    # --- Below the operations -------------------------------------------------------------------
+    # --- Internals --------------------------------------------------------------------------------
 
     def need_descriptor(self, path: str) -> None:
-        """Refuse what takes a descriptor, for a moment or for long, if there is none."""
+        """Refuse an operation that needs a descriptor, even briefly, if none is left."""
         if self.descriptor_max is not None and self.open_count >= self.descriptor_max:
             self.refused_count += 1
             raise DescriptorsExhausted(path=path)

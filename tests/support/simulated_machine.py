@@ -1,4 +1,4 @@
-"""A machine that a node runs on: it loses power, stands still, has clocks that are wrong, and a disk that is slow or full."""
+"""A simulated machine for a node.  It can lose power, pause, have wrong clocks, and have a slow or full disk."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 CLIENT_PORT = 8400
 PEER_PORT = 8401
 HAND_OVER_TIMEOUT_S = 1.0
-# More than the largest entry of a simulation costs, and little memory.
+# More than the cost of a simulation's largest entry, but small in memory.
 RESERVE_SIZE = 1 << 20
 
 
 class PowerCut(BaseException):
-    """Raised out of a disk operation: the machine is gone in the middle of it."""
+    """Raised by a disk operation during which the machine loses power."""
 
 
 class SimulatedWorker:
@@ -68,15 +68,14 @@ class SimulatedWorker:
 
 
 class Machine:
-    """What a node runs on: it loses power and comes back with what its disk kept."""
+    """A node's machine.  After a power cut it restarts with the data that its disk kept."""
 
     def __init__(self, cluster: SimulatedCluster, name: str, node_id: str = "") -> None:
-        """node_id: of the node that runs here, if it is not the machine's own name."""
+        """`node_id` is the id of this machine's node, if it differs from the machine's name."""
         self.cluster = cluster
         self.name = name
         self.node_id = node_id or name
-        # How its node comes to the cluster: one of the fixed set, as the first of one that others join, as one that joins, or as one that
-        # is told of no member and finds one.
+        # How the node enters the cluster: as part of the fixed set, by bootstrapping, by joining, or through discovery.
         self.way = "fixed"
         self.disk = SimulatedDisk()
         self.clock = VirtualClock(cluster.loop)
@@ -85,10 +84,10 @@ class Machine:
         self.node: Node | None = None
         # The process of the node that runs, or ran last.
         self.process: Process | None = None
-        # Counts starts and crashes: what belongs to an older one is dead.
+        # Counts starts and crashes.  Everything from an older incarnation is dead.
         self.incarnation = 0
         self.slow_disk = False
-        # A test has taken from it what was durable: it may miss that.
+        # A test has destroyed durable data on this disk, so the node may lack it.
         self.is_disk_damaged = False
         # The version of the next node that starts here; None: this version.
         self.release: Release | None = None
@@ -115,12 +114,12 @@ class Machine:
             delay += 0.2 * random.random()
         return delay
 
-    # --- Life ----------------------------------------------------------------------------------
+    # --- Lifecycle --------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Start a node on what the disk has; on a full one it may refuse to, and is down then."""
+        """Start a node on the existing disk.  If the disk is full, the node may refuse and stay down."""
         if self.process is not None and not self.process.is_dead:
-            # Somebody else has just begun to.
+            # Another start is already in progress.
             return
         cluster = self.cluster
         self.incarnation += 1
@@ -175,7 +174,7 @@ class Machine:
         cluster = self.cluster
         is_fixed = self.way == "fixed"
         members = cluster.names if is_fixed else (self.node_id,)
-        # Where all are started alike, each finds itself in the list, too.
+        # If all nodes have the same configuration, each also finds itself in the list.
         others = [
             each.name for each in cluster.machines.values() if cluster.expect or each is not self
         ]
@@ -202,7 +201,7 @@ class Machine:
         )
 
     async def _ask_members(self, address: tuple[str, int]) -> dict[str, str]:
-        """Ask who the members are."""
+        """Ask a node for the member list."""
         log = (await self._reached(address)).log
         assert log is not None
         members = log.status(with_topics=False).members
@@ -211,7 +210,7 @@ class Machine:
     async def _ask_node(
         self, address: tuple[str, int], known_as: str = ""
     ) -> tuple[NodeDescription, int]:
-        """Ask who is there."""
+        """Ask a node for its identity."""
         machine = await self._reached(address)
         itself = machine.node.discovery.itself() if machine.node is not None else None
         if itself is None:
@@ -236,7 +235,7 @@ class Machine:
         return [each.name for each in self.cluster.machines.values() if each.node is not None]
 
     async def _reached(self, address: tuple[str, int]) -> Machine:
-        """Return who is at an address, by a connection that carries only the question."""
+        """Return the node at an address, over a connection that carries only this request."""
         host, port = address
         probes: list[asyncio.BaseTransport] = []
 
@@ -279,7 +278,7 @@ class Machine:
                 self.cluster.watch.fail(f"{self.name} stopped itself: {error!r}")
 
     async def stop(self) -> None:
-        """Stop in order, as a process does."""
+        """Stop cleanly, as a process does."""
         incarnation, node, process = self.incarnation, self.node, self.process
         if node is None or process is None:
             return
@@ -299,7 +298,7 @@ class Machine:
             return
 
     async def ask(self, question: Callable[[ReplicatedLog], Awaitable[Any]]) -> Any:
-        """Have the node answer, in its own process.  Raises what it refuses with, OutcomeUnknown if it dies meanwhile."""
+        """Run a request in the node's process.  Raises the node's error, or OutcomeUnknown if it dies meanwhile."""
         log, process = self.log, self.process
         if log is None or process is None:
             raise ConnectionRefusedError(f"{self.name} is down")
@@ -308,7 +307,7 @@ class Machine:
             try:
                 asked = question(log)
             except DistlogError as error:
-                # What is refused at once is proven before a client is told.
+                # The node confirms an immediate refusal before a client sees it.
                 raise await log.confirmed_refusal(error) from None
             return await asked
 
@@ -321,12 +320,12 @@ class Machine:
         finally:
             task.cancel()
 
-    # --- What happens to it --------------------------------------------------------------------
+    # --- Faults -----------------------------------------------------------------------------------
 
     def crash(self) -> None:
-        """Lose power now: unsynced pages, sizes and names survive or not, each by itself.
+        """Lose power now.  Each unsynced page, size and name survives or not, independently.
 
-        In a cluster without power cuts only the process ends; so do the others below.
+        In a cluster without power cuts, this and the methods below only end the process.
         """
         if self.node is not None:
             self._die(self._crashed_disk(self.disk))
@@ -338,7 +337,7 @@ class Machine:
             self._die(self.disk.kill())
 
     def crash_within(self, operation_count: int) -> None:
-        """Lose power in the middle of the disk operation that many from now."""
+        """Lose power within a disk operation, the given number of operations from now."""
         remaining = operation_count
         disk, incarnation = self.disk, self.incarnation
 
@@ -353,7 +352,7 @@ class Machine:
         disk.hook = hook
 
     def crash_at_callback(self, callback_count: int) -> None:
-        """Lose power between two steps of the event loop: instead of the callback that many from now."""
+        """Lose power instead of running an event loop callback, the given number of callbacks from now."""
         if self.node is not None and self.process is not None:
             self.process.interrupt_after(callback_count, self.crash)
 
@@ -385,7 +384,7 @@ class Machine:
         return node
 
     def pause(self) -> None:
-        """Let the process stand still; its connections stay up, and what its peers send waits."""
+        """Pause the process.  Its connections stay up, and its peers' messages wait."""
         if self.node is not None and self.process is not None:
             self.process.pause()
 
@@ -394,7 +393,7 @@ class Machine:
             self.cluster.loop.resume(self.process)
 
     def fill_disk(self, left: int) -> None:
-        """Leave so many bytes of the disk, as another program would that writes there."""
+        """Fill the disk except for the given number of bytes, as another program might."""
         self.disk.capacity = self.disk.used + left
 
     def free_disk(self) -> None:

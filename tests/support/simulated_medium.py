@@ -1,11 +1,9 @@
-"""What the simulated disk is made of: files and directories that have a current and a durable
-state.
+"""The simulated disk's files and directories, each with a current and a durable state.
 
-The two differ by pages, sizes and names; this module knows which, and what may be left of the
-current state after a power cut.  `SimulatedDisk` puts paths, handles and faults on top.
+The two differ by pages, sizes and names.  This module tracks the differences, and which may survive a power cut.  `SimulatedDisk` adds
+paths, handles and faults.
 
-A failed sync forgets: as Linux does, it leaves the pages readable and takes them for clean, so that
-no later sync writes them, unless they are written to again.
+As on Linux, a failed sync leaves the pages readable and marks them clean.  No later sync writes them, unless they are modified again.
 """
 
 from __future__ import annotations
@@ -20,18 +18,18 @@ PAGE_SIZE = 4096
 
 
 class Unsynced(NamedTuple):
-    """One thing that a power cut keeps or takes, whatever becomes of the others."""
+    """One change that a power cut keeps or loses, independently of the others."""
 
     # "page", "size" or "name".
     kind: str
-    # Which file or directory it is a part of.
+    # The file or directory that it belongs to.
     owner: int
-    # The page's number, the place of the size among `sizes`, or the name.
+    # The page's number, the size's index in `sizes`, or the name.
     part: int | str
 
 
 class Survival(Protocol):
-    """Decides what a power cut keeps."""
+    """Decides which changes survive a power cut."""
 
     def pages(self, file: MediumFile, pages: list[int]) -> list[int]:
         """Return those of the unsynced `pages` that reached the medium."""
@@ -44,7 +42,7 @@ class Survival(Protocol):
 
 
 class RandomSurvival:
-    """Any part, as a seed has it."""
+    """Keeps a seeded random subset."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -65,7 +63,7 @@ class RandomSurvival:
 
 
 class ChosenSurvival:
-    """Exactly what a test names; of the sizes of one file the last that is named."""
+    """Keeps exactly the changes that a test names.  Of one file's sizes, the last named one wins."""
 
     def __init__(self, kept: Collection[Unsynced]) -> None:
         self._kept = kept
@@ -84,11 +82,11 @@ class ChosenSurvival:
 
 
 class MediumFile:
-    """What a process reads of one file, and what the medium holds of it."""
+    """The current and the durable content of one file."""
 
     def __init__(self) -> None:
-        # Whole pages, at least as many as the size needs; zeros beyond the size.  Replaced, never
-        # resized: maps look into it.
+        # Whole pages, at least as many as the size needs, with zeros beyond the size.  Replaced and never resized, because maps refer to
+        # it.
         self.content = bytearray()
         self.size = 0
         self.durable = bytearray()
@@ -99,7 +97,7 @@ class MediumFile:
         # Bytes [0, mapped_size) may have been written through a map since the last sync.
         self.mapped_size = 0
         self.map_count = 0
-        # Pages that a failed sync took for clean, as they were then: no sync writes them any more.
+        # The pages that a failed sync marked clean, with their content then.  No sync writes them any more.
         self.forgotten: dict[int, bytes] = {}
 
     def __len__(self) -> int:
@@ -111,8 +109,7 @@ class MediumFile:
     def write(self, position: int, data: bytes) -> None:
         end = position + len(data)
         assert end <= self.size
-        # Through a view: a slice assignment to the bytearray itself is refused while a map looks at
-        # it.
+        # Use a view: the bytearray itself refuses slice assignment while it is mapped.
         memoryview(self.content)[position:end] = data
         self._touch(position, end)
 
@@ -142,13 +139,13 @@ class MediumFile:
             self.mapped_size = 0
 
     def forget(self) -> None:
-        """Take every unsynced page for clean, without writing it: what a failed sync does."""
+        """Mark every unsynced page clean without writing it, as a failed sync does."""
         for page in self._dirty_pages():
             self.forgotten[page] = self._page(page)
         self.dirty.clear()
 
     def unsynced(self) -> Iterator[Unsynced]:
-        """Yield what a power cut may take; pages that are the same either way are left out."""
+        """Yield the changes that a power cut may lose, except pages that are the same either way."""
         pages = self._unsynced_pages()
         self._extend_durable()
         for page in pages:
@@ -187,7 +184,7 @@ class MediumFile:
         return twin
 
     def _unsynced_pages(self) -> list[int]:
-        """Return the pages that a power cut may take, or may have left as they are now."""
+        """Return the pages that a power cut may lose or keep."""
         pages = self._changed_pages()
         return sorted({*pages, *self.forgotten}) if self.forgotten else pages
 
@@ -235,7 +232,7 @@ class MediumDirectory:
         self.durable_names: dict[str, MediumDirectory | MediumFile] = {}
 
     def files(self) -> Iterator[MediumFile]:
-        """Yield every file below, in the order of names."""
+        """Yield every file in this tree, sorted by name."""
         for _, node in sorted(self.names.items()):
             if isinstance(node, MediumDirectory):
                 yield from node.files()
@@ -243,7 +240,7 @@ class MediumDirectory:
                 yield node
 
     def unsynced(self, seen: set[int]) -> Iterator[Unsynced]:
-        """Yield what a power cut may take of all below, files that lost their name included."""
+        """Yield the changes in this tree that a power cut may lose, including those of unlinked files."""
         for name in sorted(self.names.keys() | self.durable_names.keys()):
             now, then = self.names.get(name), self.durable_names.get(name)
             if now is not then:
@@ -266,7 +263,7 @@ class MediumDirectory:
             node = now if now is then or survival.name(self, name) else then
             if node is None:
                 continue
-            # A file that a crash finds under two names (a rename half done) is one file.
+            # After a half-done rename, a file that survives under two names is still one file.
             twin = survivors.get(id(node))
             if twin is None:
                 if isinstance(node, MediumDirectory):
@@ -297,7 +294,7 @@ def _whole_pages(size: int) -> int:
 
 
 def _ranges(pages: Iterable[int]) -> Iterator[tuple[int, int]]:
-    """Yield the byte ranges of ascending page numbers, neighbours as one."""
+    """Yield the byte ranges of ascending page numbers, merging neighbours."""
     first = end = -1
     for page in pages:
         if page * PAGE_SIZE != end:

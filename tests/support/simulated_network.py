@@ -55,7 +55,7 @@ class SimulatedLink:
         return self._random.uniform(*self.delay_s)
 
     def next_piece_size(self, size: int) -> int:
-        """Return how many of `size` bytes travel together."""
+        """Return how many of `size` bytes go into the next piece."""
         limit = self._network.piece_size_max
         return size if limit is None else min(size, self._random.randint(1, limit))
 
@@ -90,7 +90,7 @@ class SimulatedConnection:
         )
         self.client: SimulatedTransport | None = None
         self.server: SimulatedTransport | None = None
-        # Done when the client knows the outcome.
+        # Resolved when the client knows the outcome.
         self.outcome: asyncio.Future[None] = network.loop.create_future()
         self.pipes[0].put(Kind.OPEN)
 
@@ -100,7 +100,7 @@ class SimulatedConnection:
         return [end for name, end in ends if name == host and end is not None]
 
     def is_finished(self) -> bool:
-        """Tell whether nothing can happen here any more."""
+        """Tell whether the connection can have no further events."""
         ends = [end for end in (self.client, self.server) if end is not None]
         on_its_way = any(len(pipe) for pipe in self.pipes)
         return self.outcome.done() and not on_its_way and all(end.is_gone for end in ends)
@@ -121,7 +121,7 @@ class SimulatedConnection:
         if self.client is not None:
             self.client.receive(kind, data)
         elif self.outcome.done():
-            # Who dialled has given up waiting.
+            # The dialler has stopped waiting.
             self.pipes[0].put(Kind.RESET)
         elif kind is Kind.ACCEPT:
             self.client = self._end(self._protocol_factory, own=0)
@@ -166,9 +166,9 @@ class SimulatedNetwork:
         self.window_size = window_size
         self.piece_size_max = piece_size_max
         self.listeners: dict[Address, ProtocolFactory] = {}
-        # Of the process on each host that has one: what arrives there is its business.
+        # The context of each host's process.  Incoming data is handled in it.
         self.contexts: dict[str, Context] = {}
-        # Membership is all that is asked of these sets: their order never shows.
+        # These sets are only tested for membership, so their order cannot affect a run.
         self.paused_hosts: set[str] = set()
         self.down_hosts: set[str] = set()
         self._random = random
@@ -188,22 +188,22 @@ class SimulatedNetwork:
         return self._links[key]
 
     def free_port(self) -> int:
-        """Return a port that nobody has."""
+        """Return an unused port."""
         self._port += 1
         return self._port
 
     # --- links ----------------------------------------------------------------------------------
 
     def set_delay(self, source: str, destination: str, shortest_s: float, longest_s: float) -> None:
-        """Let bytes travel between these times in this direction; what is on its way keeps its time."""
+        """Set the range of delays in this direction.  Bytes in flight keep their arrival time."""
         self.link(source, destination).delay_s = (shortest_s, longest_s)
 
     def block(self, source: str, destination: str) -> None:
-        """Let nothing arrive in this direction until it is unblocked; what is sent meanwhile arrives then."""
+        """Hold all traffic in this direction until it is unblocked."""
         self.link(source, destination).is_blocked = True
 
     def unblock(self, source: str, destination: str) -> None:
-        """Take back `block`."""
+        """Undo `block`."""
         self.link(source, destination).is_blocked = False
         self._release()
 
@@ -225,38 +225,37 @@ class SimulatedNetwork:
         self.link(source, destination).refuses = True
 
     def allow(self, source: str, destination: str) -> None:
-        """Take back `refuse`."""
+        """Undo `refuse`."""
         self.link(source, destination).refuses = False
 
     # --- hosts ----------------------------------------------------------------------------------
 
     def pause(self, name: str) -> None:
-        """Let nothing arrive from and at this host.  Its timers go on: the host is cut off, not stopped."""
+        """Hold all traffic from and to this host.  Its timers keep running: the host is isolated, not stopped."""
         self.paused_hosts.add(name)
 
     def resume(self, name: str) -> None:
-        """Take back `pause`."""
+        """Undo `pause`."""
         self.paused_hosts.discard(name)
         self._release()
 
     def kill(self, name: str) -> None:
-        """End the process on this host.  Its transports are dead: they call nothing and send nothing any more.
+        """End the process on this host.  Its transports make no more callbacks and send nothing.
 
-        What had been sent before still arrives, and behind it the end of each connection.  The tasks of the process are
-        the caller's to cancel.
+        Bytes that were already sent still arrive, followed by the end of each connection.  The caller must cancel the process's tasks.
         """
         self._end_process(name, silently=False)
 
     def host_down(self, name: str) -> None:
-        """End the process on this host by a loss of power: as `kill`, but its peers are told nothing.
+        """Cut this host's power: like `kill`, but its peers are not notified.
 
-        What had been sent before still arrives.  What is sent to this host waits until `host_up`.
+        Bytes that were already sent still arrive.  Bytes sent to this host wait until `host_up`.
         """
         self._end_process(name, silently=True)
         self.down_hosts.add(name)
 
     def host_up(self, name: str) -> None:
-        """Give a host its power back, if it had none; who still writes to an old connection is told that it is gone."""
+        """Restore a host's power.  A peer that writes to an old connection then gets a reset."""
         self.down_hosts.discard(name)
         self._release()
 
@@ -281,8 +280,8 @@ class SimulatedNetwork:
     ) -> None:
         """Break every connection between two hosts.
 
-        A random part of what is on its way still arrives.  The hosts in `noticed_by` (both, if None) find out, each end
-        at a random time within `notice_s`; the others never do.
+        A random part of the bytes in flight still arrives.  The hosts in `noticed_by` (both, if None) each notice at a random time
+        within `notice_s`.  The others never do.
         """
         for connection in list(self._connections):
             if set(connection.hosts) != {first, second}:
@@ -329,7 +328,7 @@ class SimulatedHost:
     async def listen(
         self, protocol_factory: ProtocolFactory, host: str, port: int
     ) -> asyncio.AbstractServer:
-        """Accept connections.  `host` is this host's name or one that stands for it; port 0 picks a free one."""
+        """Accept connections.  `host` is this host's name or an alias; port 0 picks a free one."""
         if host != self.name and host not in OWN_NAMES:
             raise OSError(errno.EADDRNOTAVAIL, f"{host} is not an address of {self.name}")
         address = (self.name, port or self._network.free_port())
@@ -339,12 +338,12 @@ class SimulatedHost:
         return SimulatedServer(self._network, address)
 
     async def connect(self, protocol_factory: ProtocolFactory, host: str, port: int) -> None:
-        """Open one connection.  Waits for as long as the link is stalled, so have a deadline."""
+        """Open one connection.  This waits as long as the link is stalled, so callers need a deadline."""
         name = self.name if host in OWN_NAMES else host
         await self._network.connect(self.name, (name, port), protocol_factory)
 
     def objection(self, transport: asyncio.BaseTransport, node_id: str | None) -> str | None:
-        """Have none: whoever connects may be anybody."""
+        """Accept every peer: this network has no authentication."""
 
 
 class SimulatedServer(asyncio.AbstractServer):
@@ -373,14 +372,14 @@ class SimulatedServer(asyncio.AbstractServer):
         return self._network.loop
 
     async def start_serving(self) -> None:
-        """Return at once: it serves since `listen`."""
+        """Return at once: the server has been serving since `listen`."""
 
     async def serve_forever(self) -> NoReturn:
         raise AssertionError("await what ends the simulation instead")
 
 
 class SimulatedSocket:
-    """What `server.sockets` holds: enough to learn the port."""
+    """An element of `server.sockets`, with just enough to learn the port."""
 
     def __init__(self, address: Address) -> None:
         self._address = address

@@ -20,20 +20,20 @@ CURRENT: ContextVar[Process | None] = ContextVar("process", default=None)
 
 
 class Process:
-    """What belongs together on the loop, and may stop together."""
+    """The tasks and callbacks on the loop that pause and die together."""
 
     def __init__(self) -> None:
         self.context = Context()
         self.context.run(CURRENT.set, self)
         self.is_paused = False
         self.is_dead = False
-        # Done when it is dead.
+        # Resolved when the process dies.
         self.died: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        # Callbacks that wait for the end of a pause, or for ever.
+        # Callbacks held until the pause ends, or forever.
         self._held: list[asyncio.Handle] = []
-        # Tasks that can never go on, kept so that the garbage collector does not end them at a moment of its own.
+        # Tasks that can never continue.  Keeping them stops the garbage collector from finalizing them at an unpredictable time.
         self._stranded: set[asyncio.Task[Any]] = set()
-        # After so many more callbacks `_interruption` is called instead of the next one; None: never.
+        # Callbacks left until `_interruption` replaces the next one; None means never.
         self._callbacks_left: int | None = None
         self._interruption: Callable[[], None] = lambda: None
 
@@ -41,23 +41,23 @@ class Process:
         return asyncio.get_running_loop().create_task(work, context=self.context)
 
     async def run(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Have the process do `work`, and return when it is done or the process is dead."""
+        """Run `work` in the process, and return when it is done or the process is dead."""
         task = self.create_task(work)
         await asyncio.wait([task, self.died], return_when=asyncio.FIRST_COMPLETED)
         if task.done():
             task.result()
 
     def interrupt_after(self, callback_count: int, interruption: Callable[[], None]) -> None:
-        """Call `interruption` in the place of a callback of this process, after so many others."""
+        """After the given number of this process's callbacks, call `interruption` instead of the next one."""
         self._callbacks_left = callback_count
         self._interruption = interruption
 
     def let_be(self) -> None:
-        """Take back `interrupt_after`."""
+        """Undo `interrupt_after`."""
         self._callbacks_left = None
 
     def admits(self, handle: asyncio.Handle) -> bool:
-        """Tell the loop whether a callback of this process may run now; if not, it is kept here."""
+        """Tell the loop whether a callback of this process may run now; if not, hold it."""
         if self._callbacks_left is not None and not self.is_paused:
             self._callbacks_left -= 1
             if self._callbacks_left < 0:
@@ -72,7 +72,7 @@ class Process:
         self.is_paused = True
 
     def resume(self) -> list[asyncio.Handle]:
-        """Go on; return the callbacks that waited, for the loop."""
+        """End the pause; return the held callbacks for the loop to run."""
         self.is_paused = False
         held: list[asyncio.Handle] = []
         if not self.is_dead:
@@ -82,14 +82,14 @@ class Process:
     def die(self) -> None:
         self.is_dead = True
         self.is_paused = False
-        # It would end the next process of the machine.
+        # Otherwise the interruption would hit the machine's next process.
         self._callbacks_left = None
         self._stranded = asyncio.all_tasks()
         if not self.died.done():
             self.died.set_result(None)
 
     def bury(self) -> list[asyncio.Handle]:
-        """The simulation is over: let what is left of the process run, so that its tasks can be cancelled and end."""
+        """At the end of the simulation, let the process run again so that its tasks can be cancelled."""
         self.is_dead = self.is_paused = False
         self._callbacks_left = None
         held, self._held = self._held, []

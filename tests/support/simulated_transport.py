@@ -9,12 +9,12 @@ from contextvars import Context
 from enum import Enum, auto
 from typing import Any, Protocol
 
-# What travels belongs to no process: it arrives, whatever becomes of the sender.
+# Data in flight belongs to no process, so it arrives even if the sender dies.
 NOBODY = Context()
 
 
 class Kind(Enum):
-    """What travels."""
+    """The kind of an item in flight."""
 
     OPEN = auto()
     ACCEPT = auto()
@@ -25,17 +25,17 @@ class Kind(Enum):
 
 
 class Link(Protocol):
-    """What a pipe asks about the link that it runs over."""
+    """A pipe's interface to its link."""
 
     def next_delay_s(self) -> float:
-        """Return how long the next thing travels."""
+        """Return the delay of the next item."""
 
     def is_held(self) -> bool:
-        """Tell whether nothing arrives now."""
+        """Tell whether delivery is blocked."""
 
 
 class Pipe:
-    """One direction of one connection: what is on its way, in order."""
+    """One direction of one connection: its items in flight, in order."""
 
     def __init__(
         self,
@@ -46,19 +46,19 @@ class Pipe:
         self._loop = loop
         self._link = link
         self._arrived = arrived
-        # (time of arrival, what, bytes); times never decrease.
+        # (arrival time, kind, bytes); times never decrease.
         self._items: deque[tuple[float, Kind, bytes]] = deque()
         self._last_arrival = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        # Bytes that were put and that the far end's protocol has not taken yet.
+        # Bytes sent and not yet read by the receiver's protocol.
         self.in_flight_size = 0
-        # Called when the far end has taken some.
+        # Called when the receiver has read some bytes.
         self.room_made: Callable[[], None] = lambda: None
         self.is_broken = False
 
     def put(self, kind: Kind, data: bytes = b"") -> None:
-        """Send something after everything that was put before."""
-        # Also of a broken pipe: who does not know of the break goes on until the window is full.
+        """Send an item after all earlier ones."""
+        # Count them on a broken pipe too: a sender that has not noticed the break writes until the window is full.
         self.in_flight_size += len(data)
         if self.is_broken:
             return
@@ -68,17 +68,17 @@ class Pipe:
         self._wait()
 
     def taken(self, size: int) -> None:
-        """Take note that the far end's protocol has read `size` bytes."""
+        """Record that the receiver's protocol has read `size` bytes."""
         self.in_flight_size -= size
         if not self.is_broken:
             self.room_made()
 
     def release(self) -> None:
-        """Look again whether the link lets something arrive."""
+        """Check again whether the link allows delivery."""
         self._wait()
 
     def break_after(self, kept_count: int) -> None:
-        """Lose everything but the next `kept_count` items, and whatever is put from now on."""
+        """Deliver only the next `kept_count` items, and drop all others from now on."""
         self.is_broken = True
         while len(self._items) > kept_count:
             self._items.pop()
@@ -116,9 +116,9 @@ class SimulatedTransport(asyncio.Transport):
         next_piece_size: Callable[[int], int],
         context: Context | None = None,
     ) -> None:
-        """next_piece_size: says how many of the bytes that may be sent travel together.
+        """`next_piece_size` decides how many of the sendable bytes go into one piece.
 
-        context: in which the protocol is called, that of its process; None: that of whoever makes it happen.
+        The protocol is called in `context`, that of its process.  None means the caller's context.
         """
         super().__init__({"sockname": own_address, "peername": far_address, "socket": None})
         self._loop = loop
@@ -129,24 +129,24 @@ class SimulatedTransport(asyncio.Transport):
         self._next_piece_size = next_piece_size
         self._context = context
         outgoing.room_made = self._push
-        # What the window has no room for.
+        # Bytes that do not fit into the window.
         self._unsent = bytearray()
-        # What arrived while reading was paused; an END waits behind it as None.
+        # Data that arrived while reading was paused.  None stands for a queued END.
         self._unread: deque[bytes | None] = deque()
         self._reading_is_paused = False
         self._writing_is_paused = False
         self._high_water, self._low_water = 64 << 10, 16 << 10
         self._is_closing = False
-        # Set when connection_lost has been scheduled: it comes once.
+        # Set when connection_lost has been scheduled, so that it is called only once.
         self._is_lost = False
-        # The process of this end is gone: it calls nothing and hears nothing.
+        # This end's process is gone, so the transport makes no callbacks and receives nothing.
         self._is_dead = False
 
-    # --- what the network calls -----------------------------------------------------------------
+    # --- Called by the network --------------------------------------------------------------------
 
     @property
     def is_gone(self) -> bool:
-        """Whether the protocol will hear nothing more."""
+        """Whether the protocol will get no more callbacks."""
         return self._is_lost or self._is_dead
 
     def connect(self) -> None:
@@ -154,9 +154,9 @@ class SimulatedTransport(asyncio.Transport):
         self._enter(self._call, self._protocol.connection_made, self)
 
     def receive(self, kind: Kind, data: bytes) -> None:
-        """Take what arrived."""
+        """Handle an arriving item."""
         if self._is_closing or self.is_gone:
-            # Nobody reads here any more, and the kernel says so to whoever goes on writing.
+            # This end is closed, so the kernel answers further data with a reset.
             if kind is Kind.DATA:
                 self._outgoing.put(Kind.RESET)
         elif kind is Kind.RESET:
@@ -166,7 +166,7 @@ class SimulatedTransport(asyncio.Transport):
             self._enter(self._read)
 
     def lose(self, error: Exception | None) -> None:
-        """End here, at once and without a word to the far end."""
+        """Close this end at once, without notifying the far end."""
         if self.is_gone:
             return
         self._is_closing = self._is_lost = True
@@ -175,7 +175,7 @@ class SimulatedTransport(asyncio.Transport):
         self._soon(self._connection_lost, error)
 
     def die(self, *, silently: bool) -> None:
-        """The process of this end is gone.  Its kernel closes the connection, if there still is a kernel."""
+        """This end's process is gone.  Its kernel closes the connection, unless the host is down."""
         self._is_dead = True
         self._unsent.clear()
         if not silently and not self._is_lost:
@@ -291,14 +291,14 @@ class SimulatedTransport(asyncio.Transport):
         self._loop.call_soon(method, *args, context=self._context)
 
     def _enter(self, method: Callable[..., Any], *args: Any) -> None:
-        """Have the process of this end do something: now, if it has none, or as soon as it runs."""
+        """Run something in this end's process as soon as that runs, or now if there is none."""
         if self._context is None:
             method(*args)
         else:
             self._soon(method, *args)
 
     def _call(self, method: Callable[..., Any], *args: Any) -> Any:
-        """Call the protocol as asyncio does: what it raises goes to the loop's handler and ends the connection."""
+        """Call the protocol as asyncio does: an exception goes to the loop's handler and closes the connection."""
         try:
             return method(*args)
         except (SystemExit, KeyboardInterrupt):

@@ -1,4 +1,4 @@
-"""A simulated disk that gives files no space before they are written, as ZFS does."""
+"""A simulated disk that allocates space only on write, as ZFS does."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.simulated_medium import PAGE_SIZE, MediumFile
 
 
 class SparseDisk(SimulatedDisk):
-    """Counts the pages that were written.  A reservation only looks whether there is space now."""
+    """Counts the written pages.  A reservation only checks that there is space now."""
 
     def __init__(self, *, capacity: int | None = None) -> None:
         super().__init__(capacity=capacity)

@@ -1,4 +1,4 @@
-"""What a story about a simulated cluster is told with."""
+"""Helpers for scenarios on a simulated cluster."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def simulated(
     seed: int = 1,
     **options: Any,
 ) -> None:
-    """Run a story on a started cluster in virtual time; the cluster's own checks must hold too."""
+    """Run a scenario on a started cluster in virtual time.  The cluster's own invariants must hold too."""
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
@@ -35,7 +35,7 @@ def simulated(
 
 
 async def led(cluster: SimulatedCluster) -> ReplicatedLog:
-    """Return the log of the machine that leads, as soon as one does."""
+    """Wait for a leader, and return its log."""
     assert await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
     machine = cluster.leader()
     assert machine is not None

@@ -1,4 +1,4 @@
-"""What many simulated schedules came to together, and how much of everything they have to have seen."""
+"""The totals of many simulated schedules, and the minimum counts that they must reach."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-# What is counted, and how much of it a hundred schedules have at least.
+# The counters, and their minimums per hundred schedules.
 FLOORS = {
     "crashes": 300,
     "elections": 280,
@@ -22,7 +22,7 @@ FLOORS = {
     "acknowledged": 38_000,
     "virtual seconds": 550,
 }
-# Counted, without a floor.
+# Counters without a minimum.
 OTHERS = (
     "runs",
     "starts",
@@ -40,12 +40,12 @@ OTHERS = (
     "topic calls",
     "changes refused",
 )
-# Fewer schedules than this prove nothing about the mixture.
+# The minimums apply only from this many schedules on.
 FLOORS_FROM = 50
 
 
 class Counts(Protocol):
-    """What is summed of a run."""
+    """The counters of one run."""
 
     @property
     def counts(self) -> Counter[str]: ...
@@ -59,7 +59,7 @@ class Summary:
 
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
-        # Schedules in which something was violated.
+        # Schedules with a violation.
         self.failed_count = 0
 
     def add(self, run: Counts) -> None:
@@ -77,7 +77,7 @@ class Summary:
         yield f"| schedules with a violation | {self.failed_count} | |"
 
     def below_floors(self) -> list[str]:
-        """Return what there was too little of."""
+        """Return the counters that are below their minimum."""
         runs = self.counts["runs"]
         if runs < FLOORS_FROM:
             return []

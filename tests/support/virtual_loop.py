@@ -22,16 +22,16 @@ from typing import Any, NoReturn
 from tests.support.simulated_process import CURRENT, Process
 
 STEP = Struct("<dI")
-# Cancelled timers are swept out when there are more of them than this, and than others.
+# Purge cancelled timers when they exceed both this number and the live timers.
 CANCELLED_COUNT_MAX = 256
 
 
 class SimulationStalled(Exception):
-    """Nothing is ready and nothing is due: what is awaited can never happen."""
+    """No callback is ready and no timer is set, so the awaited event can never happen."""
 
 
 class TimeLimitExceeded(Exception):
-    """The simulation ran past its limit of virtual time: something goes round in circles."""
+    """The simulation exceeded its limit of virtual time, probably in a livelock."""
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
@@ -41,11 +41,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
         super().__init__()
         self._now = 0.0
         self._time_limit_s = time_limit_s
-        # Grows out of every step and of what `note` is given: equal for two runs that did the same.
+        # A digest of every step and every `note`.  Identical runs have the same value.
         self.trace = 0
-        # Timers as close as this are due together.  Above the precision of a float for some months of virtual time.
+        # Timers this close are due together.  The value exceeds float precision for some months of virtual time.
         self._clock_resolution = 1e-9
-        # Kept by BaseEventLoop: the timers, soonest first, and what runs next.
+        # Maintained by BaseEventLoop: the timers, soonest first, and the ready callbacks.
         self._scheduled: list[asyncio.TimerHandle]
         self._processes: list[Process] = []
 
@@ -53,11 +53,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return self._now
 
     def advance(self, seconds: float) -> None:
-        """Let time pass.  Inside a callback this is work that keeps the loop busy: timers come late, as in life."""
+        """Advance the time.  Inside a callback this imitates work that blocks the loop, so timers fire late."""
         self._now += seconds
 
     def note(self, data: bytes) -> None:
-        """Make something a part of the trace."""
+        """Add a value to the trace."""
         self.trace = zlib.crc32(data, self.trace)
 
     def start_process(self) -> Process:
@@ -66,7 +66,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return process
 
     def resume(self, process: Process) -> None:
-        """End the pause of a process; what waited runs in the order in which it became due."""
+        """End a process's pause.  Its held callbacks run in the order in which they became due."""
         self._ready.extend(process.resume())
 
     def run_until_complete(self, future: Any) -> Any:
@@ -76,15 +76,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self._end_processes()
 
     def _end_processes(self) -> None:
-        """The simulation is over: let what is left of all processes run, so that it can be cancelled and end."""
+        """At the end of the simulation, let all processes run again so that their tasks can be cancelled."""
         for process in self._processes:
             self._ready.extend(process.bury())
         self._processes.clear()
 
     def _run_once(self) -> None:
-        """Run what is ready; when nothing is, let time pass until something is due.
+        """Run the ready callbacks; if there are none, advance to the next timer.
 
-        In the place of BaseEventLoop's: that one waits for I/O, and knows no processes.
+        This replaces BaseEventLoop's method, which waits for I/O and knows no processes.
         """
         self._sweep_cancelled()
         scheduled, ready = self._scheduled, self._ready
@@ -121,28 +121,28 @@ class VirtualLoop(asyncio.BaseEventLoop):
             heapq.heappop(scheduled)._scheduled = False
 
     def _jump_to_next_timer(self) -> None:
-        # To the very number, so that no sum of floats adds up to a difference.
+        # Assign the exact value, so that rounding errors cannot accumulate.
         self._now = max(self._now, self._scheduled[0].when())
         if self._now > self._time_limit_s:
             raise TimeLimitExceeded(f"{self._time_limit_s} s of virtual time have passed")
 
     async def pass_time(self, seconds: float) -> None:
-        """Let the others run until that much time has passed."""
+        """Let other tasks run for the given time."""
         await asyncio.sleep(seconds)
 
     async def until(
         self, condition: Callable[[], bool], limit_s: float = 30.0, step_s: float = 0.001
     ) -> None:
-        """Let time pass until `condition` holds, which is looked at every `step_s`; AssertionError after `limit_s`."""
+        """Advance the time until `condition` holds, checking every `step_s`.  Raises AssertionError after `limit_s`."""
         deadline = self.time() + limit_s
         while not condition():
             assert self.time() < deadline, f"not within {limit_s} s of virtual time"
             await asyncio.sleep(step_s)
 
-    # --- what BaseEventLoop leaves to its subclasses --------------------------------------------
+    # --- Abstract methods of BaseEventLoop --------------------------------------------------------
 
     def _write_to_self(self) -> None:
-        """Nothing sleeps here that another thread could have to wake."""
+        """No-op: this loop never sleeps, so no thread has to wake it."""
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Any], *args: Any
@@ -155,9 +155,9 @@ class VirtualClock:
 
     def __init__(self, loop: VirtualLoop, wall_start_ms: int = 1_700_000_000_000) -> None:
         self._loop = loop
-        # What the wall clock showed at loop time 0; assign another to make it jump.
+        # The wall clock at loop time 0.  Assign another value to make it jump.
         self.wall_start_ms = wall_start_ms
-        # Seconds that the monotonic clock counts in a second, since when, and what it showed then.
+        # The monotonic clock's rate, the time of its last change, and the clock's value then.
         self._rate = 1.0
         self._since = self._shown = loop.time()
 

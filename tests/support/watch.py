@@ -24,40 +24,40 @@ if TYPE_CHECKING:
     from distlog.state.configuration import Configuration
     from tests.support.simulated_machine import Machine
 
-# A run that went wrong says so often enough.
+# A failed run needs no more messages than this.
 FAILURE_COUNT_MAX = 40
 
 
 class Watch:
-    """Knows every journal of the cluster, and every entry that ever was in one."""
+    """Tracks every journal of the cluster, and every entry that was ever in one."""
 
     def __init__(self, counts: Counter[str], failures: list[str]) -> None:
         self._counts = counts
         self._failures = failures
         # The limit of the replicated time.
         self.time_max_ms = float("inf")
-        # term -> who was seen leading it.
+        # Term -> its observed leader.
         self.leaders: dict[int, str] = {}
         # (raft index, term) -> (checksum of the payload, term of the entry before).
         self._entries: dict[tuple[int, int], tuple[int, int | None]] = {}
-        # raft index -> (term, checksum), of what any node has applied.
+        # Raft index -> (term, checksum) of each entry that any node has applied.
         self._applied: dict[int, tuple[int, int]] = {}
-        # The newest journal of each machine; of one that is down, the one it had.
+        # Each machine's newest journal, kept while the machine is down.
         self._journals: dict[str, Journal | None] = {}
-        # The group of each machine that it belongs to.
+        # The replica of each machine's journal.
         self._groups: dict[str, Replica] = {}
         # (node id, directory id) -> the journal of a member whose disk is gone.
         self._lost: dict[tuple[str, str], Journal | None] = {}
 
     def add(self, name: str) -> None:
-        """A machine has an empty disk.  What the one before had acknowledged counts: the message may be on its way yet."""
+        """Register a machine's empty disk.  The old disk's acknowledgements still count, because they may be in flight."""
         replica = self._groups.pop(name, None)
         if replica is not None:
             self._lost[_identity(replica)] = self._journals[name]
         self._journals[name] = None
 
     def begin(self, machine: Machine, replica: Replica) -> None:
-        """Watch a node that takes part from now on."""
+        """Start watching a node."""
         journal: Any = replica.journal
         state_machine: Any = replica.state_machine
         self._journals[machine.name] = journal
@@ -87,7 +87,7 @@ class Watch:
         state_machine.apply_payload = watched_apply_payload
 
     def is_unsynced(self, name: str) -> bool:
-        """Tell whether a node has promised what a power cut now may take from it."""
+        """Tell whether a node has acknowledged entries that a power cut could now lose."""
         journal = self._journals[name]
         return journal is not None and journal.durable_sequence < journal.acknowledgeable_sequence
 
@@ -106,7 +106,7 @@ class Watch:
     ) -> None:
         entry = (zlib.crc32(payload), previous)
         known = self._entries.setdefault((raft_index, term), entry)
-        # A journal that begins here does not know the term before.
+        # A journal that starts at this entry does not know the previous term.
         if known[0] != entry[0] or (known[1] != previous and None not in (known[1], previous)):
             self.fail(
                 f"log matching: entry {raft_index} of term {term} differs from others at {name}"
@@ -126,7 +126,7 @@ class Watch:
             self._applied[raft_index] = entry
             counts = [self._durable(raft_index, term, each) for each in self._in_force(name)]
             durable, count = max(counts, key=lambda each: each[0] / each[1])
-            # A voter that is alone applies the empty entry of its own term at once; nothing rests on it.
+            # A sole voter applies its own term's no-op at once.  Nothing depends on that entry.
             is_promise = count > 1 or payload != NO_OP
             if 2 * durable <= count and is_promise:
                 self.fail(
@@ -138,15 +138,15 @@ class Watch:
             )
 
     def _in_force(self, name: str) -> list[Configuration]:
-        """Return the configurations by which an entry that a machine applies first may have been committed.
+        """Return the configurations under which an entry may have been committed, if this machine applies it first.
 
-        Its own newest one; or that of whoever leads, if the news travelled faster than the entry was applied there.
+        That is its own newest one, or the leader's if the commit arrived before the leader applied the entry.
         """
         leading = [replica for replica in self._groups.values() if replica.raft.is_leader]
         return [self._groups[name].configuration, *(replica.configuration for replica in leading)]
 
     def _durable(self, raft_index: int, term: int, configuration: Configuration) -> tuple[int, int]:
-        """Return how many of the voters have an entry durably, and how many voters there are."""
+        """Return how many voters have an entry durably, and the number of voters."""
         present = {
             _identity(replica): self._journals[name] for name, replica in self._groups.items()
         }
@@ -165,9 +165,9 @@ def _identity(replica: Replica) -> tuple[str, str]:
 def _is_durable(journal: Journal | None, raft_index: int, term: int) -> bool:
     if journal is None:
         return False
-    # By value: the journal may be a release's.
+    # Compare by value, because the journal may belong to a released version.
     is_synced = journal.durability.value == Durability.FSYNC.value
     if (journal.durable_index if is_synced else journal.acknowledgeable_index) < raft_index:
         return False
-    # Entries are forgotten only when everybody has them.
+    # Entries are compacted only when all voters have them.
     return raft_index < journal.first_index or journal.term_at(raft_index) == term

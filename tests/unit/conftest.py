@@ -1,4 +1,4 @@
-"""What the tests of files run on: the machine's disk, and the one that forgets what was not synced."""
+"""Fixtures for storage tests: the real disk, and the simulated one that loses unsynced data."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.simulated_disk import SimulatedDisk
 
 @pytest.fixture(params=["real", "simulated"])
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[Disk, str]:
-    """A disk and a path on it where nothing is yet."""
+    """A disk and an unused path on it."""
     if request.param == "real":
         return RealDisk(), f"{tmp_path}/log"
     return SimulatedDisk(), "/log"

@@ -19,7 +19,7 @@ from tests.support.damage import READING, power_cuts
 
 
 def cut_everywhere(life: Life, seed: int, *, full: bool) -> int:
-    """Live, and open what each power cut of that life may leave; return how many cases that were."""
+    """Run the workload and check the disk after every possible power cut; return the number of cases."""
     random = Random(seed)
     cases = operations = 0
 
@@ -28,7 +28,7 @@ def cut_everywhere(life: Life, seed: int, *, full: bool) -> int:
         if operation in READING:
             return
         operations += 1
-        # Each single thing is tried at every other operation, nothing and everything at all of them.
+        # Try each single change at every second operation.  Try keeping none and keeping all at every operation.
         singles = full or operations % 2 == 0
         for survivor in power_cuts(life.disk, random, count=1, full=full, singles=singles):
             if full or cases % 3 == 0:
@@ -42,7 +42,7 @@ def cut_everywhere(life: Life, seed: int, *, full: bool) -> int:
 
 
 def fail_every_sync(through: Through, seed: int) -> int:
-    """Fail each sync of a life, restart, and cut the power; return how many cases that were."""
+    """Fail each sync of the workload, restart, and cut the power; return the number of cases."""
     syncs: list[int] = []
     whole = Life(through=through, has_kafka=seed % 2 == 0)
 

@@ -1,6 +1,4 @@
-"""Every byte and every bit of a small log: what is damaged is found out, what is not is all there, nothing is cut away but a
-tail that nobody was promised.
-"""
+"""Damage to every byte and bit of a small log is detected.  Undamaged data survives, and recovery cuts only an unsynced tail."""
 
 from __future__ import annotations
 
@@ -29,7 +27,7 @@ MARK_PATH = f"{PATH}/{MARK_NAME}"
 
 
 class Small(Life):
-    """A small log; `promised_count` of its batches were synced, and it was closed or killed."""
+    """A small log that was closed or killed, with `promised_count` synced batches."""
 
     def __init__(self, promised_count: int, *, closed: bool, has_kafka: bool = False) -> None:
         super().__init__(has_kafka=has_kafka)
@@ -46,7 +44,7 @@ class Small(Life):
         self.disk = self.disk.kill()
 
     def data_size(self, path: str, *, promised: bool = False) -> int:
-        """Return how many bytes of a file hold data (that was promised); what follows means nothing."""
+        """Return how many bytes of a file hold data, or synced data.  The rest is meaningless."""
         if path == MARK_PATH:
             return 128
         base_offset = int(path.rpartition("/")[2].partition(".")[0])
@@ -80,7 +78,7 @@ class Small(Life):
 
 
 def small_logs(*, full: bool) -> Iterator[Small]:
-    """Yield what a small log can be: promised whole or but for its tail, closed or killed, with Kafka batches or none."""
+    """Yield the variants of a small log: with or without an unsynced tail, closed or killed, with or without Kafka batches."""
     yield Small(len(APPENDED), closed=True)
     yield Small(len(APPENDED) - 1, closed=False, has_kafka=True)
     if full:
@@ -90,10 +88,10 @@ def small_logs(*, full: bool) -> Iterator[Small]:
 
 
 class Outcome:
-    """What opening a damaged log led to."""
+    """The result of opening a damaged log."""
 
     def __init__(self, small: Small, disk: SimulatedDisk, path: str) -> None:
-        """Open it and read it, batch by batch and record by record; fail if anything is not what was appended."""
+        """Open the log and read it by batch and by record.  Fail if anything differs from the appended data."""
         before = content(disk, path)
         log = Log.open(disk, PATH, LIMITS)
         self.notes = log.recovery
@@ -103,7 +101,7 @@ class Outcome:
         for batch in self.gone:
             self.refused.remove(batch)
             assert batch.next_offset > small.promised.next_offset, "what was promised was cut away"
-        # The damaged file is evidence.  An index is none: it is rebuilt; a mark is overwritten.
+        # The damaged file must stay as evidence, except for an index, which is rebuilt, and a mark, which is overwritten.
         size = min(len(before), small.data_size(path, promised=True))
         self.is_kept = content(disk, path)[:size] == before[:size]
         if self.refused and not path.endswith(INDEX):
@@ -111,7 +109,7 @@ class Outcome:
 
 
 def reads(log: Log, batch: Batch) -> bool:
-    """Tell whether a batch reads, and if so as it was appended."""
+    """Tell whether a batch is readable, and if so check its contents."""
     if batch.base_offset >= log.next_offset:
         return False
     try:
@@ -126,14 +124,14 @@ def reads(log: Log, batch: Batch) -> bool:
     return True
 
 
-def test_every_flipped_bit_is_found_out_unless_it_means_nothing(tally: CrashTally) -> None:
+def test_every_significant_bit_flip_is_detected(tally: CrashTally) -> None:
     kind, nothing = "every bit of every file flipped", "bit flipped where bytes mean nothing"
     for small in small_logs(full=tally.full):
         for path, data in files_of(small.disk, PATH).items():
             size = small.data_size(path)
             assert not any(data[size:]), "what is reserved is zeros"
             for position in range(size):
-                # A log that was closed is tried in full, the others bit by bit along their bytes.
+                # Try every bit of a closed log.  In the others, vary the flipped bit from byte to byte.
                 for bit in range(8) if tally.full or small.is_closed else (position % 8,):
                     disk = flipped(small.disk, path, position, bit)
                     check_flip(small, path, position, Outcome(small, disk, path))
@@ -143,7 +141,7 @@ def test_every_flipped_bit_is_found_out_unless_it_means_nothing(tally: CrashTall
                 disk = flipped(small.disk, path, position, position % 8)
                 outcome = Outcome(small, disk, path)
                 assert not outcome.refused + outcome.gone
-                # Rows that nobody wrote are said to be cut off; other reserved bytes are not looked at.
+                # Damaged unwritten rows are reported as cut off.  Other preallocated bytes are not checked.
                 assert bool(outcome.notes) == (path.endswith(TABLE) and position < 64 * 1024)
                 tally.count("log", nothing)
     tally.require("log", kind, 6_000)
@@ -151,14 +149,14 @@ def test_every_flipped_bit_is_found_out_unless_it_means_nothing(tally: CrashTall
 
 
 def check_flip(small: Small, path: str, position: int, outcome: Outcome) -> None:
-    """Hold what a flipped bit led to against what it must lead to."""
+    """Check the outcome of a flipped bit."""
     where = f"{path} at {position}"
     if path == MARK_PATH:
-        # The other slot counts, and it is said.
+        # The other slot is used, and the damage is reported.
         assert not outcome.refused + outcome.gone, where
         assert outcome.notes, where
     elif path.endswith(INDEX):
-        # A cache: repaired, or passed over.
+        # The index is a cache: it is repaired or bypassed.
         assert not outcome.refused + outcome.gone, where
     else:
         batch = small.batch_at(path, position)
@@ -172,7 +170,7 @@ def check_flip(small: Small, path: str, position: int, outcome: Outcome) -> None
                 assert outcome.refused == [batch], where
 
 
-def test_a_file_that_ends_at_any_byte_is_found_out(tally: CrashTally) -> None:
+def test_truncation_at_any_byte_is_detected(tally: CrashTally) -> None:
     kind = "every file cut at every byte"
     for small in small_logs(full=tally.full):
         for path in files_of(small.disk, PATH):
@@ -183,7 +181,7 @@ def test_a_file_that_ends_at_any_byte_is_found_out(tally: CrashTally) -> None:
     tally.require("log", kind, 1_400)
 
 
-def test_a_file_that_is_torn_at_any_byte_is_found_out(tally: CrashTally) -> None:
+def test_tear_at_any_byte_is_detected(tally: CrashTally) -> None:
     kind = "every file torn at every byte: what follows is as it was before"
     for small in small_logs(full=tally.full):
         earlier = files_of(
@@ -206,7 +204,7 @@ def test_a_file_that_is_torn_at_any_byte_is_found_out(tally: CrashTally) -> None
 
 
 def check_cut(small: Small, path: str, size: int, outcome: Outcome) -> None:
-    """Hold what a file that has only `size` good bytes led to against what it must lead to."""
+    """Check the outcome for a file that has only `size` good bytes."""
     where = f"{path} up to {size}"
     if path == MARK_PATH or path.endswith(INDEX):
         assert not outcome.refused + outcome.gone, where
@@ -214,7 +212,7 @@ def check_cut(small: Small, path: str, size: int, outcome: Outcome) -> None:
     batch = small.batch_at(path, size)
     if batch.next_offset > small.promised.next_offset:
         assert not outcome.refused, where
-        # Without its row a batch was not appended, and there is nothing to say about it.
+        # A batch without its row was never appended, so there is nothing to report.
         assert outcome.gone in ([], [batch]), where
     elif outcome.refused:
         assert outcome.is_kept
@@ -222,7 +220,7 @@ def check_cut(small: Small, path: str, size: int, outcome: Outcome) -> None:
         raise AssertionError(f"{where}: what was promised is neither whole nor refused")
 
 
-def test_a_missing_file_is_found_out(tally: CrashTally) -> None:
+def test_missing_file_is_detected(tally: CrashTally) -> None:
     for small in small_logs(full=tally.full):
         for path in files_of(small.disk, PATH):
             disk = small.disk.kill()

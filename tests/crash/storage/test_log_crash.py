@@ -1,4 +1,4 @@
-"""A power cut at every disk operation: what was synced is there, nothing that was not appended is."""
+"""After a power cut at any disk operation, all synced data is present, and nothing that was not appended."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from tests.support.simulated_disk import Hook, SimulatedDisk
 
 LIMITS = SegmentLimits(store_size_max=9_000, row_count_max=40)
 PATH = "/log"
-# Power cuts for each operation: what survives of the unsynced pages differs.
+# Power cuts per operation, each keeping different unsynced pages.
 CUTS = 2
 
 
 @dataclass
 class Life:
-    """One life of a log: what it was given, and what it promised so far."""
+    """A workload on a log: its appended records, and the synced ones so far."""
 
     disk: SimulatedDisk = field(default_factory=SimulatedDisk)
     records: list[bytes] = field(default_factory=list)
     promised: LogMark | None = None
-    # Where the last trim went, synced or not.
+    # The target of the last trim, synced or not.
     trimmed_to: int = 0
 
     def append(self, log: Log, random: Random) -> None:
         sizes = [random.choice([0, 1, 90, 700, 5_000]) for _ in range(random.randint(1, 6))]
         first = len(self.records)
         records = [b"%08d" % (first + k) * (size // 8) for k, size in enumerate(sizes)]
-        # Before: a power cut in the middle may or may not have taken it.
+        # Record them before appending: after a power cut during the append, they may or may not be there.
         self.records += records
         log.append(Block.from_records(records), timestamp_ms=first, raft_index=first, term=1)
 
@@ -56,7 +56,7 @@ def check_recovered(disk: SimulatedDisk, life: Life) -> None:
     if promised is not None:
         assert log.next_offset >= promised.next_offset
         assert promised.start_offset <= log.start_offset <= life.trimmed_to
-    # What follows is no part of the recovery, which may be watched.
+    # The hook may watch the recovery, and the rest is not part of it.
     disk.hook = None
     before = log.next_offset
     block = Block.from_records([b"after", b"the crash"])
@@ -92,7 +92,7 @@ def live(life: Life, seed: int, hook: Hook) -> None:
 
 
 @pytest.mark.seeds(3)
-def test_a_power_cut_at_any_operation_leaves_what_was_promised(seed: int) -> None:
+def test_power_cut_keeps_synced_records(seed: int) -> None:
     life = Life()
     random = Random(1000 + seed)
     cuts = 0
@@ -110,12 +110,12 @@ def test_a_power_cut_at_any_operation_leaves_what_was_promised(seed: int) -> Non
 
 
 @pytest.mark.seeds(3)
-def test_a_process_killed_at_any_operation_loses_nothing(seed: int) -> None:
+def test_kill_at_any_operation_loses_nothing(seed: int) -> None:
     life = Life()
 
     def kill(operation: str, path: str) -> None:
         log = Log.open(life.disk.kill(), PATH, LIMITS)
-        # At most the batch that is being appended is not there yet.
+        # Only the batch that is being appended may be missing.
         assert len(life.records) - 6 <= log.next_offset <= len(life.records)
         assert records_of(log) == life.records[log.start_offset : log.next_offset]
 
@@ -123,7 +123,7 @@ def test_a_process_killed_at_any_operation_loses_nothing(seed: int) -> None:
 
 
 @pytest.mark.seeds(2)
-def test_a_power_cut_at_any_operation_of_a_recovery_changes_nothing_about_it(seed: int) -> None:
+def test_power_cut_during_recovery_is_harmless(seed: int) -> None:
     life = Life()
     random = Random(2000 + seed)
     log = Log.create(life.disk, PATH, LIMITS)
@@ -145,7 +145,7 @@ def test_a_power_cut_at_any_operation_of_a_recovery_changes_nothing_about_it(see
         check_at_checkpoint(survivor, life)
 
 
-def test_a_power_cut_while_a_log_is_made_leaves_none_or_an_empty_one() -> None:
+def test_power_cut_in_create_leaves_none_or_empty() -> None:
     found = set()
 
     def cut(operation: str, path: str) -> None:
@@ -169,7 +169,7 @@ def test_a_power_cut_while_a_log_is_made_leaves_none_or_an_empty_one() -> None:
 
 
 @pytest.mark.parametrize("nth", range(1, 40))
-def test_a_disk_that_fails_one_operation_of_a_recovery_is_an_error_and_loses_nothing(
+def test_disk_error_in_recovery_loses_nothing(
     nth: int,
 ) -> None:
     life = Life()
@@ -187,7 +187,7 @@ def test_a_disk_that_fails_one_operation_of_a_recovery_is_an_error_and_loses_not
     check_recovered(disk, life)
 
 
-def test_a_failed_sync_promises_nothing() -> None:
+def test_failed_sync_guarantees_nothing() -> None:
     life = Life()
     log = Log.create(life.disk, PATH, LIMITS)
     random = Random(1)

@@ -1,4 +1,4 @@
-"""A log of its own, opened after a crash at every disk operation of its life, and of the recovery from the crash before."""
+"""Open a standalone log after a crash at every disk operation of a workload, and of the recovery from an earlier crash."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.damage import READING, power_cuts
 from tests.support.simulated_disk import SimulatedDisk
 
 
-def test_a_power_cut_at_any_operation_keeps_any_part_of_what_was_not_synced(
+def test_survives_power_cut_at_any_operation(
     tally: CrashTally,
 ) -> None:
     kind = "power cut at every operation, any part kept"
@@ -28,7 +28,7 @@ def test_a_power_cut_at_any_operation_keeps_any_part_of_what_was_not_synced(
     tally.require("log", kind, 1_500)
 
 
-def test_a_process_killed_at_any_operation_leaves_what_a_power_cut_may_still_take(
+def test_survives_kill_then_power_cut(
     tally: CrashTally,
 ) -> None:
     kind = "killed at every operation, power cut after the recovery"
@@ -38,7 +38,7 @@ def test_a_process_killed_at_any_operation_leaves_what_a_power_cut_may_still_tak
 
 
 def kill_everywhere(life: Life, seed: int) -> int:
-    """Live, and open what the process leaves that is killed before each operation; return how many cases that were."""
+    """Run the workload and check the disk after a kill before each operation; return the number of cases."""
     cases = 0
 
     def kill(operation: str, path: str) -> None:
@@ -52,7 +52,7 @@ def kill_everywhere(life: Life, seed: int) -> int:
     return cases
 
 
-def test_a_second_crash_at_any_operation_of_the_recovery(tally: CrashTally) -> None:
+def test_survives_second_crash_during_recovery(tally: CrashTally) -> None:
     kind = "second crash at every operation of the recovery"
     for seed in range(4) if tally.full else (1,):
         life = Life(has_kafka=seed % 2 == 0)
@@ -61,7 +61,7 @@ def test_a_second_crash_at_any_operation_of_the_recovery(tally: CrashTally) -> N
 
 
 def crash_twice(life: Life, seed: int, *, full: bool) -> int:
-    """Live, and crash now and then (in the full product: everywhere), and again while what is left is opened."""
+    """Crash at some operations of the workload (at all in the full matrix), and again during recovery."""
     random = Random(seed)
     cases = operations = 0
 
@@ -77,7 +77,7 @@ def crash_twice(life: Life, seed: int, *, full: bool) -> int:
 
 
 def crash_again(life: Life, disk: SimulatedDisk, random: Random, *, full: bool) -> int:
-    """Crash at every operation of both ways to open `disk`; return how many cases that were."""
+    """Crash at every operation of both ways to open `disk`; return the number of cases."""
     cases = 0
 
     def again(operation: str, path: str) -> None:
@@ -98,7 +98,7 @@ def crash_again(life: Life, disk: SimulatedDisk, random: Random, *, full: bool) 
     return cases
 
 
-def test_after_a_failed_sync_nothing_is_believed_that_only_looks_written(
+def test_failed_sync_data_is_not_trusted(
     tally: CrashTally,
 ) -> None:
     kind = "every single sync fails, restart, power cut after it"
@@ -107,7 +107,7 @@ def test_after_a_failed_sync_nothing_is_believed_that_only_looks_written(
     tally.require("log", kind, 120)
 
 
-def test_a_disk_that_refuses_any_operation_of_a_recovery_costs_nothing(tally: CrashTally) -> None:
+def test_disk_error_during_recovery_loses_nothing(tally: CrashTally) -> None:
     kind = "every operation of a recovery is refused, restart"
     life, random = Life(), Random(7)
     operations = 0

@@ -1,6 +1,6 @@
-"""The crash matrix of a log fails on a product that forgets a sync, or does things in the wrong order.
+"""The log's crash matrix detects code that omits a sync or reorders steps.
 
-That the same runs pass without the fault is what test_log_matrix.py shows.
+test_log_matrix.py shows that the same runs pass without the fault.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def test_a_planted_fault_is_found(fault: str, tally: CrashTally) -> None:
     tally.count("log", "planted faults found")
 
 
-def test_a_recovery_that_trusts_the_page_cache_is_found(tally: CrashTally) -> None:
+def test_trusting_page_cache_in_recovery_is_found(tally: CrashTally) -> None:
     fail_every_sync(lambda disk: disk, 1)
     with pytest.raises(AssertionError):
         fail_every_sync(NoRewrite, 1)

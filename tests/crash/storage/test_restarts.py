@@ -1,4 +1,4 @@
-"""What the crash matrix found once, each on its own: a restart must not believe what only looks durable."""
+"""Regressions from the crash matrix: a restart must not trust data that only looks durable."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def records_of(log: Log) -> list[bytes]:
     return [log.read_record(offset) for offset in range(log.start_offset, log.next_offset)]
 
 
-def test_a_batch_that_a_failed_sync_left_in_the_page_cache_is_written_again() -> None:
+def test_batch_of_failed_sync_is_rewritten() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     append(log, b"acknowledged to nobody")
@@ -35,13 +35,13 @@ def test_a_batch_that_a_failed_sync_left_in_the_page_cache_is_written_again() ->
         log.begin_sync()()
     restarted = disk.kill()
     assert records_of(Log.open(restarted, PATH, LIMITS)) == [b"acknowledged to nobody"]
-    # The log was open and had this batch: whoever read it saw it, so now it must stay.
+    # The open log had this batch, and a reader may have seen it, so now it must stay.
     assert records_of(Log.open(restarted.crash_keeping([]), PATH, LIMITS)) == [
         b"acknowledged to nobody"
     ]
 
 
-def test_the_exact_size_of_a_segment_that_was_sealed_before_a_kill_is_synced() -> None:
+def test_size_of_segment_sealed_before_kill_is_synced() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     append(log, b"a", b"b")
@@ -63,7 +63,7 @@ def test_the_exact_size_of_a_segment_that_was_sealed_before_a_kill_is_synced() -
     assert records_of(again) == [b"a", b"b", b"c" * 90]
 
 
-def test_a_trim_that_was_not_synced_removes_nothing_before_it_is() -> None:
+def test_unsynced_trim_removes_nothing() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     for number in range(12):
@@ -78,7 +78,7 @@ def test_a_trim_that_was_not_synced_removes_nothing_before_it_is() -> None:
     disk.hook = kill
     with pytest.raises(PowerCut):
         log.begin_sync()()
-    # The mark is in the page cache, and the next process goes by it.
+    # The mark is in the page cache, and the next process trusts it.
     restarted = disk.kill()
     assert Log.open(restarted, PATH, LIMITS).start_offset == 11
     for seed in range(20):
@@ -87,7 +87,7 @@ def test_a_trim_that_was_not_synced_removes_nothing_before_it_is() -> None:
         assert records_of(survivor)[-1] == b"11"
 
 
-def test_a_damaged_mark_is_said() -> None:
+def test_damaged_mark_is_reported() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     append(log, b"a")
@@ -103,7 +103,7 @@ def test_a_damaged_mark_is_said() -> None:
     assert "is missing" in Log.open(disk, PATH, LIMITS).recovery[0]
 
 
-def test_who_a_node_is_does_not_change_when_it_was_killed_before_its_name_was_durable() -> None:
+def test_identity_survives_kill_before_name_sync() -> None:
     disk = SimulatedDisk()
 
     def kill(operation: str, path: str) -> None:
@@ -120,7 +120,7 @@ def test_who_a_node_is_does_not_change_when_it_was_killed_before_its_name_was_du
 
 
 @pytest.mark.parametrize("text", [b"1", b"1\x0b", b"1 \n", b"\n", b""])
-def test_a_format_file_that_is_not_exactly_a_version_is_refused(text: bytes) -> None:
+def test_malformed_format_file_is_refused(text: bytes) -> None:
     disk = SimulatedDisk()
     DataDirectory.open(disk, "/node", "n1", Random(1)).close()
     disk.open("/node/FORMAT").truncate(0)
@@ -129,7 +129,7 @@ def test_a_format_file_that_is_not_exactly_a_version_is_refused(text: bytes) -> 
         DataDirectory.open(disk, "/node", "n1", Random(1))
 
 
-def test_a_node_json_of_another_directory_id_is_refused_unless_its_checksum_is_taken_out() -> None:
+def test_edited_node_json_needs_checksum_removed() -> None:
     disk = SimulatedDisk()
     directory = DataDirectory.open(disk, "/node", "n1", Random(1))
     directory.close()

@@ -25,7 +25,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 DASHES = "----"
-# What may follow each word: the number of arguments at least and at most, None for any.
+# The minimum and maximum number of arguments of each command; None means unlimited.
 COMMANDS: dict[str, tuple[int, int | None]] = {
     "nodes": (1, None),
     "produce": (1, 5),
@@ -54,7 +54,7 @@ NAMING = frozenset(COMMANDS) - {"nodes", "join", "produce", "read", "wait"}
 
 
 class ScenarioInvalid(Exception):
-    """The file is not in the language; says where and why."""
+    """A syntax error in a scenario file, with its location and cause."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class Command:
         return int(text)
 
     def options(self, first: int, names: tuple[str, ...]) -> dict[str, int]:
-        """Return the pairs of a name and a number from an argument on.  Raises ScenarioInvalid."""
+        """Return the name and number pairs that start at an argument.  Raises ScenarioInvalid."""
         options: dict[str, int] = {}
         for place in range(first, len(self.arguments), 2):
             name = self.arguments[place]
@@ -91,10 +91,10 @@ class Command:
 
 @dataclass(slots=True)
 class Block:
-    """Some commands, and what is seen after them."""
+    """Some commands and their expected output."""
 
     comments: list[str] = field(default_factory=list)
-    # As they are written, for a rewrite.
+    # The original lines, for a rewrite.
     source: list[str] = field(default_factory=list)
     commands: list[Command] = field(default_factory=list)
     expected: list[str] = field(default_factory=list)
@@ -141,7 +141,7 @@ def _command(line: int, text: str) -> Command:
 
 
 def _check(blocks: list[Block]) -> None:
-    """Raise ScenarioInvalid unless the cluster is made first, and once, and only its nodes are named."""
+    """Raise ScenarioInvalid unless `nodes` comes first and only once, and all named nodes exist."""
     commands = [command for block in blocks for command in block.commands]
     if not commands or commands[0].word != "nodes":
         raise ScenarioInvalid("a scenario begins with: nodes NAME...")

@@ -1,4 +1,4 @@
-"""Runs a scenario on a simulated cluster, and tells what is to be seen after each block."""
+"""Runs a scenario on a simulated cluster, and reports the state after each block."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from tests.simulation.scenarios.language import Block, Command
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.virtual_loop import VirtualLoop
 
-# How long a single attempt may take, and a client that repeats.
+# Timeouts for a single attempt, and for a client that retries.
 ATTEMPT_S = 5.0
 PATIENCE_S = 30.0
-# No checkpoint: what a node has applied it has to learn again after a restart.
+# No checkpoints, so a restarted node must apply all entries again.
 CHECKPOINT_INTERVAL_S = 10_000.0
 FULL_LEFT = 1000
 
 
 def run_scenario(blocks: list[Block]) -> list[list[str]]:
-    """Return for each block the lines below its dashes."""
+    """Return each block's output lines."""
 
     async def run() -> list[list[str]]:
         story = Story()
@@ -31,20 +31,20 @@ def run_scenario(blocks: list[Block]) -> list[list[str]]:
 
 
 class Story:
-    """One scenario under way."""
+    """One running scenario."""
 
     def __init__(self) -> None:
         self._cluster: SimulatedCluster
-        # Records that were given to the cluster, acknowledged or not.
+        # Records sent to the cluster, acknowledged or not.
         self._count = 0
         self._lines: list[str] = []
 
     async def run(self, block: Block) -> list[str]:
-        """Carry out the commands of a block; return what they said, and the state of the cluster behind them."""
+        """Run a block's commands; return their output and the cluster's state afterwards."""
         self._lines = []
         for command in block.commands:
             await self._carry_out(command)
-        # Long enough for what is healthy to hear of the last commit, and too short for anybody to be missed.
+        # Long enough for healthy nodes to learn of the last commit, and too short for any failure timeout.
         await self._cluster.loop.pass_time(0.3)
         commands = [command for command in block.commands if command.word != "nodes"]
         named = {name for command in commands for name in command.arguments}
@@ -81,7 +81,7 @@ class Story:
                     await self._happen(command, self._cluster.machines[name])
 
     async def _happen(self, command: Command, machine: Machine) -> None:
-        """Let something happen to one machine."""
+        """Apply an event to one machine."""
         is_up = machine.node is not None
         if is_up == (command.word in ("start", "wipe")):
             raise command.fail(f"{machine.name} is {'up' if is_up else 'down'}")
@@ -128,7 +128,7 @@ class Story:
                 "the first one leads",
             )
 
-    # --- What a client does ---------------------------------------------------------------------
+    # --- Client actions ---------------------------------------------------------------------------
 
     def _next_record(self, size: int = 0) -> bytes:
         self._count += 1
@@ -218,11 +218,11 @@ class Story:
 
         await self._attempt(command, leader, leader.ask(transfer))
         if target is not None:
-            # Who has won leads when an entry of its own is committed.
+            # The winner becomes leader once an entry of its own term is committed.
             await self._cluster.loop.pass_time(0.5)
 
     async def _attempt(self, command: Command, machine: Machine, answer: object) -> None:
-        """Say what one request comes to."""
+        """Describe the result of one request."""
         try:
             async with asyncio.timeout(ATTEMPT_S):
                 result = await answer  # type: ignore[misc]
@@ -235,7 +235,7 @@ class Story:
                 command, result if isinstance(result, str) else f"offset {result.base_offset}"
             )
 
-    # --- What is to be seen ---------------------------------------------------------------------
+    # --- Output -----------------------------------------------------------------------------------
 
     def _running(self) -> list[Machine]:
         return [m for m in self._cluster.machines.values() if m.log is not None]
@@ -250,7 +250,7 @@ class Story:
             self._say(command, "never")
 
     def _members(self, leader: Machine | None) -> list[str]:
-        """Describe the members as the leader sees them, if they are not those that the cluster was formed with."""
+        """Describe the members as the leader sees them, if they differ from the initial ones."""
         configuration = self._cluster.configuration()
         if leader is None or leader.log is None or configuration is None:
             return []
@@ -262,7 +262,7 @@ class Story:
         return [f"voters {voters}", *([f"learners {learners}"] if learners else [])]
 
     def _state(self, named: set[str]) -> str:
-        """Describe the cluster in a line; who has won an election of equals is no part of a promise."""
+        """Describe the cluster in one line.  No scenario may depend on the winner of an election among equals."""
         cluster, running = self._cluster, self._running()
         states = {m.name: m.log.status() for m in running if m.log is not None}
         leader = cluster.leader()

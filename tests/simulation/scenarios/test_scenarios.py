@@ -1,4 +1,4 @@
-"""The scenario files beside this one: stories about what an operator relies on.  `pytest --rewrite` writes what is seen into them."""
+"""Runs the scenario files in this directory, which show what operators rely on.  `pytest --rewrite` updates their output."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ FIRST = "# A promise.\nnodes a b c\n----\nleader a\n"
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_scenario_goes_as_it_is_told(path: Path, request: pytest.FixtureRequest) -> None:
+def test_scenario_gives_expected_output(path: Path, request: pytest.FixtureRequest) -> None:
     text = path.read_text()
     blocks = parse(text)
     for block, lines in zip(blocks, run_scenario(blocks), strict=True):
@@ -49,7 +49,7 @@ def test_there_are_scenarios() -> None:
         ("# x\nnodes a b c ;; heal\n----\n", "empty command"),
     ],
 )
-def test_what_is_not_in_the_language_is_an_error(text: str, problem: str) -> None:
+def test_invalid_syntax_is_an_error(text: str, problem: str) -> None:
     with pytest.raises(ScenarioInvalid, match=problem):
         parse(text)
 
@@ -65,11 +65,11 @@ def test_what_is_not_in_the_language_is_an_error(text: str, problem: str) -> Non
         ("kill a ; kill a", "a is down"),
     ],
 )
-def test_what_makes_no_sense_is_an_error_too(command: str, problem: str) -> None:
+def test_meaningless_scenario_is_an_error(command: str, problem: str) -> None:
     with pytest.raises(ScenarioInvalid, match=problem):
         run_scenario(parse(f"# x\nnodes a b c ; {command}\n----\n"))
 
 
-def test_a_scenario_is_rewritten_as_it_was() -> None:
+def test_rewrite_round_trips() -> None:
     text = FIRST + "\n# And more.\nkill a ; wait 1\nstart a\n----\nleader another\n"
     assert rendered(parse(text)) == text

@@ -1,4 +1,4 @@
-"""gRPC's wake-ups: a busy event loop does not fall behind with reading them."""
+"""A busy event loop keeps up with gRPC's wake-ups."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from distlog.api.wake_ups import all_wake_ups_read, read_all
 
 
 class NotingLoop(asyncio.SelectorEventLoop):
-    """Notes what is called when a file can be read."""
+    """Records the reader callbacks."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -31,7 +31,7 @@ class NotingLoop(asyncio.SelectorEventLoop):
 
 
 class Events:
-    """gRPC's queue: each event is followed by a wake-up, and whoever is woken handles all events that are there."""
+    """gRPC's queue: each event is followed by a wake-up, and the woken loop handles all queued events."""
 
     def __init__(self) -> None:
         self.reader, self._writer = socket.socketpair()
@@ -49,7 +49,7 @@ class Events:
             try:
                 is_loop_closed = self._waiting.popleft()
             except IndexError:
-                # Another thread had it.
+                # Another thread took the wake-up.
                 return
             self.handled_count += 1
             if is_loop_closed:
@@ -67,7 +67,7 @@ def events() -> Iterator[Events]:
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.SelectorEventLoop, uvloop.new_event_loop])
-def test_wake_ups_that_have_piled_up_are_read_in_a_few_turns(new_loop: Any, events: Events) -> None:
+def test_piled_up_wake_ups_drain_in_few_turns(new_loop: Any, events: Events) -> None:
     turns = []
 
     async def body() -> None:
@@ -93,14 +93,14 @@ def test_wake_ups_that_have_piled_up_are_read_in_a_few_turns(new_loop: Any, even
     assert len(turns) < 20
 
 
-def test_events_of_closed_loops_keep_none_from_being_handled(events: Events) -> None:
+def test_events_of_closed_loops_block_no_others(events: Events) -> None:
     for number in range(100):
         events.send(is_loop_closed=number < 60)
     read_all(events.reader, events.handle, "mine")
     assert events.handled_count == 100
 
 
-def test_no_event_waits_for_ever_when_two_loops_read_wake_ups(events: Events) -> None:
+def test_two_loops_leave_no_event_waiting(events: Events) -> None:
     count = 5000
 
     def read() -> None:
@@ -117,14 +117,14 @@ def test_no_event_waits_for_ever_when_two_loops_read_wake_ups(events: Events) ->
     assert events.handled_count == count
 
 
-def test_events_that_another_loop_has_handled_are_left_to_it() -> None:
+def test_events_handled_elsewhere_are_skipped() -> None:
     reader, writer = socket.socketpair()
     with reader, writer:
         reader.setblocking(False)
         read_all(reader, pytest.fail, "there is nothing to handle")
 
 
-def test_grpc_adds_its_socket_where_it_is_wrapped() -> None:
+def test_grpc_registers_socket_where_it_is_wrapped() -> None:
     async def body() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, NotingLoop)

@@ -1,4 +1,4 @@
-"""What both disks promise, and what only the simulated one can do: lose, refuse, and come back."""
+"""The contract of both disks, and the faults that only the simulated one has."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def place(place: tuple[Disk, str]) -> tuple[Disk, str]:
     return place
 
 
-def test_what_is_written_is_read_and_short_at_the_end(place: tuple[Disk, str]) -> None:
+def test_writes_read_back_and_end_reads_are_short(place: tuple[Disk, str]) -> None:
     disk, top = place
     file = disk.open(f"{top}/a", create=True)
     file.write_at(2, [b"one", bytearray(b"two"), memoryview(b"three")])
@@ -37,7 +37,7 @@ def test_what_is_written_is_read_and_short_at_the_end(place: tuple[Disk, str]) -
     assert disk.open(f"{top}/a", writable=False).read_at(8, 5) == b"three"
 
 
-def test_what_is_not_kept_in_memory_is_read_again(place: tuple[Disk, str]) -> None:
+def test_data_dropped_from_cache_is_read_again(place: tuple[Disk, str]) -> None:
     disk, top = place
     file = disk.open(f"{top}/a", create=True)
     data = os.urandom(3 * PAGE_SIZE + 5)
@@ -49,7 +49,7 @@ def test_what_is_not_kept_in_memory_is_read_again(place: tuple[Disk, str]) -> No
         disk.drop_cache(f"{top}/b")
 
 
-def test_more_parts_than_one_system_call_takes_are_all_written(place: tuple[Disk, str]) -> None:
+def test_write_may_exceed_iovec_limit(place: tuple[Disk, str]) -> None:
     disk, top = place
     parts = [b"%05d" % number for number in range(2 * PARTS_MAX + 7)]
     file = disk.open(f"{top}/a", create=True)
@@ -57,7 +57,7 @@ def test_more_parts_than_one_system_call_takes_are_all_written(place: tuple[Disk
     assert file.read_at(3, 1 << 20) == b"".join(parts)
 
 
-def test_a_map_and_the_file_are_the_same_bytes(place: tuple[Disk, str]) -> None:
+def test_map_and_file_share_bytes(place: tuple[Disk, str]) -> None:
     disk, top = place
     file = disk.open(f"{top}/a", create=True)
     file.reserve(2 * PAGE_SIZE)
@@ -84,7 +84,7 @@ def test_reserving_grows_with_zeros_and_never_shrinks(place: tuple[Disk, str]) -
     assert file.read_at(0, 6) == b"abc\0\0\0"
 
 
-def test_bytes_cut_off_come_back_as_zeros(place: tuple[Disk, str]) -> None:
+def test_truncated_bytes_come_back_as_zeros(place: tuple[Disk, str]) -> None:
     disk, top = place
     file = disk.open(f"{top}/a", create=True)
     file.write_at(0, [b"abcdef"])
@@ -94,7 +94,7 @@ def test_bytes_cut_off_come_back_as_zeros(place: tuple[Disk, str]) -> None:
     assert file.read_at(0, 10) == b"ab\0\0\0\0"
 
 
-def test_names_are_listed_sorted_renamed_over_and_removed(place: tuple[Disk, str]) -> None:
+def test_list_rename_and_remove(place: tuple[Disk, str]) -> None:
     disk, top = place
     for name in ("b", "a", "c"):
         disk.open(f"{top}/{name}", create=True).write_at(0, [name.encode()])
@@ -106,7 +106,7 @@ def test_names_are_listed_sorted_renamed_over_and_removed(place: tuple[Disk, str
     disk.sync_directory(top)
 
 
-def test_nodes_that_start_at_once_make_the_parent_of_their_directories_together(
+def test_concurrent_starts_create_shared_parent(
     tmp_path: Path,
 ) -> None:
     together = Barrier(4)
@@ -122,7 +122,7 @@ def test_nodes_that_start_at_once_make_the_parent_of_their_directories_together(
             assert len(list((parent / "of/all").iterdir())) == 4
 
 
-def test_directories_are_made_with_their_parents_and_removed_when_empty(
+def test_make_with_parents_and_remove_if_empty(
     place: tuple[Disk, str],
 ) -> None:
     disk, top = place
@@ -137,7 +137,7 @@ def test_directories_are_made_with_their_parents_and_removed_when_empty(
     assert disk.list_directory(f"{top}/x/y") == []
 
 
-def test_what_cannot_be_done_says_what_and_where(place: tuple[Disk, str]) -> None:
+def test_error_names_operation_and_path(place: tuple[Disk, str]) -> None:
     disk, top = place
     disk.open(f"{top}/a", create=True)
     with pytest.raises(DiskFailed, match=rf"open {top}/none: No such file"):
@@ -157,7 +157,7 @@ def test_what_cannot_be_done_says_what_and_where(place: tuple[Disk, str]) -> Non
         disk.rename(f"{top}/none", f"{top}/b")
 
 
-def test_a_lock_is_held_once_and_free_after_its_release(place: tuple[Disk, str]) -> None:
+def test_lock_is_exclusive_until_released(place: tuple[Disk, str]) -> None:
     disk, top = place
     lock = disk.lock(f"{top}/LOCK")
     with pytest.raises(DataDirectoryInUse):
@@ -166,13 +166,13 @@ def test_a_lock_is_held_once_and_free_after_its_release(place: tuple[Disk, str])
     disk.lock(f"{top}/LOCK").release()
 
 
-def test_free_space_is_what_may_still_be_written(place: tuple[Disk, str]) -> None:
+def test_free_space_is_writable_space(place: tuple[Disk, str]) -> None:
     disk, top = place
     assert disk.free_space(top) > 1 << 20
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
-def test_the_real_disk_tells_a_full_one_from_a_broken_one(
+def test_real_disk_tells_full_from_broken(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     file = RealDisk().open(f"{tmp_path}/a", create=True)
@@ -194,7 +194,7 @@ def test_the_real_disk_tells_a_full_one_from_a_broken_one(
 
 
 @pytest.mark.parametrize("number", [errno.EROFS, errno.EACCES, errno.EIO])
-def test_the_real_disk_says_why_the_system_refuses(
+def test_real_disk_reports_system_reason(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     def refuse(*_: object) -> int:
@@ -213,7 +213,7 @@ def test_the_real_disk_says_why_the_system_refuses(
         assert caught.value.path.startswith(str(tmp_path))
 
 
-def test_the_real_disk_goes_on_after_short_writes(
+def test_real_disk_continues_after_short_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pwrite = os.pwrite
@@ -256,7 +256,7 @@ def durable_file(disk: SimulatedDisk, path: str, data: bytes) -> None:
     disk.sync_directory("/")
 
 
-def test_what_was_synced_survives_every_crash() -> None:
+def test_synced_data_survives_every_crash() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/a", b"x" * 10_000)
     assert {content(survivor, "/a") for survivor in crashes(disk)} == {b"x" * 10_000}
@@ -270,7 +270,7 @@ def test_unsynced_pages_survive_in_any_combination() -> None:
     assert found == {bytes([a, b, c]) for a in b"on" for b in b"on" for c in b"on"}
 
 
-def test_writes_through_a_map_are_unsynced_until_the_file_is_synced() -> None:
+def test_mapped_writes_need_a_file_sync() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/a", b"o" * 2 * PAGE_SIZE)
     file = disk.open("/a")
@@ -284,7 +284,7 @@ def test_writes_through_a_map_are_unsynced_until_the_file_is_synced() -> None:
     assert found == {b"n"}
 
 
-def test_an_unsynced_size_is_any_that_the_file_had_since_its_last_sync() -> None:
+def test_crash_may_keep_any_size_since_sync() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/a", b"abc")
     file = disk.open("/a")
@@ -295,7 +295,7 @@ def test_an_unsynced_size_is_any_that_the_file_had_since_its_last_sync() -> None
     assert found <= {b"a", b"abc", b"abcdef", b"a\0\0", b"a\0\0\0\0\0", b"abc\0\0\0"}
 
 
-def test_an_unsynced_name_may_be_there_or_not_and_an_unsynced_file_may_be_short() -> None:
+def test_unsynced_file_may_be_missing_or_short() -> None:
     disk = SimulatedDisk()
     disk.open("/a", create=True).write_at(0, [b"abc"])
     names = {tuple(survivor.list_directory("/")) for survivor in crashes(disk)}
@@ -305,7 +305,7 @@ def test_an_unsynced_name_may_be_there_or_not_and_an_unsynced_file_may_be_short(
     assert found == {b"", b"abc", b"\0\0\0"}
 
 
-def test_a_rename_or_removal_is_undone_by_a_crash_until_the_directory_is_synced() -> None:
+def test_rename_and_remove_need_directory_sync() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/checkpoint", b"old")
     durable_file(disk, "/gone", b"")
@@ -319,7 +319,7 @@ def test_a_rename_or_removal_is_undone_by_a_crash_until_the_directory_is_synced(
     assert {survivor.exists("/gone") for survivor in crashes(disk)} == {False}
 
 
-def test_pages_written_back_early_may_be_older_than_the_last_write() -> None:
+def test_written_back_pages_may_be_stale() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/a", b"1")
     disk.open("/a").write_at(0, [b"2"])
@@ -336,7 +336,7 @@ def test_the_same_seed_gives_the_same_crash() -> None:
     assert content(disk.crash(Random(7)), "/a") == content(disk.crash(Random(7)), "/a")
 
 
-def test_a_crash_or_a_kill_leaves_the_disk_that_it_was_taken_from_alone() -> None:
+def test_crash_and_kill_leave_original_unchanged() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/a", b"old")
     lock = disk.lock("/LOCK")
@@ -347,7 +347,7 @@ def test_a_crash_or_a_kill_leaves_the_disk_that_it_was_taken_from_alone() -> Non
     lock.release()
 
 
-def test_a_killed_process_loses_nothing_but_what_it_wrote_is_still_not_synced() -> None:
+def test_kill_keeps_writes_but_does_not_sync_them() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/a", b"old")
     disk.open("/a").write_at(0, [b"new"])
@@ -356,7 +356,7 @@ def test_a_killed_process_loses_nothing_but_what_it_wrote_is_still_not_synced() 
     assert {content(power_cut, "/a") for power_cut in crashes(survivor)} == {b"old", b"new"}
 
 
-def test_a_full_disk_refuses_growth_and_keeps_what_is_there() -> None:
+def test_full_disk_refuses_growth_and_keeps_data() -> None:
     disk = SimulatedDisk(capacity=10)
     file = disk.open("/a", create=True)
     file.write_at(0, [b"12345678"])
@@ -372,7 +372,7 @@ def test_a_full_disk_refuses_growth_and_keeps_what_is_there() -> None:
     file.reserve(10)
 
 
-def test_a_nearly_full_disk_gives_what_is_needed_if_not_what_is_wanted() -> None:
+def test_nearly_full_disk_grants_minimum() -> None:
     disk = SimulatedDisk(capacity=10)
     file = disk.open("/a", create=True)
     assert file.reserve(4, 8) == 8
@@ -382,9 +382,7 @@ def test_a_nearly_full_disk_gives_what_is_needed_if_not_what_is_wanted() -> None
     assert file.size() == 9
 
 
-def test_the_real_disk_gives_what_is_needed_if_not_what_is_wanted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_real_disk_grants_minimum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = RealDisk().open(f"{tmp_path}/a", create=True)
     assert file.reserve(4, 8) == 8
     allocate = os.posix_fallocate
@@ -401,7 +399,7 @@ def test_the_real_disk_gives_what_is_needed_if_not_what_is_wanted(
     assert file.size() == 12
 
 
-def test_a_sync_that_fails_for_lack_of_space_is_a_failed_sync_and_no_refusal(
+def test_sync_without_space_is_a_failed_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -415,7 +413,7 @@ def test_a_sync_that_fails_for_lack_of_space_is_a_failed_sync_and_no_refusal(
             sync()
 
 
-def test_the_nth_operation_fails_and_the_hook_sees_them_all() -> None:
+def test_nth_operation_fails_and_hook_sees_all() -> None:
     seen: list[tuple[str, str]] = []
     disk = SimulatedDisk(hook=lambda operation, path: seen.append((operation, path)))
     disk.fail_at = 3
@@ -440,7 +438,7 @@ def test_a_failing_sync_makes_nothing_durable() -> None:
     assert {content(survivor, "/a") for survivor in crashes(disk)} == {b"old", b"new"}
 
 
-def test_a_failed_sync_takes_what_it_did_not_write_for_clean() -> None:
+def test_failed_sync_marks_pages_clean() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/a", b"old")
     file = disk.open("/a")
@@ -451,14 +449,14 @@ def test_a_failed_sync_takes_what_it_did_not_write_for_clean() -> None:
     for later in (disk, disk.kill()):
         assert content(later, "/a") == b"new"
         later.open("/a").sync()
-        # It succeeds, and means nothing.
+        # The second sync succeeds, but writes nothing.
         assert {content(survivor, "/a") for survivor in crashes(later)} == {b"old", b"new"}
         later.open("/a").write_at(0, [b"new"])
         later.open("/a").sync()
         assert {content(survivor, "/a") for survivor in crashes(later)} == {b"new"}
 
 
-def test_what_a_power_cut_takes_can_be_chosen_one_by_one() -> None:
+def test_surviving_changes_can_be_chosen() -> None:
     disk = SimulatedDisk()
     durable_file(disk, "/a", b"o" * 3 * PAGE_SIZE)
     disk.open("/a").write_at(0, [b"n" * 3 * PAGE_SIZE])

@@ -1,4 +1,4 @@
-"""Syncs by the kernel, on the real one: what it is told to sync is synced, said once, and a failure is said once."""
+"""Kernel syncs on the real kernel: each requested sync happens, and its completion or failure is reported once."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def kernel() -> Iterator[KernelSync]:
 
 
 def ended(kernel: KernelSync, count: int = 1) -> list[tuple[int, DiskFailed | None]]:
-    """Wait until so many syncs have ended, as an event loop does."""
+    """Wait until the given number of syncs have ended, as an event loop does."""
     found: list[tuple[int, DiskFailed | None]] = []
     while len(found) < count:
         readable, _, _ = select.select([kernel.descriptor], [], [], 10)
@@ -35,7 +35,7 @@ def ended(kernel: KernelSync, count: int = 1) -> list[tuple[int, DiskFailed | No
     return found
 
 
-def test_a_sync_ends_and_is_said_once(kernel: KernelSync, tmp_path: Path) -> None:
+def test_completion_is_reported_once(kernel: KernelSync, tmp_path: Path) -> None:
     file = RealDisk().open(str(tmp_path / "file"), create=True)
     file.write_at(0, [b"x" * 100])
     number = kernel.begin(file)
@@ -44,9 +44,7 @@ def test_a_sync_ends_and_is_said_once(kernel: KernelSync, tmp_path: Path) -> Non
     file.close()
 
 
-def test_several_are_told_apart_and_more_than_the_queue_holds_are_refused(
-    kernel: KernelSync, tmp_path: Path
-) -> None:
+def test_syncs_are_distinct_and_queue_is_bounded(kernel: KernelSync, tmp_path: Path) -> None:
     disk = RealDisk()
     files = [disk.open(str(tmp_path / str(n)), create=True) for n in range(IN_FLIGHT_MAX)]
     numbers = [kernel.begin(file) for file in files]
@@ -61,7 +59,7 @@ def test_several_are_told_apart_and_more_than_the_queue_holds_are_refused(
         file.close()
 
 
-def test_a_file_may_be_closed_while_it_is_synced(kernel: KernelSync, tmp_path: Path) -> None:
+def test_file_may_be_closed_during_sync(kernel: KernelSync, tmp_path: Path) -> None:
     file = RealDisk().open(str(tmp_path / "file"), create=True)
     file.write_at(0, [b"x" * (1 << 20)])
     number = kernel.begin(file)
@@ -69,9 +67,7 @@ def test_a_file_may_be_closed_while_it_is_synced(kernel: KernelSync, tmp_path: P
     assert ended(kernel) == [(number, None)]
 
 
-def test_a_failure_of_the_disk_says_which_file_and_what_to_do(
-    kernel: KernelSync, tmp_path: Path
-) -> None:
+def test_disk_failure_names_file_and_remedy(kernel: KernelSync, tmp_path: Path) -> None:
     file = RealDisk().open(str(tmp_path / "file"), create=True)
     number = kernel.begin(file)
     assert number is not None
@@ -86,7 +82,7 @@ def test_a_failure_of_the_disk_says_which_file_and_what_to_do(
     file.close()
 
 
-def test_what_the_kernel_cannot_sync_is_left_to_a_thread(kernel: KernelSync) -> None:
+def test_unsupported_file_falls_back_to_thread(kernel: KernelSync) -> None:
     reading, writing = os.pipe()
 
     class Pipe:
@@ -102,12 +98,12 @@ def test_what_the_kernel_cannot_sync_is_left_to_a_thread(kernel: KernelSync) -> 
     os.close(writing)
 
 
-def test_elsewhere_there_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_on_other_platforms(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kernel_sync, "SYSTEM_CALLS", {})
     assert KernelSync.open() is None
 
 
-def test_without_a_descriptor_for_it_there_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unavailable_without_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
     def none_left(*_: object) -> int:
         raise OSError(errno.EMFILE, "Too many open files")
 

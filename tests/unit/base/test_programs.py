@@ -1,4 +1,4 @@
-"""Programs that a node runs, with the machine's own processes: what they say, how they end, and that none is left behind."""
+"""A node's child programs, as real processes: their output, their exit, and their cleanup."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def run_shell(script: str, output: Path) -> int:
     return asyncio.run(run())
 
 
-def test_what_a_program_says_is_appended_to_its_file_and_its_status_is_returned(
+def test_output_is_appended_and_status_returned(
     tmp_path: Path,
 ) -> None:
     output = tmp_path / "output"
@@ -40,7 +40,7 @@ def test_what_a_program_says_is_appended_to_its_file_and_its_status_is_returned(
     assert SystemPrograms().last_words(str(tmp_path / "none")) == ""
 
 
-def test_a_program_that_cannot_be_run_ends_at_once(tmp_path: Path) -> None:
+def test_unrunnable_program_ends_at_once(tmp_path: Path) -> None:
     async def run() -> int:
         running = await SystemPrograms().start([str(tmp_path / "none")], str(tmp_path / "output"))
         return await running.wait()
@@ -49,7 +49,7 @@ def test_a_program_that_cannot_be_run_ends_at_once(tmp_path: Path) -> None:
     assert "No such file" in SystemPrograms().last_words(str(tmp_path / "output"))
 
 
-def test_a_program_that_ignores_the_request_to_end_is_killed(
+def test_program_ignoring_sigterm_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(programs, "GRACE_S", 0.05)
@@ -67,7 +67,7 @@ def test_a_program_that_ignores_the_request_to_end_is_killed(
     assert asyncio.run(run()) == -signal.SIGKILL
 
 
-def test_a_terminals_interrupt_does_not_reach_it(tmp_path: Path) -> None:
+def test_terminal_interrupt_does_not_reach_program(tmp_path: Path) -> None:
     output = tmp_path / "output"
     assert run_shell("ps -o sid= -p $$; echo $$", output) == 0
     session, pid = output.read_text().split()
@@ -87,7 +87,7 @@ asyncio.run(main())
 """
 
 
-def test_a_program_ends_with_its_node_also_when_that_is_killed(tmp_path: Path) -> None:
+def test_program_ends_when_node_is_killed(tmp_path: Path) -> None:
     ready = tmp_path / "ready"
     os.mkfifo(ready)
     arguments = [sys.executable, "-c", PARENT, str(tmp_path / "output"), str(ready)]
@@ -102,13 +102,13 @@ def test_a_program_ends_with_its_node_also_when_that_is_killed(tmp_path: Path) -
     assert readable, "the program lives on"
 
 
-def test_a_program_whose_node_is_gone_already_does_not_begin(tmp_path: Path) -> None:
+def test_program_of_dead_node_does_not_start(tmp_path: Path) -> None:
     nobody = [sys.executable, "-ISc", programs.BEGIN, "1", SHELL, "-c", f"echo >{tmp_path}/begun"]
     assert subprocess.run(nobody, check=False).returncode == 1
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_secret_can_be_read_by_this_user_alone_and_is_replaced_as_a_whole(tmp_path: Path) -> None:
+def test_secret_is_private_and_replaced_atomically(tmp_path: Path) -> None:
     path = tmp_path / "below" / "secret"
     SystemPrograms().write_secret(str(path), b"one")
     path.chmod(0o644)
@@ -121,7 +121,7 @@ def test_a_secret_can_be_read_by_this_user_alone_and_is_replaced_as_a_whole(tmp_
     assert list(path.parent.iterdir()) == [path]
 
 
-def test_output_is_bounded_while_the_program_goes_on(tmp_path: Path) -> None:
+def test_output_is_bounded_while_program_runs(tmp_path: Path) -> None:
     output, said, go = (tmp_path / name for name in ("output", "said", "go"))
     os.mkfifo(said)
     os.mkfifo(go)
@@ -143,7 +143,7 @@ def test_output_is_bounded_while_the_program_goes_on(tmp_path: Path) -> None:
     SystemPrograms().limit_output(str(tmp_path / "none"))
 
 
-def test_programs_are_found_along_the_path_or_by_their_own(
+def test_programs_are_found_by_name_or_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program = tmp_path / "program"
@@ -158,7 +158,7 @@ def test_programs_are_found_along_the_path_or_by_their_own(
     assert SystemPrograms().find("./program") == str(program)
 
 
-def test_a_port_of_another_machine_is_not_free_here() -> None:
+def test_port_on_foreign_address_is_not_free() -> None:
     assert SystemPrograms().free_port("127.0.0.1") > 0
     with pytest.raises(OSError, match="assign"):
         SystemPrograms().free_port("192.0.2.1")

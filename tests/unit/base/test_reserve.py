@@ -1,4 +1,4 @@
-"""The reserve pays for what was promised when the disk is full, comes back when there is space, and is never half believed."""
+"""The reserve covers acknowledged writes on a full disk, refills when there is space, and never claims space that it lacks."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SIZE = 16 * BLOCK_SIZE
 
 
 def blocks_of(path: Path) -> int:
-    """Return the bytes that the file system has given to a file."""
+    """Return the bytes that the file system has allocated to a file."""
     return path.stat().st_blocks * 512
 
 
@@ -38,7 +38,7 @@ def full_disk() -> tuple[SimulatedDisk, Reserve, ReservedDisk]:
     return disk, reserve, ReservedDisk(disk, reserve)
 
 
-def test_a_disk_with_space_fills_the_reserve_and_leaves_it_alone() -> None:
+def test_reserve_is_filled_and_unused_with_space() -> None:
     disk = SimulatedDisk(capacity=100 * BLOCK_SIZE)
     reserve = Reserve(disk, "/reserve", SIZE)
     ReservedDisk(disk, reserve).open("/a", create=True).write_at(0, [bytes(SIZE)])
@@ -46,7 +46,7 @@ def test_a_disk_with_space_fills_the_reserve_and_leaves_it_alone() -> None:
     assert disk.used == 2 * SIZE
 
 
-def test_a_write_that_finds_no_space_takes_what_it_needs_from_the_reserve() -> None:
+def test_write_without_space_draws_on_reserve() -> None:
     _, reserve, reserved = full_disk()
     file = reserved.open("/a", create=True)
     file.write_at(0, [b"x" * BLOCK_SIZE, b"y"])
@@ -55,7 +55,7 @@ def test_a_write_that_finds_no_space_takes_what_it_needs_from_the_reserve() -> N
     assert reserve.held == SIZE - 2 * BLOCK_SIZE
 
 
-def test_a_reservation_takes_what_is_needed_and_not_what_would_be_comfortable() -> None:
+def test_reservation_draws_only_the_minimum() -> None:
     _, reserve, reserved = full_disk()
     file = reserved.open("/a", create=True)
     assert file.reserve(BLOCK_SIZE, SIZE) == BLOCK_SIZE
@@ -63,7 +63,7 @@ def test_a_reservation_takes_what_is_needed_and_not_what_would_be_comfortable() 
     assert reserve.held == SIZE - 2 * BLOCK_SIZE
 
 
-def test_what_the_reserve_cannot_pay_is_refused_and_leaves_file_and_reserve_as_they_were() -> None:
+def test_write_beyond_reserve_changes_nothing() -> None:
     _, reserve, reserved = full_disk()
     file = reserved.open("/a", create=True)
     with pytest.raises(StorageFull):
@@ -75,7 +75,7 @@ def test_what_the_reserve_cannot_pay_is_refused_and_leaves_file_and_reserve_as_t
     file.write_at(0, [bytes(SIZE)])
 
 
-def test_a_reserve_comes_back_when_there_is_space_and_a_margin() -> None:
+def test_reserve_refills_with_space_and_margin() -> None:
     disk, reserve, reserved = full_disk()
     reserved.open("/a", create=True).write_at(0, [bytes(BLOCK_SIZE)])
     assert not reserve.restore()
@@ -87,7 +87,7 @@ def test_a_reserve_comes_back_when_there_is_space_and_a_margin() -> None:
     assert reserve.is_intact
 
 
-def test_a_reserve_takes_back_a_part_where_there_is_no_space_for_all_of_it() -> None:
+def test_reserve_refills_partly() -> None:
     disk, reserve, reserved = full_disk()
     reserved.open("/a", create=True).write_at(0, [bytes(SIZE)])
     assert reserve.held == 0
@@ -99,8 +99,8 @@ def test_a_reserve_takes_back_a_part_where_there_is_no_space_for_all_of_it() -> 
     assert reserve.held == SIZE // 2
 
 
-def test_threads_that_use_the_reserve_at_the_same_time_leave_no_hole_in_it(tmp_path: Path) -> None:
-    """A size that was read before another thread cut the file would make it longer again, without a block of the disk."""
+def test_concurrent_use_leaves_no_hole(tmp_path: Path) -> None:
+    """A size read before another thread truncated the file would extend it again without allocating blocks."""
     path = tmp_path / "reserve"
     size = 8 << 20
     reserve = Reserve(RealDisk(), str(path), size)
@@ -121,8 +121,8 @@ def test_threads_that_use_the_reserve_at_the_same_time_leave_no_hole_in_it(tmp_p
     reserve.close()
 
 
-def test_a_reserve_that_was_copied_as_a_hole_has_its_blocks_after_a_start(tmp_path: Path) -> None:
-    """`cp --sparse=always`, tar and rsync leave out what is zeros."""
+def test_sparse_copy_is_reallocated_at_start(tmp_path: Path) -> None:
+    """`cp --sparse=always`, tar and rsync omit runs of zeros."""
     path = tmp_path / "reserve"
     with path.open("wb") as file:
         file.truncate(1 << 20)
@@ -133,7 +133,7 @@ def test_a_reserve_that_was_copied_as_a_hole_has_its_blocks_after_a_start(tmp_pa
     reserve.close()
 
 
-def test_a_hole_that_a_full_disk_cannot_fill_holds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfillable_hole_counts_as_empty(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk(capacity=100 * BLOCK_SIZE)
     Reserve(disk, "/reserve", SIZE).close()
     ballast(disk)
@@ -148,7 +148,7 @@ def test_a_hole_that_a_full_disk_cannot_fill_holds_nothing(monkeypatch: pytest.M
     assert (reserve.held, reserve.is_intact) == (0, False)
 
 
-def test_where_files_get_no_space_before_they_are_written_the_reserve_counts_what_is_free() -> None:
+def test_without_preallocation_free_space_counts() -> None:
     disk = SparseDisk(capacity=100 * BLOCK_SIZE)
     reserve = Reserve(disk, "/reserve", SIZE)
     assert not reserve.is_allocated
@@ -168,7 +168,7 @@ def test_where_files_get_no_space_before_they_are_written_the_reserve_counts_wha
     assert reserve.is_intact
 
 
-def test_a_reserve_finds_out_what_it_is_worth_when_there_is_space() -> None:
+def test_reserve_tests_preallocation_when_possible() -> None:
     disk = SparseDisk(capacity=100 * BLOCK_SIZE)
     ballast = disk.open("/ballast", create=True)
     ballast.write_at(0, [bytes(100 * BLOCK_SIZE)])
@@ -179,13 +179,13 @@ def test_a_reserve_finds_out_what_it_is_worth_when_there_is_space() -> None:
     assert not reserve.is_allocated
 
 
-def test_a_real_file_system_gives_the_reserve_its_space(tmp_path: Path) -> None:
+def test_real_file_system_allocates_reserve(tmp_path: Path) -> None:
     reserve = Reserve(RealDisk(), str(tmp_path / "reserve"), 1 << 20)
     assert reserve.is_allocated
     reserve.close()
 
 
-def test_a_file_system_without_reservations_is_one_that_holds_no_space(
+def test_without_fallocate_reserve_is_unallocated(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def refuse(descriptor: int, position: int, size: int) -> None:
@@ -197,21 +197,21 @@ def test_a_file_system_without_reservations_is_one_that_holds_no_space(
     reserve.close()
 
 
-def test_a_node_starts_on_a_full_disk_without_a_whole_reserve() -> None:
+def test_node_starts_on_full_disk_with_less_reserve() -> None:
     disk = SimulatedDisk(capacity=SIZE // 4)
     reserve = Reserve(disk, "/reserve", SIZE)
     assert (reserve.is_intact, reserve.held) == (False, 0)
     assert not reserve.give_up(1)
 
 
-def test_a_reserve_that_is_configured_smaller_gives_the_rest_back() -> None:
+def test_smaller_setting_shrinks_reserve() -> None:
     disk = SimulatedDisk(capacity=100 * BLOCK_SIZE)
     Reserve(disk, "/reserve", SIZE).close()
     reserve = Reserve(disk, "/reserve", BLOCK_SIZE)
     assert (reserve.held, disk.used) == (BLOCK_SIZE, BLOCK_SIZE)
 
 
-def test_a_reserve_that_cannot_even_be_created_is_an_error_in_words(
+def test_uncreatable_reserve_is_a_clear_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk = SimulatedDisk()

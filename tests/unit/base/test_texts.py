@@ -1,4 +1,4 @@
-"""Text files as people have them are read as what they say, or refused with what to do."""
+"""Text files in common encodings are decoded, and others are refused with a remedy."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ TEXT = "eins\nzwei: ä€𝄞\n"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
-def test_a_file_is_read_in_the_encoding_that_it_marks(encoding: str) -> None:
+def test_byte_order_mark_selects_encoding(encoding: str) -> None:
     marks = {"utf-16-le": b"\xff\xfe", "utf-16-be": b"\xfe\xff"}
     assert decode_text(marks.get(encoding, b"") + TEXT.encode(encoding)) == TEXT
 
@@ -23,6 +23,6 @@ def test_a_file_is_read_in_the_encoding_that_it_marks(encoding: str) -> None:
         ("a\n".encode("utf-16-le"), "zero bytes, like UTF-16 without a byte-order mark"),
     ],
 )
-def test_what_is_no_text_is_refused_with_its_line(data: bytes, problem: str) -> None:
+def test_invalid_text_is_refused_with_line_number(data: bytes, problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         decode_text(data)

@@ -1,4 +1,4 @@
-"""Memory of a burst goes back to the system when the load is over."""
+"""After a burst, memory is returned to the system."""
 
 import subprocess
 import sys
@@ -32,6 +32,6 @@ asyncio.run(main())
 """
 
 
-def test_what_a_burst_took_is_returned() -> None:
+def test_burst_memory_is_returned() -> None:
     done = subprocess.run([sys.executable, "-c", STORY], capture_output=True, text=True)
     assert done.stdout == f"{1 << 20}\n", done.stderr

@@ -23,7 +23,7 @@ from distlog.node.config import (
 from distlog.node.config.kinds import MIB, DiscoveryChoice, LogLevels, parse_bytes, show_bytes
 
 PEERS = "n1=127.0.0.1:8401,n2=127.0.0.1:8411,n3=127.0.0.1:8421"
-# For each setting: an acceptable text that is not the default, and the value that it means.
+# For each setting: a valid non-default text, and its parsed value.
 SAMPLES: dict[str, tuple[str, object]] = {
     "node_id": ("n2", "n2"),
     "data_dir": ("/srv/distlog", "/srv/distlog"),
@@ -88,7 +88,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
     ),
     "log_format": ("json", "json"),
 }
-# What else must be said for a sample to be acceptable.
+# Other settings that a sample needs in order to be valid.
 SERF = {"DISTLOG_NODE_ID": "n2", "DISTLOG_DISCOVERY": "serf"}
 BESIDE = {
     **{name: {"DISTLOG_NODE_ID": "n2"} for name in ("peers", "join", "discovery")},
@@ -106,7 +106,7 @@ BESIDE["acl_administrators_password_file"] = {**TLS, "DISTLOG_ACL_ADMINISTRATORS
 rows = pytest.mark.parametrize("row", SETTINGS, ids=lambda row: row.name)
 
 
-def test_the_defaults_are_a_cluster_of_one_on_loopback() -> None:
+def test_defaults_are_one_node_on_loopback() -> None:
     config = load({}, {})
     assert config == ServeConfig()
     assert config.peers is None
@@ -142,7 +142,7 @@ def test_a_key_of_the_file_is_read(row: Setting, tmp_path: Path) -> None:
     assert getattr(load({"config": path}, BESIDE.get(row.name, {})), row.name) == value
 
 
-def test_the_file_has_the_types_of_toml(tmp_path: Path) -> None:
+def test_file_uses_toml_types(tmp_path: Path) -> None:
     path = write(
         tmp_path,
         'node_id = "n1"\ninsecure = true\nrecord_size_max = 4096\ncheckpoint_interval_s = 5\n'
@@ -156,7 +156,7 @@ def test_the_file_has_the_types_of_toml(tmp_path: Path) -> None:
     assert config.peers == {"n1": Address("a", 1), "n2": Address("b", 2)}
 
 
-def test_a_flag_wins_over_a_variable_and_that_over_the_file(tmp_path: Path) -> None:
+def test_flag_beats_variable_beats_file(tmp_path: Path) -> None:
     path = write(tmp_path, 'log_level = "error"\nlog_format = "json"\nnode_id = "file"')
     environ = {"DISTLOG_LOG_LEVEL": "warning", "DISTLOG_LOG_FORMAT": "text"}
     config = load({"config": path, "log_level": "debug"}, environ)
@@ -166,11 +166,11 @@ def test_a_flag_wins_over_a_variable_and_that_over_the_file(tmp_path: Path) -> N
 # --- Defaults that depend on others ---
 
 
-def test_the_data_directory_is_named_after_the_node() -> None:
+def test_data_directory_is_named_after_node() -> None:
     assert load({"node_id": "n7"}, {}).data_dir == "data/n7"
 
 
-def test_a_node_listens_for_peers_where_the_peers_expect_it() -> None:
+def test_peer_address_defaults_to_own_peers_entry() -> None:
     assert load({"node_id": "n2", "peers": PEERS}, {}).peer_listen == Address("127.0.0.1", 8411)
     given = load({"node_id": "n2", "peers": PEERS, "peer_listen": "127.0.0.1:99"}, {})
     assert given.peer_listen == Address("127.0.0.1", 99)
@@ -187,19 +187,17 @@ def test_a_node_listens_for_peers_where_the_peers_expect_it() -> None:
         ({"discovery": "dns://h:1", "bootstrap": "true"}, "dns://h:1"),
     ],
 )
-def test_a_fixed_set_is_its_own_discovery_and_other_nodes_tell_each_other(
-    flags: dict[str, str], expected: str
-) -> None:
+def test_discovery_defaults_to_static_or_gossip(flags: dict[str, str], expected: str) -> None:
     assert str(load(flags, {}).discovery) == expected
 
 
-# --- What is refused, and in which words ---
+# --- Invalid settings and their messages ----------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("flags", "environ", "file", "key", "problem"),
     [
-        # One way to come to a cluster.
+        # Only one way of entering a cluster may be given.
         ({"peers": PEERS, "join": "h:1", "node_id": "n1"}, {}, "", "--peers and --join", "one of"),
         ({"bootstrap": "true", "join": "h:1"}, {}, "", "--bootstrap and --join", "one of"),
         ({"join": "h:1"}, {}, "", "--node-id", "required with --join"),
@@ -213,7 +211,7 @@ def test_a_fixed_set_is_its_own_discovery_and_other_nodes_tell_each_other(
         ({"discovery": "dns://h:0"}, {}, "", "--discovery", "dns://NAME:PORT"),
         ({"discovery": "gossip://h:1"}, {}, "", "--discovery", "must be gossip"),
         ({"discovery": "serf://h"}, {}, "", "--discovery", "HOST:PORT"),
-        # Settings of an agent that there is not.
+        # Agent settings without an agent.
         ({"serf_join": "h:1"}, {}, "", "--serf-join", "no effect with --discovery gossip"),
         ({"serf_program": "x"}, {}, "", "--serf-program", "no effect with --discovery gossip"),
         ({"serf_rpc_auth_file": "x"}, SERF, "", "--serf-rpc-auth-file", "with --discovery serf"),
@@ -275,7 +273,7 @@ def test_a_fixed_set_is_its_own_discovery_and_other_nodes_tell_each_other(
         ({"node_id": "n1", "peers": ","}, {}, "", "--peers", "must name 1 to"),
         ({"node_id": "n9", "peers": PEERS}, {}, "", "--peers", "n9 is not in n1, n2, n3"),
         ({"peers": PEERS}, {}, "", "--node-id", "required with --peers"),
-        # What no single setting shows.
+        # Conflicts between settings.
         ({"listen": "10.0.0.1:1"}, {}, "", "--listen", "add --insecure"),
         ({"peer_listen": "node.example:1"}, {}, "", "--peer-listen", "add --insecure"),
         ({"listen": "0.0.0.0:1", "insecure": "true"}, {}, "", "--advertise", "is required"),
@@ -327,7 +325,7 @@ def test_a_fixed_set_is_its_own_discovery_and_other_nodes_tell_each_other(
         ({"journal_size_max": "1MiB"}, {}, "", "--checkpoint-journal-size", "at most"),
     ],
 )
-def test_what_is_not_acceptable_is_named_with_its_problem(
+def test_invalid_setting_is_named_with_problem(
     flags: dict[str, str],
     environ: dict[str, str],
     file: str,
@@ -345,7 +343,7 @@ def test_what_is_not_acceptable_is_named_with_its_problem(
 @pytest.mark.parametrize(
     "content", [b"listen = ", b"\xff", None], ids=["syntax", "bytes", "absent"]
 )
-def test_a_file_that_cannot_be_read_is_named(content: bytes | None, tmp_path: Path) -> None:
+def test_unreadable_file_is_named(content: bytes | None, tmp_path: Path) -> None:
     path = tmp_path / "distlog.toml"
     if content is not None:
         path.write_bytes(content)
@@ -356,19 +354,19 @@ def test_a_file_that_cannot_be_read_is_named(content: bytes | None, tmp_path: Pa
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_that_windows_wrote_is_read(encoding: str, tmp_path: Path) -> None:
+def test_windows_encoded_file_is_read(encoding: str, tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_bytes('log_level = "debug"\r\n'.encode(encoding))
     assert load({"config": str(path)}, {}).log_level == LogLevels("debug")
 
 
-def test_variables_that_others_set_are_no_mistakes() -> None:
+def test_foreign_variables_are_ignored() -> None:
     environ = {
         "DISTLOG_SERVER": "127.0.0.1:1",
         "DISTLOG_DEBUG": "1",
         "DISTLOG_SERVICE_HOST": "10.0.0.1",
         "DISTLOG_PORT_8400_TCP_ADDR": "10.0.0.1",
-        # Kubernetes beside services named distlog-ui and distlog-peer.
+        # Kubernetes sets these for services named distlog-ui and distlog-peer.
         "DISTLOG_UI_SERVICE_HOST": "10.0.0.2",
         "DISTLOG_UI_SERVICE_PORT_HTTP": "80",
         "DISTLOG_UI_PORT": "tcp://10.0.0.2:80",
@@ -413,7 +411,7 @@ def test_loopback_is_recognised(text: str, is_loopback: bool) -> None:
 
 
 @given(st.integers(min_value=0, max_value=1 << 45))
-def test_bytes_are_shown_as_they_are_read(size: int) -> None:
+def test_shown_sizes_round_trip(size: int) -> None:
     assert parse_bytes(show_bytes(size)) == size
 
 
@@ -423,7 +421,7 @@ def test_every_default_is_within_its_own_limits(row: Setting) -> None:
         assert row.read(row.kind.show(row.default)) == row.default
 
 
-def test_nothing_is_suggested_when_nothing_is_near() -> None:
+def test_no_suggestion_without_near_match() -> None:
     assert nearest("--zzz", ["--listen"]) == ""
     assert nearest("--lisen", ["--listen", "--peers"]) == "; did you mean --listen?"
 
@@ -440,7 +438,7 @@ CERTIFICATES = {"tls_cert": "n1.pem", "tls_key": "n1.key", "tls_ca": "ca.pem"}
 
 
 @pytest.mark.parametrize("missing", CERTIFICATES)
-def test_a_certificate_its_key_and_an_authority_belong_together(missing: str) -> None:
+def test_certificate_key_and_ca_go_together(missing: str) -> None:
     flags = {name: path for name, path in CERTIFICATES.items() if name != missing}
     flag = "--" + missing.replace("_", "-")
     with pytest.raises(ConfigurationInvalid, match=f"{flag}: is required with --tls-"):
@@ -448,12 +446,12 @@ def test_a_certificate_its_key_and_an_authority_belong_together(missing: str) ->
 
 
 @pytest.mark.parametrize("name", ["tls_peer_ca", "tls_peer_name"])
-def test_what_peers_must_show_needs_certificates(name: str) -> None:
+def test_peer_settings_need_certificates(name: str) -> None:
     with pytest.raises(ConfigurationInvalid, match="--tls-cert: is required with --tls-peer"):
         load({name: "OU:nodes"}, {})
 
 
-def test_a_node_with_certificates_may_be_reached_from_other_machines() -> None:
+def test_tls_node_may_listen_beyond_loopback() -> None:
     addresses = {
         "listen": "10.0.0.1:8400",
         "peer_listen": "10.0.0.1:8401",
@@ -474,23 +472,23 @@ def test_insecure_contradicts_certificates() -> None:
         load({**CERTIFICATES, "insecure": "true"}, {})
 
 
-def test_with_certificates_an_agent_of_the_node_s_own_encrypts_as_well() -> None:
+def test_tls_requires_encrypted_managed_agent() -> None:
     serf = {"node_id": "n1", "discovery": "serf"}
     with pytest.raises(ConfigurationInvalid, match="--serf-key-file: is required with --tls-cert"):
         load({**CERTIFICATES, **serf}, {})
     load({**CERTIFICATES, **serf, "serf_key_file": "key"}, {})
     load(serf, {})
-    # Its key is the business of whoever runs it.
+    # An external agent's key is up to its operator.
     load({**CERTIFICATES, "node_id": "n1", "discovery": "serf://127.0.0.1:7373"}, {})
 
 
-def test_what_strangers_may_see_by_http_means_something_with_certificates_alone() -> None:
+def test_http_open_needs_certificates() -> None:
     assert load({**CERTIFICATES, "http_open": "true"}, {}).http_open
     with pytest.raises(ConfigurationInvalid, match="--http-open: has no effect without --tls-ce"):
         load({"http_open": "true"}, {})
 
 
-def test_any_peer_needs_an_authority_that_signs_nodes_alone() -> None:
+def test_any_peer_needs_a_ca_only_for_nodes() -> None:
     with pytest.raises(ConfigurationInvalid, match="any would accept every client as a node"):
         load({**CERTIFICATES, "tls_peer_name": "any"}, {})
     load({**CERTIFICATES, "tls_peer_name": "any", "tls_peer_ca": "nodes.pem"}, {})

@@ -1,4 +1,4 @@
-"""A node as a process: limits that have to fit each other whatever an operator sets."""
+"""A node as a process: its limits stay consistent under any settings."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MIB = 1 << 20
 
 
 @pytest.mark.parametrize("record_size_max", [1, MIB, 7 * MIB, 32 * MIB])
-def test_the_largest_record_fits_an_entry_and_the_entry_a_frame(record_size_max: int) -> None:
+def test_largest_record_fits_entry_and_frame(record_size_max: int) -> None:
     settings = node_settings(dataclasses.replace(ServeConfig(), record_size_max=record_size_max))
     block = Block.from_records([b"x" * record_size_max])
     entry_size = ENTRY_HEADER.size + command_size(Append(1, block, ProducerStamp(1, 0, 0)))
@@ -49,7 +49,7 @@ def test_the_largest_record_fits_an_entry_and_the_entry_a_frame(record_size_max:
         ({"tls_cert": "n1.pem", "listen": Address("10.0.0.1", 8400)}, "certificates"),
     ],
 )
-def test_the_log_says_who_can_reach_a_node(changed: dict[str, Any], expected: str) -> None:
+def test_log_says_who_can_reach_node(changed: dict[str, Any], expected: str) -> None:
     assert reached_by(dataclasses.replace(ServeConfig(), **changed)) == expected
 
 
@@ -61,9 +61,7 @@ def test_the_log_says_who_can_reach_a_node(changed: dict[str, Any], expected: st
         ({"listen": Address("::", 0), "advertise": Address("fd00::1", 1)}, "[fd00::1]:1"),
     ],
 )
-def test_clients_are_told_an_address_that_they_can_connect_to(
-    changed: dict[str, Any], told: str
-) -> None:
+def test_advertised_address_is_connectable(changed: dict[str, Any], told: str) -> None:
     assert client_address(dataclasses.replace(ServeConfig(), **changed), 8400) == told
 
 
@@ -78,7 +76,7 @@ def in_a_worker(story: Callable[[ThreadWorker], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-def test_a_worker_runs_jobs_in_order_and_gives_back_results_and_errors() -> None:
+def test_worker_keeps_order_results_and_errors() -> None:
     async def story(worker: ThreadWorker) -> None:
         done: list[int] = []
         futures = [worker.submit(done.append, number) for number in range(100)]
@@ -92,7 +90,7 @@ def test_a_worker_runs_jobs_in_order_and_gives_back_results_and_errors() -> None
     in_a_worker(story)
 
 
-def test_a_job_whose_future_is_cancelled_disturbs_nobody() -> None:
+def test_cancelled_job_affects_no_other() -> None:
     async def story(worker: ThreadWorker) -> None:
         worker.submit(len, "x").cancel()
         assert await worker.submit(len, "xy") == 2
@@ -101,7 +99,7 @@ def test_a_job_whose_future_is_cancelled_disturbs_nobody() -> None:
 
 
 @pytest.mark.parametrize("by_kernel", [True, False])
-def test_a_worker_syncs_files_after_what_was_submitted_before(
+def test_worker_syncs_after_earlier_jobs(
     by_kernel: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not by_kernel:
@@ -124,11 +122,11 @@ def test_a_worker_syncs_files_after_what_was_submitted_before(
     in_a_worker(story)
 
 
-def test_a_sync_that_fails_in_the_thread_or_in_the_kernel_is_an_error(tmp_path: Path) -> None:
+def test_thread_and_kernel_sync_errors_are_raised(tmp_path: Path) -> None:
     async def story(worker: ThreadWorker) -> None:
         file = RealDisk().open(str(tmp_path / "file"), create=True)
         file.close()
-        # Neither takes a descriptor that is closed.
+        # Neither accepts a closed descriptor.
         with pytest.raises(DiskFailed, match="file"):
             await worker.sync(file)
 

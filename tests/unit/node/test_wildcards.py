@@ -12,7 +12,7 @@ from tests.support.own_network import needs_own_network, run_in_own_network
 
 
 @needs_own_network
-def test_a_wildcard_of_either_family_means_both_on_every_port(tmp_path: Path) -> None:
+def test_either_wildcard_binds_both_families(tmp_path: Path) -> None:
     run_in_own_network(reach_all, tmp_path)
 
 

@@ -1,4 +1,4 @@
-"""Blocks: what is framed is what is stored, and what does not fit is refused."""
+"""Blocks are stored exactly as framed, and inconsistent ones are refused."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ THREE = kafka_batch([b"a", b"bb", b"ccc"], [5, 9, 7])
 ONE = kafka_batch([b"one"], 11)
 
 
-def test_a_kafka_batch_is_one_frame_with_the_bytes_that_its_producer_sent() -> None:
+def test_kafka_batch_is_one_unchanged_frame() -> None:
     block = Block.from_kafka(memoryview(THREE))
     assert block.frames == PREFIX.pack(len(THREE)) + THREE
     assert (block.record_count, block.frame_count, block.attributes) == (3, 1, ATTRIBUTE_KAFKA)
@@ -30,12 +30,12 @@ def test_a_kafka_batch_is_one_frame_with_the_bytes_that_its_producer_sent() -> N
     assert list(block.records()) == [THREE]
 
 
-def test_count_and_greatest_time_of_a_compressed_batch_are_in_its_header() -> None:
+def test_compressed_batch_header_has_count_and_time() -> None:
     frames = Block.from_kafka(kafka_batch([b"x" * 100] * 50, range(50, 100), codec=ZSTD)).frames
     assert (kafka_offset_count(frames), kafka_timestamp_ms(frames)) == (50, 99)
 
 
-def test_an_encoded_kafka_batch_counts_its_offsets_and_has_one_length() -> None:
+def test_encoded_kafka_batch_has_one_length() -> None:
     block = Block.from_kafka(THREE)
     encoded = block.encode()
     assert HEADER.unpack_from(encoded)[:2] == (3, 2)
@@ -59,7 +59,7 @@ def test_joined_records_count_an_offset_each() -> None:
     assert (joined.record_count, joined.frame_count, joined.offset_counts) == (3, 3, ())
 
 
-def test_a_client_cannot_bring_kafka_batches_that_nobody_has_checked() -> None:
+def test_client_cannot_send_unchecked_kafka_batch() -> None:
     with pytest.raises(InvalidRequest, match="unknown attributes 0x2"):
         Block.decode(Block.from_kafka(THREE).encode())
 
@@ -80,6 +80,6 @@ def encoded(frame: bytes, record_count: int, attributes: int = ATTRIBUTE_KAFKA) 
         pytest.param(encoded(THREE[:23] + b"\xff" * 4 + THREE[27:], 1), id="no offsets"),
     ],
 )
-def test_a_block_that_is_no_kafka_batch_of_its_count_is_refused(data: bytes) -> None:
+def test_kafka_block_with_wrong_count_is_refused(data: bytes) -> None:
     with pytest.raises(InvalidRequest, match="not a Kafka record batch of"):
         Block.decode(data, known=ATTRIBUTES_KNOWN)

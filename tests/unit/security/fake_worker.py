@@ -8,7 +8,7 @@ from typing import Any
 
 
 class Worker:
-    """Does at once what it is told, and counts it."""
+    """Runs each job immediately, and counts the jobs."""
 
     def __init__(self) -> None:
         self.count = 0

@@ -1,4 +1,4 @@
-"""The audit log: its lines, its files, and what becomes of a flood and of a disk that takes nothing."""
+"""The audit log: its lines and files, floods, and failing disks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from distlog.security.rotated_file import RotatedFile
 
 
 class HandClock:
-    """Goes only when it is told to."""
+    """A clock that the test advances."""
 
     def __init__(self) -> None:
         self.now_s = 1000.0
@@ -30,7 +30,7 @@ class HandClock:
 
 
 class PromptWorker:
-    """Runs at once what it is given."""
+    """Runs each job immediately."""
 
     def submit(self, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
@@ -48,7 +48,7 @@ class PromptWorker:
 
 
 class Stuck(PromptWorker):
-    """Waits for a disk until the test says that it has answered."""
+    """A worker that blocks on its disk until the test releases it."""
 
     def __init__(self) -> None:
         self.future: asyncio.Future[Any] | None = None
@@ -87,7 +87,7 @@ def note(audit: AuditLog, outcome: str = "DENIED", topic: str = "orders") -> Non
 
 
 def audited(disk: Disk, body: Callable[[AuditLog, HandClock], None]) -> AuditLog:
-    """Run `body`, which may not wait, and close the log."""
+    """Run `body`, which must not await, and close the log."""
 
     async def run() -> AuditLog:
         clock = HandClock()
@@ -99,7 +99,7 @@ def audited(disk: Disk, body: Callable[[AuditLog, HandClock], None]) -> AuditLog
     return asyncio.run(run())
 
 
-def test_a_line_says_who_was_refused_what_and_nothing_else() -> None:
+def test_denial_line_has_only_subject_and_request() -> None:
     disk = Disk()
     audited(disk, lambda audit, clock: note(audit))
     assert disk.lines == [
@@ -115,15 +115,13 @@ def test_a_line_says_who_was_refused_what_and_nothing_else() -> None:
     ]
 
 
-def test_a_name_cannot_begin_a_line_of_its_own() -> None:
+def test_name_cannot_inject_a_line() -> None:
     disk = Disk()
     audited(disk, lambda audit, clock: note(audit, topic='x\n{"subject": "root"}'))
     assert [line["topic"] for line in disk.lines] == ['x\n{"subject": "root"}']
 
 
-def test_a_flood_of_denials_is_bounded_and_counted_and_administrative_calls_are_not_lost_in_it() -> (
-    None
-):
+def test_denial_flood_is_bounded_and_spares_admin() -> None:
     disk = Disk()
 
     def flood(audit: AuditLog, clock: HandClock) -> None:
@@ -143,7 +141,7 @@ def test_a_flood_of_denials_is_bounded_and_counted_and_administrative_calls_are_
     assert sum(line.get("outcome") == "DONE" for line in disk.lines) == 1
 
 
-def test_a_full_disk_stops_nothing_is_said_once_and_is_written_to_again(
+def test_full_disk_is_logged_once_and_recovers(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     disk = Disk()
@@ -163,7 +161,7 @@ def test_a_full_disk_stops_nothing_is_said_once_and_is_written_to_again(
     assert "lost_lines=3" in said[1][1]
 
 
-def test_what_waits_for_a_slow_disk_has_a_limit() -> None:
+def test_queue_for_slow_disk_is_bounded() -> None:
     async def run() -> None:
         clock, worker = HandClock(), Stuck()
         audit = AuditLog(Disk(), worker, clock, str)
@@ -175,7 +173,7 @@ def test_what_waits_for_a_slow_disk_has_a_limit() -> None:
         assert audit.lost_count > 0
         assert audit._waiting_size <= WAITING_SIZE_MAX
         assert worker.future is not None
-        # Nor does a node that stops wait for it for ever.
+        # A stopping node does not wait forever for the disk either.
         assert not await audit.close(0.01)
         worker.future.set_result(None)
         assert await audit.close(5.0)
@@ -183,7 +181,7 @@ def test_what_waits_for_a_slow_disk_has_a_limit() -> None:
     asyncio.run(run())
 
 
-def test_a_stop_does_not_wait_for_a_disk_that_does_not_answer(
+def test_stop_does_not_wait_for_hung_disk(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def run() -> None:
@@ -203,7 +201,7 @@ def test_a_stop_does_not_wait_for_a_disk_that_does_not_answer(
 # --- The files --------------------------------------------------------------------------------------
 
 
-def test_files_are_for_their_owner_alone_and_the_oldest_goes(tmp_path: Path) -> None:
+def test_files_are_private_and_rotated(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     path.touch(0o644)
     file = RotatedFile(str(path), size_max=100, count_max=3)
@@ -218,8 +216,8 @@ def test_files_are_for_their_owner_alone_and_the_oldest_goes(tmp_path: Path) -> 
         assert stat.S_IMODE(each.stat().st_mode) == 0o600
 
 
-def test_many_lines_at_once_make_no_file_larger_than_it_may_be(tmp_path: Path) -> None:
-    """A disk that was slow gets all at once that came meanwhile."""
+def test_burst_does_not_exceed_file_size_limit(tmp_path: Path) -> None:
+    """After a slow write, all lines that queued up are written at once."""
     path = tmp_path / "audit.log"
     file = RotatedFile(str(path), size_max=100, count_max=4)
     file.append(b"first\n")
@@ -230,7 +228,7 @@ def test_many_lines_at_once_make_no_file_larger_than_it_may_be(tmp_path: Path) -
     assert max(each.stat().st_size for each in newest_last) <= 100
 
 
-def test_one_file_alone_begins_anew(tmp_path: Path) -> None:
+def test_single_file_restarts_when_full(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     file = RotatedFile(str(path), size_max=30, count_max=1)
     for number in range(5):
@@ -238,7 +236,7 @@ def test_one_file_alone_begins_anew(tmp_path: Path) -> None:
     assert path.read_bytes() == b"line 4, of twenty-five..\n"
 
 
-def test_a_file_that_is_moved_away_is_made_again(tmp_path: Path) -> None:
+def test_moved_file_is_recreated(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     file = RotatedFile(str(path), size_max=1000, count_max=2)
     file.append(b"first\n")
@@ -247,7 +245,7 @@ def test_a_file_that_is_moved_away_is_made_again(tmp_path: Path) -> None:
     assert path.read_bytes() == b"second\n"
 
 
-def test_a_link_is_not_followed(tmp_path: Path) -> None:
+def test_symlink_is_not_followed(tmp_path: Path) -> None:
     path, other = tmp_path / "audit.log", tmp_path / "other"
     other.write_bytes(b"precious")
     path.symlink_to(other)
@@ -257,13 +255,13 @@ def test_a_link_is_not_followed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["missing/audit.log", "directory"])
-def test_a_place_where_no_file_can_be_is_refused_at_the_start(tmp_path: Path, name: str) -> None:
+def test_unusable_path_is_refused_at_start(tmp_path: Path, name: str) -> None:
     (tmp_path / "directory").mkdir()
     with pytest.raises(ConfigurationInvalid, match=name):
         RotatedFile(str(tmp_path / name), size_max=1000, count_max=2).check_place()
 
 
-def test_a_place_where_a_file_can_be_gets_one(tmp_path: Path) -> None:
+def test_usable_path_gets_a_file(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     RotatedFile(str(path), size_max=1000, count_max=2).check_place()
     assert path.read_bytes() == b""

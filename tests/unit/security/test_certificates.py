@@ -1,4 +1,4 @@
-"""Files of certificates: what is wrong with each is said in words, with its flag and path, and never with what it holds."""
+"""Errors about certificate files name the problem, the flag and the path, and never the contents."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def read(paths: TlsPaths) -> None:
 
 
 def changed(suffix: str, change: Callable[[Path], object]) -> Change:
-    """Return a change to one file of a node that is fine otherwise."""
+    """Return a change to one file of an otherwise valid node."""
 
     def apply(pki: Pki) -> TlsPaths:
         paths = pki.node("n1")
@@ -116,9 +116,7 @@ PROBLEMS: dict[str, tuple[Change, str]] = {
 
 
 @pytest.mark.parametrize("name", PROBLEMS)
-def test_what_is_wrong_with_a_file_is_said_with_its_flag_and_path(
-    name: str, tmp_path: Path
-) -> None:
+def test_file_error_names_flag_and_path(name: str, tmp_path: Path) -> None:
     change, problem = PROBLEMS[name]
     pki = Pki(tmp_path)
     paths = change(pki)
@@ -132,13 +130,13 @@ def test_what_is_wrong_with_a_file_is_said_with_its_flag_and_path(
             assert len(line) < 10 or line.startswith("-----") or line not in said
 
 
-def test_an_expired_authority_is_said(tmp_path: Path) -> None:
+def test_expired_ca_is_reported(tmp_path: Path) -> None:
     pki = Pki(tmp_path, days=-1)
     with pytest.raises(ConfigurationInvalid, match=r"--tls-ca: .*ca\.pem expired at 20"):
         read(pki.node("n1"))
 
 
-def test_a_key_may_be_read_by_its_group_as_an_orchestrator_puts_it_there(tmp_path: Path) -> None:
+def test_group_readable_key_is_accepted(tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     paths = pki.node("n1")
     os.chmod(paths.key, 0o640)
@@ -154,18 +152,18 @@ def test_a_key_may_be_read_by_its_group_as_an_orchestrator_puts_it_there(tmp_pat
     ],
     ids=["Ed25519", "P-521", "secp256k1"],
 )
-def test_a_key_that_grpc_does_not_speak_with_is_refused(
+def test_key_unsupported_by_grpc_is_refused(
     key: CertificateIssuerPrivateKeyTypes, tmp_path: Path
 ) -> None:
-    """Nodes speak with each other all the same, and no client with any of them."""
+    """With such a key, nodes could connect to each other but no client could connect."""
     pki = Pki(tmp_path)
     pki.node("n1")
     with pytest.raises(ConfigurationInvalid, match=r"--tls-key: .*n1\.key has a kind of key that"):
         read(pki.with_key("n1", key))
 
 
-def test_a_certificate_that_is_not_for_signatures_is_refused(tmp_path: Path) -> None:
-    """TLS 1.3 has no other use for it; gRPC would say nothing but that it cannot listen."""
+def test_non_signing_certificate_is_refused(tmp_path: Path) -> None:
+    """TLS 1.3 uses certificates only for signatures.  gRPC would report only that it cannot listen."""
     pki = Pki(tmp_path)
     pki.node("n1")
     others = dict.fromkeys(("content_commitment", "data_encipherment", "key_agreement"), False)
@@ -183,7 +181,7 @@ def test_a_certificate_that_is_not_for_signatures_is_refused(tmp_path: Path) -> 
         read(pki.with_key("n1", key, usage))
 
 
-def test_an_expired_authority_beside_a_valid_one_is_in_nobodys_way(tmp_path: Path) -> None:
+def test_expired_ca_beside_valid_one_is_harmless(tmp_path: Path) -> None:
     pki, old = Pki(tmp_path), Pki(tmp_path / "old", days=-1)
     both = tmp_path / "both.pem"
     both.write_bytes(Path(old.ca).read_bytes() + Path(pki.ca).read_bytes())
@@ -192,7 +190,7 @@ def test_an_expired_authority_beside_a_valid_one_is_in_nobodys_way(tmp_path: Pat
     assert identity.authorities == Path(pki.ca).read_bytes()
 
 
-def test_the_names_of_a_certificate_are_in_the_order_of_the_certificate(tmp_path: Path) -> None:
+def test_names_keep_certificate_order(tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     identity = read_identity(pki.node("n1"), DiskFileReader(), time.time())
     assert identity.names == (
@@ -203,14 +201,14 @@ def test_the_names_of_a_certificate_are_in_the_order_of_the_certificate(tmp_path
     )
 
 
-def test_a_key_is_in_no_representation_of_what_was_read(tmp_path: Path) -> None:
+def test_repr_hides_key(tmp_path: Path) -> None:
     paths = Pki(tmp_path).node("n1")
     identity = read_identity(paths, DiskFileReader(), time.time())
     assert "PRIVATE" not in repr(identity)
     assert "PRIVATE" not in repr(DiskFileReader().read(paths.key))
 
 
-def test_certificates_of_clients_and_nodes_may_have_authorities_of_their_own(
+def test_clients_and_nodes_may_have_separate_cas(
     tmp_path: Path,
 ) -> None:
     clients, nodes = Pki(tmp_path / "clients"), Pki(tmp_path / "nodes")
@@ -219,15 +217,13 @@ def test_certificates_of_clients_and_nodes_may_have_authorities_of_their_own(
         nodes.paths("n1", ca=clients.ca, peer_ca=nodes.ca), DiskFileReader(), time.time()
     )
     assert identity.peer_authorities == Path(nodes.ca).read_bytes()
-    # Nodes ask each other at the port for clients, too.
+    # Nodes also call each other's client port.
     assert identity.authorities == Path(clients.ca).read_bytes() + Path(nodes.ca).read_bytes()
 
 
 @pytest.mark.filterwarnings("ignore:Parsed a serial number")
 @pytest.mark.parametrize("round_number", range(4))
-def test_whatever_bytes_a_certificate_has_it_has_names_or_none(
-    round_number: int, tmp_path: Path
-) -> None:
+def test_name_parsing_survives_any_bytes(round_number: int, tmp_path: Path) -> None:
     paths = Pki(tmp_path).node("n1")
     der = ssl.PEM_cert_to_DER_cert(Path(paths.cert).read_text("ascii"))
     random = Random(round_number)
@@ -243,9 +239,7 @@ def test_whatever_bytes_a_certificate_has_it_has_names_or_none(
 
 @pytest.mark.filterwarnings("ignore:Parsed a serial number")
 @pytest.mark.parametrize("round_number", range(2))
-def test_whatever_bytes_a_file_has_it_is_taken_or_refused_in_words(
-    round_number: int, tmp_path: Path
-) -> None:
+def test_any_file_is_accepted_or_refused_clearly(round_number: int, tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     paths = pki.node("n1")
     random = Random(round_number)

@@ -1,4 +1,4 @@
-"""The port for clients over TLS: who gets in, under which name, and what everybody else is told."""
+"""The client port over TLS: which clients connect, their subjects, and the errors for the others."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def listening(
 
 
 async def told(port: int, credentials: grpc.ChannelCredentials | None) -> str:
-    """Produce once; return "" if that went well, and otherwise what the client says of it."""
+    """Produce once; return "" on success, or the client's error message."""
     node = RemoteNode(f"{LOOPBACK}:{port}", credentials)
     try:
         await node.log.Produce(log_pb2.ProduceRequest(record=b"x"), timeout=CALL_TIMEOUT_S)
@@ -72,7 +72,7 @@ async def told(port: int, credentials: grpc.ChannelCredentials | None) -> str:
 
 
 def channel(paths: TlsPaths) -> grpc.ChannelCredentials:
-    """Return what a client connects with, whatever its files hold."""
+    """Return channel credentials from a client's files, without validating them."""
     key, chain, roots = (Path(each).read_bytes() for each in (paths.key, paths.cert, paths.ca))
     return grpc.ssl_channel_credentials(roots, key, chain)
 
@@ -101,7 +101,7 @@ CLIENTS: dict[str, tuple[Certificate, str]] = {
 
 
 @pytest.mark.parametrize("who", CLIENTS)
-def test_only_who_shows_a_certificate_of_the_authority_gets_in(who: str, tmp_path: Path) -> None:
+def test_only_certificates_of_ca_are_accepted(who: str, tmp_path: Path) -> None:
     certificate, problem = CLIENTS[who]
     pki = Pki(tmp_path)
 
@@ -121,7 +121,7 @@ def expired_node(pki: Pki) -> Credentials:
 
 
 def swapped(pki: Pki, paths: TlsPaths) -> Credentials:
-    """Return credentials that show another certificate than the one that was checked."""
+    """Return credentials that present a different certificate than the validated one."""
 
     class Swapped(Credentials):
         def server_credentials(self) -> grpc.ServerCredentials:
@@ -132,7 +132,7 @@ def swapped(pki: Pki, paths: TlsPaths) -> Credentials:
     return Swapped(pki.paths("good"), good._files, good._clock)
 
 
-def test_an_authority_is_enough_without_the_one_that_has_signed_it(tmp_path: Path) -> None:
+def test_intermediate_ca_suffices_without_root(tmp_path: Path) -> None:
     pki = Pki(tmp_path, name="issuing")
     pki.put_below(Pki(tmp_path / "root"))
 
@@ -143,8 +143,8 @@ def test_an_authority_is_enough_without_the_one_that_has_signed_it(tmp_path: Pat
     asyncio.run(scenario())
 
 
-def test_a_node_is_asked_at_an_address_of_a_name_that_its_certificate_names(tmp_path: Path) -> None:
-    """As discovery by DNS does: certificates name hosts, and not the addresses that they have today."""
+def test_resolved_address_is_verified_by_name(tmp_path: Path) -> None:
+    """DNS discovery does this: certificates name hosts, not their current addresses."""
     pki = Pki(tmp_path)
     own = pki.credentials(pki.node("n2", hosts=["n2.example"]))
     ask_node = real_interfaces(own).ask_node
@@ -179,9 +179,7 @@ NODES: dict[str, tuple[Callable[[Pki], Credentials | None], str]] = {
 
 
 @pytest.mark.parametrize("what", NODES)
-def test_a_client_says_what_is_wrong_with_the_certificate_of_a_node(
-    what: str, tmp_path: Path
-) -> None:
+def test_client_explains_bad_node_certificate(what: str, tmp_path: Path) -> None:
     credentials, problem = NODES[what]
     pki = Pki(tmp_path)
 
@@ -217,7 +215,7 @@ SUBJECTS: dict[str, tuple[Callable[[Pki], TlsPaths], str]] = {
 
 
 @pytest.mark.parametrize("how", SUBJECTS)
-def test_the_subject_of_a_call_is_what_the_certificate_names(how: str, tmp_path: Path) -> None:
+def test_subject_comes_from_certificate(how: str, tmp_path: Path) -> None:
     sign, subject = SUBJECTS[how]
     pki = Pki(tmp_path)
 
@@ -246,7 +244,7 @@ def test_the_subject_of_a_call_is_what_the_certificate_names(how: str, tmp_path:
 
 
 def client_context(pki: Pki, name: str) -> ssl.SSLContext:
-    """Return what a client of this name connects with, whatever the node calls itself."""
+    """Return a TLS context for this client that does not check the node's name."""
     paths = pki.client(name)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -257,7 +255,7 @@ def client_context(pki: Pki, name: str) -> ssl.SSLContext:
 
 
 async def certificate_at(pki: Pki, port: int, server_name: str | None = None) -> bytes:
-    """Return the certificate that the port shows, in PEM."""
+    """Return the certificate that the port presents, in PEM."""
     loop = asyncio.get_running_loop()
     transport, _ = await loop.create_connection(
         asyncio.Protocol,
@@ -272,10 +270,8 @@ async def certificate_at(pki: Pki, port: int, server_name: str | None = None) ->
 
 
 @pytest.mark.parametrize("server_name", [None, "localhost", "somebody.else.example"])
-def test_a_node_shows_its_certificate_whatever_name_it_is_called_by(
-    server_name: str | None, tmp_path: Path
-) -> None:
-    """Whoever dials an address calls no name; it is the client that compares names."""
+def test_node_presents_certificate_for_any_sni(server_name: str | None, tmp_path: Path) -> None:
+    """A client that dials an IP address sends no server name.  Comparing names is the client's job."""
     pki = Pki(tmp_path)
 
     async def scenario() -> None:
@@ -286,7 +282,7 @@ def test_a_node_shows_its_certificate_whatever_name_it_is_called_by(
     asyncio.run(scenario())
 
 
-def test_renewed_certificates_and_authorities_are_taken_without_a_restart(tmp_path: Path) -> None:
+def test_renewed_certs_and_cas_need_no_restart(tmp_path: Path) -> None:
     pki, newer = Pki(tmp_path), Pki(tmp_path / "newer")
     newcomer = newer.client("erin")
 
@@ -302,7 +298,7 @@ def test_renewed_certificates_and_authorities_are_taken_without_a_restart(tmp_pa
             assert await certificate_at(pki, port) == (tmp_path / "n1.pem").read_bytes()
             trusting = TlsPaths(newcomer.cert, newcomer.key, pki.ca)
             assert await told(port, channel(trusting)) == ""
-            # Who is connected stays so.
+            # Existing connections stay open.
             await old.log.Produce(log_pb2.ProduceRequest(record=b"2"), timeout=CALL_TIMEOUT_S)
             await old.close()
 
@@ -310,7 +306,7 @@ def test_renewed_certificates_and_authorities_are_taken_without_a_restart(tmp_pa
 
 
 @pytest.mark.parametrize("begun", [b"", b"\x16\x03\x01\x02\x00\x01"], ids=["nothing", "half"])
-def test_a_handshake_that_does_not_end_is_given_up(begun: bytes, tmp_path: Path) -> None:
+def test_stalled_handshake_times_out(begun: bytes, tmp_path: Path) -> None:
     pki = Pki(tmp_path)
 
     async def scenario() -> None:
@@ -324,7 +320,7 @@ def test_a_handshake_that_does_not_end_is_given_up(begun: bytes, tmp_path: Path)
     asyncio.run(scenario())
 
 
-def test_who_has_a_certificate_and_does_not_begin_to_speak_is_hung_up_on(tmp_path: Path) -> None:
+def test_silent_client_with_certificate_is_dropped(tmp_path: Path) -> None:
     pki = Pki(tmp_path)
 
     async def scenario() -> None:
@@ -349,7 +345,7 @@ def test_who_has_a_certificate_and_does_not_begin_to_speak_is_hung_up_on(tmp_pat
     ],
     ids=["RSA", "P-256", "P-384"],
 )
-def test_every_kind_of_key_that_is_taken_serves_nodes_and_clients(
+def test_every_accepted_key_type_works(
     key: CertificateIssuerPrivateKeyTypes, tmp_path: Path
 ) -> None:
     pki = Pki(tmp_path)
@@ -364,7 +360,7 @@ def test_every_kind_of_key_that_is_taken_serves_nodes_and_clients(
     asyncio.run(scenario())
 
 
-def test_with_certificates_a_node_may_listen_beyond_loopback(tmp_path: Path) -> None:
+def test_tls_node_may_listen_beyond_loopback(tmp_path: Path) -> None:
     pki = Pki(tmp_path)
 
     async def scenario() -> None:
@@ -393,12 +389,12 @@ def test_with_certificates_a_node_may_listen_beyond_loopback(tmp_path: Path) -> 
         ({"ca": "absent.pem"}, "--tls-ca: absent.pem cannot be read"),
     ],
 )
-def test_a_client_says_which_of_its_files_is_missing(given: dict[str, str], problem: str) -> None:
+def test_client_names_its_missing_file(given: dict[str, str], problem: str) -> None:
     with pytest.raises(ConfigurationInvalid, match=problem):
         tls_credentials(**{"ca": "", **given})
 
 
-def test_a_client_may_have_another_authority_than_the_nodes(tmp_path: Path) -> None:
+def test_client_ca_may_differ_from_node_ca(tmp_path: Path) -> None:
     nodes, clients = Pki(tmp_path / "nodes"), Pki(tmp_path / "clients")
     paths = clients.client("alice")
     tls_credentials(nodes.ca, paths.cert, paths.key)

@@ -1,4 +1,4 @@
-"""What the model makes of rules, that giving Casbin fewer of them changes no answer, and what is remembered."""
+"""The enforcer: the meaning of rules, prefiltering them for Casbin, and the decision cache."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ POLICY = Policy(
         ("carol", "describe", "*", True),
         ("carol", "produce", "orders", False),
         ("dave", "administer", "orders", True),
-        # Names of roles are no names of subjects.
+        # A role name is not a subject name.
         ("keepers", "administer", "orders", False),
         ("seniors", "administer", "orders", False),
         ("seniors", "consume", "public", True),
@@ -70,16 +70,18 @@ POLICY = Policy(
         ("erin", "consume", "group:others", False),
         ("erin", "consume", "workers", False),
         ("carol", "administer", "group:workers", True),
-        # Names of topics are no names of groups.
+        # A topic name is not a group name.
         ("frank", "consume", "gardens", True),
         ("frank", "consume", "group:workers", False),
     ],
 )
-def test_what_rules_mean(subject: str, action: str, topic: str, is_allowed: bool) -> None:
+def test_rules_have_documented_meaning(
+    subject: str, action: str, topic: str, is_allowed: bool
+) -> None:
     assert PolicyEnforcer(POLICY).decide(subject, Action(action), topic) is is_allowed
 
 
-def test_a_rule_for_a_group_names_no_topic_that_somebody_may_produce_to() -> None:
+def test_group_rule_grants_no_produce_right() -> None:
     policy = Policy((Permission("erin", "group:work*", "*"), Permission("erin", "orders", "*")))
     assert [*Authorizer(PolicyEnforcer(policy)).topics("erin", Action.PRODUCE)] == ["orders"]
 
@@ -93,7 +95,7 @@ MEMBERSHIPS = st.builds(
 
 
 @given(st.lists(st.one_of(PERMISSIONS, MEMBERSHIPS), max_size=12), NAMES, TOPICS)
-def test_the_rules_that_concern_a_subject_give_the_answers_of_all_rules(
+def test_prefiltered_rules_decide_like_all_rules(
     rules: list[Rule], subject: str, topic: str
 ) -> None:
     policy = Policy(rules)
@@ -107,7 +109,7 @@ def test_the_rules_that_concern_a_subject_give_the_answers_of_all_rules(
         )
 
 
-def test_without_rules_everybody_may_do_everything_and_with_one_nobody_else_may() -> None:
+def test_empty_policy_allows_all_first_rule_denies() -> None:
     authorizer = Authorizer.open_to_all()
     assert authorizer.is_open
     assert authorizer.is_allowed("", Action.ADMINISTER, "*")
@@ -117,14 +119,14 @@ def test_without_rules_everybody_may_do_everything_and_with_one_nobody_else_may(
     assert authorizer.is_allowed("root", Action.ADMINISTER, "*")
 
 
-def test_a_policy_that_is_not_known_allows_nothing_but_to_the_administrators_of_the_node() -> None:
+def test_unknown_policy_allows_only_node_admins() -> None:
     authorizer = Authorizer(administrators=("root",))
     assert authorizer.is_allowed("root", Action.ADMINISTER, "*")
     with pytest.raises(NoLeader, match="does not know the access rules"):
         authorizer.is_allowed("alice", Action.CONSUME, "orders")
 
 
-def test_answers_are_remembered_up_to_a_limit_and_forgotten_when_the_policy_changes() -> None:
+def test_cache_is_bounded_and_cleared_on_change() -> None:
     asked = 0
 
     class Counting(PolicyEnforcer):
@@ -152,14 +154,14 @@ def test_long_names_are_not_kept() -> None:
     assert sys.getrefcount(name) == reference_count
 
 
-def test_many_subjects_are_asked_about_and_few_are_kept_ready() -> None:
+def test_per_subject_state_is_bounded() -> None:
     decider = PolicyEnforcer(POLICY)
     for number in range(SUBJECT_COUNT_MAX + 10):
         assert not decider.decide(f"s{number}", Action.PRODUCE, "orders-1")
     assert len(decider._enforcers) == SUBJECT_COUNT_MAX
 
 
-def test_a_model_of_the_operators_decides_in_its_own_way() -> None:
+def test_custom_model_is_obeyed() -> None:
     model = MODEL.replace("p = sub, obj, act", "p = sub, obj, act, eft").replace(
         "e = some(where (p.eft == allow))",
         "e = some(where (p.eft == allow)) && !some(where (p.eft == deny))",
@@ -189,14 +191,12 @@ def test_topic_prefix_of_an_own_model_grants_no_group() -> None:
         (MODEL, [("p", "a", "b", "c")] * 1001),
     ],
 )
-def test_a_model_or_rows_that_casbin_does_not_take_are_refused_in_words(
-    model: str, rows: list[tuple[str, ...]]
-) -> None:
+def test_invalid_model_or_rows_are_refused(model: str, rows: list[tuple[str, ...]]) -> None:
     with pytest.raises(ConfigurationInvalid, match="--acl-"):
         ModelEnforcer(model, rows)
 
 
-def test_what_a_model_cannot_decide_is_not_allowed_and_said_once(
+def test_model_error_denies_and_is_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     model = MODEL.replace("keyMatch(r.obj, p.obj)", '(r.obj == "*" || regexMatch("x", r.obj))')
@@ -207,10 +207,10 @@ def test_what_a_model_cannot_decide_is_not_allowed_and_said_once(
     assert len(caplog.records) == 1
 
 
-def test_casbin_does_not_keep_the_names_that_it_is_asked_about(
+def test_casbin_does_not_retain_queried_names(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Topics have roles in this model, and whoever asks makes up their names."""
+    """In this model topics have roles, and callers choose the topic names."""
     monkeypatch.setattr(deciding, "QUESTION_COUNT_MAX", 50)
     model = MODEL.replace("g = _, _", "g = _, _\ng2 = _, _").replace(
         "keyMatch(r.obj, p.obj)", "g2(r.obj, p.obj)"

@@ -1,4 +1,4 @@
-"""The port for monitoring with certificates: probes need none, what names topics and nodes is for those who show one."""
+"""The monitoring port with TLS: probes need no certificate, but pages that name topics and nodes do."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Loop = Callable[..., None]
 
 @dataclass
 class Monitored:
-    """A node's port for monitoring, and who asks there."""
+    """A node's monitoring port and its clients."""
 
     pki: Pki
     credentials: Credentials
@@ -38,7 +38,7 @@ class Monitored:
     port: int
 
     def context(self, paths: TlsPaths | None = None) -> ssl.SSLContext:
-        """Return what somebody connects with who trusts the authority, and shows a certificate if there is one."""
+        """Return a TLS context that trusts the CA and presents the certificate, if given."""
         made = ssl.create_default_context(cafile=self.pki.ca)
         if paths is not None:
             made.load_cert_chain(paths.cert, paths.key)
@@ -51,7 +51,7 @@ class Monitored:
         return await asyncio.open_connection(LOOPBACK, self.port, ssl=context, server_hostname=name)
 
     async def get(self, path: str, context: ssl.SSLContext | None) -> int:
-        """Return the status of a page; 0: the connection is closed without one."""
+        """Return a page's status, or 0 if the connection closes without one."""
         try:
             reader, writer = await self.open(context)
             writer.write(REQUEST.format(path).encode())
@@ -62,7 +62,7 @@ class Monitored:
         return int(answer.split(b" ")[1]) if answer else 0
 
     async def shown(self) -> bytes:
-        """Return the certificate that the port shows, in PEM."""
+        """Return the certificate that the port presents, in PEM."""
         _, writer = await self.open(self.context())
         certificate = writer.get_extra_info("ssl_object").getpeercert(True)
         writer.close()
@@ -76,7 +76,7 @@ def monitored(
     guarded: frozenset[str] = GUARDED,
     root: Pki | None = None,
 ) -> None:
-    """root: what has signed the authority; None: itself."""
+    """`root` is the CA's issuer; None means self-signed."""
 
     async def scenario() -> None:
         pki = Pki(directory / "pki")
@@ -102,9 +102,7 @@ def monitored(
 
 
 @loops
-def test_a_probe_without_a_certificate_is_told_its_health_and_nothing_else(
-    loop: Loop, tmp_path: Path
-) -> None:
+def test_probe_without_certificate_gets_only_health(loop: Loop, tmp_path: Path) -> None:
     async def body(node: Monitored) -> None:
         probe, prometheus = node.context(), node.context(node.pki.client("prometheus"))
         for path, stranger in (
@@ -115,10 +113,10 @@ def test_a_probe_without_a_certificate_is_told_its_health_and_nothing_else(
         ):
             assert await node.get(path, probe) == stranger, path
             assert await node.get(path, prometheus) == 200, path
-            # What one was shown is not kept for the other.
+            # A page cached for one client is not served to the other.
             assert await node.get(path, probe) == stranger, path
         assert await node.get("/status?x=1", probe) == 403
-        # A kubelet trusts anybody.
+        # A kubelet verifies no certificate.
         kubelet = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         kubelet.check_hostname, kubelet.verify_mode = False, ssl.CERT_NONE
         assert await node.get("/livez", kubelet) == 200
@@ -127,9 +125,7 @@ def test_a_probe_without_a_certificate_is_told_its_health_and_nothing_else(
 
 
 @loops
-def test_a_client_whose_authority_is_named_without_the_one_above_is_let_in(
-    loop: Loop, tmp_path: Path
-) -> None:
+def test_intermediate_ca_suffices_without_root(loop: Loop, tmp_path: Path) -> None:
     async def body(node: Monitored) -> None:
         context = node.context(node.pki.client("prometheus"))
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -139,7 +135,7 @@ def test_a_client_whose_authority_is_named_without_the_one_above_is_let_in(
 
 
 @loops
-def test_whoever_says_so_shows_everything_to_everybody(loop: Loop, tmp_path: Path) -> None:
+def test_unguarded_pages_are_open_to_everybody(loop: Loop, tmp_path: Path) -> None:
     async def body(node: Monitored) -> None:
         assert await node.get("/metrics", node.context()) == 200
 
@@ -175,7 +171,7 @@ def older(context: ssl.SSLContext) -> ssl.SSLContext:
 
 @loops
 @pytest.mark.parametrize("who", REFUSED)
-def test_a_certificate_that_is_no_good_is_worse_than_none(
+def test_invalid_certificate_cannot_connect(
     who: str, loop: Loop, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     made, reason = REFUSED[who]
@@ -192,7 +188,7 @@ def test_a_certificate_that_is_no_good_is_worse_than_none(
 
 
 @loops
-def test_who_says_nothing_does_not_keep_out_a_probe(
+def test_silent_clients_do_not_block_probe(
     loop: Loop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls_network, "HANDSHAKE_COUNT_MAX", 3)
@@ -209,7 +205,7 @@ def test_who_says_nothing_does_not_keep_out_a_probe(
 
 
 @loops
-def test_new_certificates_are_shown_without_a_restart(loop: Loop, tmp_path: Path) -> None:
+def test_renewed_certificates_need_no_restart(loop: Loop, tmp_path: Path) -> None:
     async def body(node: Monitored) -> None:
         certificate = node.pki.directory / "n1.pem"
         before = certificate.read_bytes()

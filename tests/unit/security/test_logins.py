@@ -1,4 +1,4 @@
-"""Passwords: what is kept of one, and who gets in with it."""
+"""Passwords: stored credentials and logins."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_the_example_of_rfc_7677() -> None:
         b"\xff\xff",
     ],
 )
-def test_a_first_message_that_is_none_is_refused(message: bytes) -> None:
+def test_invalid_first_message_is_refused(message: bytes) -> None:
     with pytest.raises(BadMessage):
         ClientFirst.read(message)
 
@@ -70,14 +70,14 @@ def test_malformed_proof_is_a_bad_message(proof: str) -> None:
         exchange.finish(f"c=biws,r=xy,p={proof}".encode())
 
 
-def test_names_with_commas_and_equal_signs_arrive() -> None:
+def test_names_may_have_commas_and_equal_signs() -> None:
     assert ClientFirst.read(b"n,a=a=2Cb=3D,n=a=2Cb=3D,r=x").user == "a,b="
 
 
 @pytest.mark.parametrize(
     "last", [b"", b"c=biws,r=other,p=eA==", b"c=biws,r=xy,p=!", b"c=biws,r=xy"]
 )
-def test_a_last_message_that_is_none_is_refused(last: bytes) -> None:
+def test_invalid_final_message_is_refused(last: bytes) -> None:
     exchange = ServerExchange(
         ClientFirst.read(b"n,,n=a,r=x"), user_with("a", "p").credentials[0], "y"
     )
@@ -85,8 +85,8 @@ def test_a_last_message_that_is_none_is_refused(last: bytes) -> None:
         exchange.finish(last)
 
 
-def test_librdkafka_may_repeat_its_nonce_and_nobody_may_replace_it() -> None:
-    """As the librdkafka of Debian 12 does it, for kcat."""
+def test_nonce_may_be_repeated_but_not_replaced() -> None:
+    """Debian 12's librdkafka, which kcat uses, repeats its nonce."""
     salt = b"saltsalt"
     secret = salted("pencil", SHA_512, salt, 4096)
     credential = credential_of(SHA_512, 4096, salt, secret)
@@ -104,7 +104,7 @@ def test_librdkafka_may_repeat_its_nonce_and_nobody_may_replace_it() -> None:
                 exchange.finish(unsigned + b",p=" + proof)
 
 
-# --- Passwords, as PLAIN and gRPC have them ---
+# --- Plain passwords, as in PLAIN and gRPC --------------------------------------------------------
 
 
 def test_local_user_hides_the_cluster_s_and_needs_no_leader() -> None:
@@ -127,7 +127,7 @@ def made() -> tuple[Logins, FakeUsers, Any]:
     return Logins(users, worker, lambda size: bytes(size)), users, worker  # type: ignore[arg-type]
 
 
-def test_a_password_is_checked_once_until_its_user_changes() -> None:
+def test_password_is_cached_until_user_changes() -> None:
     async def run() -> None:
         logins, users, worker = made()
         alice = await logins.check("alice", "a pässword")
@@ -149,7 +149,7 @@ def test_a_password_is_checked_once_until_its_user_changes() -> None:
     asyncio.run(run())
 
 
-def test_the_password_that_was_set_last_counts() -> None:
+def test_latest_password_counts() -> None:
     async def run() -> None:
         logins, users, _ = made()
         await users.set(StoredUser("alice", user_with("alice", "newer").credentials[:1]))
@@ -160,7 +160,7 @@ def test_the_password_that_was_set_last_counts() -> None:
     asyncio.run(run())
 
 
-def test_a_node_that_cannot_ask_knows_whom_it_knows() -> None:
+def test_isolated_node_uses_known_users() -> None:
     async def run() -> None:
         logins, users, _ = made()
         users.unknown = NoLeader("an election is under way", 0.2)
@@ -171,7 +171,7 @@ def test_a_node_that_cannot_ask_knows_whom_it_knows() -> None:
     asyncio.run(run())
 
 
-def test_only_so_many_passwords_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_password_checks_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         logins, _, _ = made()
         monkeypatch.setattr(logins_module, "WAITING_COUNT_MAX", 0)
@@ -184,7 +184,7 @@ def test_only_so_many_passwords_wait(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- Users ---
 
 
-def test_credentials_of_one_mechanism_are_changed_and_removed_alone() -> None:
+def test_credentials_change_per_mechanism() -> None:
     async def run() -> None:
         users = FakeUsers()
         users.add("alice", "one")
@@ -222,7 +222,7 @@ GOOD = user_with("a", "p").credentials[0]
         StoredUser("a", (Credential(SHA_512, 4096, GOOD.salt, GOOD.stored_key, GOOD.server_key),)),
     ],
 )
-def test_a_user_who_cannot_be_is_refused(user: StoredUser) -> None:
+def test_invalid_user_is_refused(user: StoredUser) -> None:
     async def run() -> None:
         with pytest.raises(InvalidRequest):
             await FakeUsers().set(user)

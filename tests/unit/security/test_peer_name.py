@@ -1,4 +1,4 @@
-"""Which certificates make their holder a node, and which node."""
+"""How a certificate identifies its holder as a particular node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ URI = "URI:distlog://node/{node}"
         ("any", (), "n1"),
     ],
 )
-def test_a_certificate_that_fits_the_template_makes_a_node(
+def test_matching_certificate_identifies_node(
     template: str, names: tuple[str, ...], node_id: str
 ) -> None:
     assert peer_name_problem(template, names, node_id) is None
@@ -44,9 +44,7 @@ def test_a_certificate_that_fits_the_template_makes_a_node(
         (URI, ()),
     ],
 )
-def test_a_certificate_that_does_not_fit_makes_nobody_that_node(
-    template: str, names: tuple[str, ...]
-) -> None:
+def test_mismatched_certificate_is_not_that_node(template: str, names: tuple[str, ...]) -> None:
     problem = peer_name_problem(template, names, "n1")
     assert problem is not None
     assert "it needs the name " + template.replace("{node}", "n1") in problem
@@ -56,14 +54,14 @@ def test_a_certificate_that_does_not_fit_makes_nobody_that_node(
     "name",
     ["URI:distlog://client/n1", "URI:distlog://node/", "URI:distlog://node/a/b", "DNS:n1", "CN:n1"],
 )
-def test_a_certificate_of_no_node_is_known_as_such_before_anything_is_said(name: str) -> None:
+def test_non_node_certificate_is_detected_early(name: str) -> None:
     problem = peer_name_problem(URI, (name,), None)
     assert problem is not None
     assert "is not a node's" in problem
     assert peer_name_problem(URI, ("URI:distlog://node/n9",), None) is None
 
 
-def test_a_name_breaks_no_line_of_a_log_and_is_not_told_at_length() -> None:
+def test_logged_name_is_escaped_and_truncated() -> None:
     problem = peer_name_problem(URI, ["DNS:a\nb\x1b[2J", "CN:" + "x" * 1000], None)
     assert problem is not None
     assert problem.isprintable()

@@ -1,4 +1,4 @@
-"""Nodes over TLS: whoever is none of this cluster's does not speak there, and both ends say so in words."""
+"""The peer port over TLS refuses everything but this cluster's nodes, and both ends log the reason."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def node(name: str, network: Network, peers: dict[str, tuple[str, int]], expecte
 
 
 class Ends:
-    """Two nodes, the second of which dials the first, and what both of them log."""
+    """Two nodes and their logs.  The second dials the first."""
 
     def __init__(self, first: PeerNode, second: PeerNode, signal: Signal) -> None:
         self.first, self.second, self.signal = first, second, signal
@@ -76,7 +76,7 @@ async def ends(first: Network, second: Network, second_id: str = "n2") -> AsyncI
 
 
 class Said(logging.Handler):
-    """What is logged while a test runs, and a way to wait for it."""
+    """Captures the log during a test, and waits for messages."""
 
     def __init__(self, signal: Signal) -> None:
         super().__init__()
@@ -108,9 +108,7 @@ async def listening_to(signal: Signal) -> AsyncIterator[Said]:
 
 
 @loops
-def test_nodes_with_certificates_of_their_own_speak_with_each_other(
-    loop: Callable[..., None], tmp_path: Path
-) -> None:
+def test_nodes_with_own_certificates_connect(loop: Callable[..., None], tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     first, second = (secured(pki.credentials(pki.node(name))) for name in ("n1", "n2"))
 
@@ -128,9 +126,7 @@ def test_nodes_with_certificates_of_their_own_speak_with_each_other(
 
 
 @loops
-def test_nodes_that_trust_only_the_authority_that_signed_them_speak_with_each_other(
-    loop: Callable[..., None], tmp_path: Path
-) -> None:
+def test_nodes_with_intermediate_ca_connect(loop: Callable[..., None], tmp_path: Path) -> None:
     pki = Pki(tmp_path, name="issuing")
     pki.put_below(Pki(tmp_path / "root"))
     first, second = (secured(pki.credentials(pki.node(name))) for name in ("n1", "n2"))
@@ -163,7 +159,7 @@ STRANGERS: dict[str, tuple[Callable[[Pki], TlsPaths], str, str]] = {
 
 @loops
 @pytest.mark.parametrize("who", STRANGERS)
-def test_who_is_no_node_of_this_cluster_is_refused_and_both_ends_say_why(
+def test_non_node_is_refused_and_both_log_why(
     who: str, loop: Callable[..., None], tmp_path: Path
 ) -> None:
     sign, why, remedy = STRANGERS[who]
@@ -181,7 +177,7 @@ def test_who_is_no_node_of_this_cluster_is_refused_and_both_ends_say_why(
 
 
 def unchecked(pki: Pki, paths: TlsPaths) -> Credentials:
-    """Return credentials whose certificate need not be good for a server."""
+    """Return credentials whose certificate need not be valid for a server."""
     pki.node("unused")
     credentials = pki.credentials(pki.paths("unused"))
     for is_dialling in (False, True):
@@ -190,10 +186,8 @@ def unchecked(pki: Pki, paths: TlsPaths) -> Credentials:
 
 
 @loops
-def test_who_answers_in_place_of_a_node_is_refused_by_the_one_that_dialled(
-    loop: Callable[..., None], tmp_path: Path
-) -> None:
-    """It is n1 by its word, and somebody else by its certificate."""
+def test_dialler_refuses_impostor(loop: Callable[..., None], tmp_path: Path) -> None:
+    """The peer claims to be n1, but its certificate names another node."""
     pki = Pki(tmp_path)
     first = secured(pki.credentials(pki.node("n3")), "any")
     second = secured(pki.credentials(pki.node("n2")))
@@ -228,7 +222,7 @@ DISTRUSTED: dict[str, tuple[Callable[[Pki, Path], TlsPaths], str]] = {
 
 @loops
 @pytest.mark.parametrize("how", DISTRUSTED)
-def test_a_certificate_that_cannot_be_trusted_ends_the_handshake(
+def test_untrusted_certificate_ends_handshake(
     how: str, loop: Callable[..., None], tmp_path: Path
 ) -> None:
     sign, problem = DISTRUSTED[how]
@@ -247,9 +241,7 @@ def test_a_certificate_that_cannot_be_trusted_ends_the_handshake(
 
 
 @loops
-def test_a_node_without_tls_does_not_reach_one_with_it_and_both_say_so(
-    loop: Callable[..., None], tmp_path: Path
-) -> None:
+def test_tls_mismatch_is_logged_on_both_ends(loop: Callable[..., None], tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     with_tls = secured(pki.credentials(pki.node("n1")))
 
@@ -283,9 +275,7 @@ def test_an_older_tls_is_refused(loop: Callable[..., None], tmp_path: Path) -> N
 
 
 @loops
-def test_an_organizational_unit_or_an_authority_of_their_own_can_make_nodes(
-    loop: Callable[..., None], tmp_path: Path
-) -> None:
+def test_nodes_can_be_identified_by_ou_or_ca(loop: Callable[..., None], tmp_path: Path) -> None:
     pki, clients = Pki(tmp_path / "nodes"), Pki(tmp_path / "clients")
     for name in ("n1", "n2"):
         pki.other(name, ["localhost"], unit="log-nodes")
@@ -309,7 +299,7 @@ def test_an_organizational_unit_or_an_authority_of_their_own_can_make_nodes(
 
 
 @loops
-def test_renewed_certificates_are_shown_by_new_connections_without_a_restart(
+def test_new_connections_use_renewed_certificates(
     loop: Callable[..., None], tmp_path: Path
 ) -> None:
     pki = Pki(tmp_path)
@@ -337,14 +327,14 @@ def test_renewed_certificates_are_shown_by_new_connections_without_a_restart(
 
 
 async def closed(reader: asyncio.StreamReader) -> None:
-    """Return when the far end has closed the connection, having sent nothing."""
+    """Wait until the peer closes the connection without sending anything."""
     async with asyncio.timeout(10):
         with contextlib.suppress(ConnectionError):
             assert await reader.read() == b""
 
 
 @loops
-def test_who_connects_and_says_nothing_makes_room_for_who_does(
+def test_silent_connection_is_evicted_for_active_one(
     loop: Callable[..., None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pki = Pki(tmp_path)
@@ -366,9 +356,7 @@ def test_who_connects_and_says_nothing_makes_room_for_who_does(
 
 
 @loops
-def test_many_who_connect_at_once_and_are_gone_again_leave_nothing_behind(
-    loop: Callable[..., None], tmp_path: Path
-) -> None:
+def test_connection_burst_leaks_nothing(loop: Callable[..., None], tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     first, second = (secured(pki.credentials(pki.node(name))) for name in ("n1", "n2"))
 
@@ -398,7 +386,7 @@ def test_many_who_connect_at_once_and_are_gone_again_leave_nothing_behind(
 
 
 @loops
-def test_who_is_pushed_out_before_it_was_its_turn_is_just_gone(
+def test_connection_evicted_before_handshake_closes(
     loop: Callable[..., None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pki = Pki(tmp_path)
@@ -424,7 +412,7 @@ def test_who_is_pushed_out_before_it_was_its_turn_is_just_gone(
 
 
 class Opened(asyncio.Protocol):
-    """Says that it is connected."""
+    """Signals that it is connected."""
 
     def __init__(self, event: asyncio.Event) -> None:
         self._event = event
@@ -434,7 +422,7 @@ class Opened(asyncio.Protocol):
 
 
 @loops
-def test_a_handshake_that_does_not_end_is_given_up(
+def test_stalled_handshake_times_out(
     loop: Callable[..., None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pki = Pki(tmp_path)
@@ -453,10 +441,8 @@ def test_a_handshake_that_does_not_end_is_given_up(
 
 
 @loops
-def test_a_handshake_may_begin_before_anybody_listens_to_it(
-    loop: Callable[..., None], tmp_path: Path
-) -> None:
-    """The first message is there before the connection is taken over by TLS: as from a machine that is fast."""
+def test_handshake_may_arrive_before_tls_starts(loop: Callable[..., None], tmp_path: Path) -> None:
+    """A fast peer's first message arrives before TLS takes over the connection."""
     pki = Pki(tmp_path)
     network = secured(pki.credentials(pki.node("n1")))
     client = pki.credentials(pki.node("n2")).peer_context(is_dialling=True)
@@ -475,7 +461,7 @@ def test_a_handshake_may_begin_before_anybody_listens_to_it(
                 return await super().listen(lambda: Split(protocol_factory()), host, port)
 
         class Split(asyncio.Protocol):
-            """Keeps the connection to itself until something has come, and then passes both on in one step."""
+            """Holds the connection until data arrives, then passes on both in one step."""
 
             def __init__(self, protocol: asyncio.Protocol) -> None:
                 self._protocol = protocol
@@ -485,7 +471,7 @@ def test_a_handshake_may_begin_before_anybody_listens_to_it(
 
             def data_received(self, data: bytes) -> None:
                 arriving.append(self._protocol)
-                # uvloop's transports are of no class of asyncio's.
+                # uvloop's transports do not inherit from asyncio's classes.
                 cast(asyncio.Transport, self._transport).set_protocol(self._protocol)
                 self._protocol.connection_made(self._transport)
                 self._protocol.data_received(data)

@@ -1,4 +1,4 @@
-"""A policy in a file: what is read, what is refused with the line that is wrong, and that it is read again."""
+"""Policy files: parsing, errors with line numbers, and reloading."""
 
 from __future__ import annotations
 
@@ -55,9 +55,7 @@ def test_a_policy_is_read_from_a_file(tmp_path: Path, model: str) -> None:
     ],
     ids=["mark", "utf-16", "semicolons", "tabs", "sep", "headings", "casbin"],
 )
-def test_a_policy_is_read_as_spreadsheets_and_windows_write_it(
-    tmp_path: Path, text: str | bytes
-) -> None:
+def test_spreadsheet_and_windows_formats_are_read(tmp_path: Path, text: str | bytes) -> None:
     _, authorizer = read(tmp_path, text)
     assert authorizer.is_allowed("alice", Action.PRODUCE, "orders-1")
     assert authorizer.is_allowed("bob", Action.PRODUCE, "bills")
@@ -87,7 +85,7 @@ def test_a_policy_is_read_as_spreadsheets_and_windows_write_it(
         ("# all are gone\n\n", "has no rule"),
     ],
 )
-def test_a_file_that_cannot_be_used_is_refused_with_what_is_wrong(
+def test_unusable_file_is_refused_with_reason(
     tmp_path: Path, text: str | bytes, problem: str
 ) -> None:
     with pytest.raises(ConfigurationInvalid, match=problem) as error:
@@ -96,12 +94,12 @@ def test_a_file_that_cannot_be_used_is_refused_with_what_is_wrong(
     assert "policy.csv" in str(error.value)
 
 
-def test_a_file_that_is_not_there_is_refused(tmp_path: Path) -> None:
+def test_missing_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationInvalid, match=r"policy\.csv cannot be read"):
         PolicyFile(DiskFileReader(), str(tmp_path / "policy.csv")).load()
 
 
-def test_a_changed_file_is_read_again_and_an_unchanged_one_is_not(tmp_path: Path) -> None:
+def test_only_changed_file_is_reloaded(tmp_path: Path) -> None:
     file, authorizer = read(tmp_path, TEXT)
     told: list[None] = []
     authorizer.changed.append(lambda: told.append(None))
@@ -114,15 +112,13 @@ def test_a_changed_file_is_read_again_and_an_unchanged_one_is_not(tmp_path: Path
 
 
 @pytest.mark.parametrize("model", ["", MODEL])
-def test_a_model_does_not_make_a_file_without_rules_one_that_allows_everything(
-    tmp_path: Path, model: str
-) -> None:
+def test_empty_file_with_model_does_not_allow_all(tmp_path: Path, model: str) -> None:
     with pytest.raises(ConfigurationInvalid, match="has no rule"):
         read(tmp_path, "", model)
 
 
 @pytest.mark.parametrize("text", ["p, root", None, "", "# none\n"])
-def test_a_broken_or_missing_new_file_keeps_the_old_policy_and_says_so_once(
+def test_bad_reload_keeps_policy_and_logs_once(
     tmp_path: Path, text: str | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     file, authorizer = read(tmp_path, TEXT)
@@ -143,7 +139,7 @@ def test_a_broken_or_missing_new_file_keeps_the_old_policy_and_says_so_once(
     assert authorizer.is_allowed("eve", Action.CONSUME, "bills")
 
 
-def test_a_changed_model_is_read_again(tmp_path: Path) -> None:
+def test_changed_model_is_reloaded(tmp_path: Path) -> None:
     file, authorizer = read(tmp_path, TEXT, MODEL)
     (tmp_path / "model.conf").write_text(MODEL.replace('p.sub == "*"', 'r.sub == "eve"'))
     file.refresh(authorizer)

@@ -1,4 +1,4 @@
-"""Who calls, from what gRPC says of the client's certificate."""
+"""Deriving the caller's subject from gRPC's view of its certificate."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from distlog.security.subject import ANONYMOUS, SUBJECT_LENGTH_MAX, is_subject, 
     ],
     ids=["dns", "uri", "mail", "common name", "address first", "address only", "accents", "words"],
 )
-def test_the_subject_is_the_first_alternative_name_or_else_the_common_name(
+def test_subject_is_first_san_or_common_name(
     names: list[bytes], common_name: bytes, subject: str
 ) -> None:
     context = {
@@ -59,15 +59,15 @@ def test_a_call_without_a_certificate_is_anonymous() -> None:
         *("line break", "zero", "not UTF-8", "long"),
     ],
 )
-def test_a_name_that_no_policy_can_hold_gives_no_subject(name: bytes) -> None:
+def test_name_invalid_in_policy_gives_no_subject(name: bytes) -> None:
     context = {"x509_common_name": [b"carol"], "x509_subject_alternative_name": [name]}
     assert subject_of(context) == ANONYMOUS
 
 
-def test_a_name_holds_what_can_be_printed_and_nothing_that_changes_a_line() -> None:
-    """Whatever version of Unicode this Python knows: what is no character yet may be one for another."""
+def test_name_allows_only_printable_characters() -> None:
+    """This must not depend on Python's Unicode version: a code point that is unassigned here may be assigned on another node."""
     for character in map(chr, range(sys.maxunicode + 1)):
-        # Controls, formats, surrogates, private use, separators: as they have been for long.
+        # Controls, formats, surrogates, private use and separators, as of Unicode 3.2.
         if ucd_3_2_0.category(character) in ("Cc", "Cf", "Cs", "Co", "Zs", "Zl", "Zp"):
             assert not is_subject(character), ascii(character)
         if character.isprintable() and not character.isspace():

@@ -1,4 +1,4 @@
-"""The certificates of a process: renewed while it runs, kept when the new ones are bad, and what is said before they end."""
+"""A process's certificates: renewal at run time, keeping the old ones if the new ones are bad, and expiry warnings."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ DAY_S = 86400.0
 
 
 class Clock:
-    """The machine's, and some days."""
+    """The real clock plus some days."""
 
     def __init__(self) -> None:
         self.days = 0.0
@@ -39,7 +39,7 @@ def made(pki: Pki, days: float = 30) -> tuple[Credentials, Clock]:
     return Credentials(pki.node("n1", days=days), DiskFileReader(), clock), clock
 
 
-def test_new_files_are_read_when_two_looks_have_found_them_the_same(tmp_path: Path) -> None:
+def test_new_files_load_after_two_equal_polls(tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     credentials, _ = made(pki)
     before = credentials.identity
@@ -54,7 +54,7 @@ def test_new_files_are_read_when_two_looks_have_found_them_the_same(tmp_path: Pa
     assert credentials.renewed_count == 1
 
 
-def test_a_certificate_whose_key_comes_later_is_taken_when_that_is_there(
+def test_certificate_loads_once_its_key_arrives(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     pki = Pki(tmp_path)
@@ -72,7 +72,7 @@ def test_a_certificate_whose_key_comes_later_is_taken_when_that_is_there(
 
 
 @pytest.mark.parametrize("bad", ["gone", "empty", "expired", "other key", "other authority"])
-def test_a_bad_new_file_changes_nothing_and_is_said_once(
+def test_bad_new_file_is_ignored_and_logged_once(
     bad: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     pki = Pki(tmp_path / "pki")
@@ -105,10 +105,10 @@ def test_a_bad_new_file_changes_nothing_and_is_said_once(
     assert credentials.renewed_count == 1
 
 
-def test_the_certificate_of_another_node_is_not_taken_in_the_place_of_ones_own(
+def test_other_nodes_certificate_is_not_loaded(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """With it this node would speak to nobody any more: it starts with none like that, and takes none over."""
+    """With that certificate no peer would accept the node, so it is refused at start and at reload."""
     pki = Pki(tmp_path)
 
     def node_problem(names: Sequence[str]) -> str | None:
@@ -129,10 +129,8 @@ def test_the_certificate_of_another_node_is_not_taken_in_the_place_of_ones_own(
     assert credentials.read_again()
 
 
-def test_a_key_whose_mode_was_put_right_is_taken(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The log says `chmod 600`, and nobody should have to do more."""
+def test_key_loads_after_mode_is_fixed(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """The log says `chmod 600`, and that must be enough."""
     pki = Pki(tmp_path)
     credentials, _ = made(pki)
     key = Path(pki.node("n1", days=60).key)
@@ -148,13 +146,13 @@ def test_a_key_whose_mode_was_put_right_is_taken(
 
 
 def coming(pki: Pki, begin_days: float) -> bytes:
-    """Return the certificate of an authority that is valid from so many days on."""
+    """Return a CA certificate that becomes valid after the given number of days."""
     begin = pki.now + timedelta(days=begin_days)
     return Authority.new("coming", begin, begin + timedelta(days=90)).issued.certificate
 
 
-def test_an_authority_is_trusted_from_the_day_when_it_is_valid(tmp_path: Path) -> None:
-    """Nobody writes the file again on that day."""
+def test_ca_is_trusted_once_it_becomes_valid(tmp_path: Path) -> None:
+    """The file does not change on that day."""
     pki = Pki(tmp_path, days=20)
     first, next_one = Path(pki.ca).read_bytes(), coming(pki, begin_days=10)
     Path(pki.ca).write_bytes(first + next_one)
@@ -168,7 +166,7 @@ def test_an_authority_is_trusted_from_the_day_when_it_is_valid(tmp_path: Path) -
     assert credentials.renewed_count == 1, "nothing else is due"
 
 
-def test_a_certificate_that_is_not_valid_yet_is_taken_when_it_is_and_said_once(
+def test_future_certificate_logs_once_loads_later(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     pki = Pki(tmp_path)
@@ -183,7 +181,7 @@ def test_a_certificate_that_is_not_valid_yet_is_taken_when_it_is_and_said_once(
     assert credentials.renewed_count == 1
 
 
-def test_who_asks_for_it_has_the_files_read_at_once(tmp_path: Path) -> None:
+def test_explicit_reload_is_immediate(tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     credentials, _ = made(pki)
     pki.node("n1", days=60)
@@ -199,9 +197,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return said
 
 
-def test_the_end_of_a_certificate_is_said_from_two_weeks_before_once_a_day(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_expiry_warns_daily_for_two_weeks(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     credentials, clock = made(Pki(tmp_path), days=30)
     credentials.warn()
     assert warnings(caplog) == []
@@ -221,12 +217,10 @@ def test_the_end_of_a_certificate_is_said_from_two_weeks_before_once_a_day(
     assert credentials.seconds_until_expiry() == pytest.approx(-DAY_S, abs=60)
 
 
-def test_the_end_of_the_authority_is_said_as_well(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_ca_expiry_warns_too(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     pki = Pki(tmp_path, days=20)
     clock = Clock()
-    # No certificate outlives its authority, so this one ends before.
+    # No certificate outlives its CA, so this one expires earlier.
     credentials = Credentials(pki.node("n1", days=19), DiskFileReader(), clock)
     assert credentials.expires_at_s[1] == pytest.approx(time.time() + 20 * DAY_S, abs=60)
     other = Pki(tmp_path / "other", days=10)
@@ -251,7 +245,7 @@ def test_a_renewed_certificate_ends_the_warnings(
     assert warnings(caplog) == []
 
 
-def test_every_context_wants_tls_1_3_and_holds_who_shows_a_certificate_to_it(
+def test_every_context_needs_tls_1_3_and_verifies(
     tmp_path: Path,
 ) -> None:
     credentials, _ = made(Pki(tmp_path))

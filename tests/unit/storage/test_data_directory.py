@@ -1,6 +1,4 @@
-"""The data directory: one process, one node, one cluster; anything else is refused and left as
-it is.
-"""
+"""A data directory belongs to one process, one node and one cluster.  Anything else is refused, and changes nothing."""
 
 from __future__ import annotations
 
@@ -45,7 +43,7 @@ def tree(root: Path) -> dict[str, bytes | None]:
     }
 
 
-def test_a_new_directory_gets_an_identity_that_stays() -> None:
+def test_new_directory_gets_stable_identity() -> None:
     disk = SimulatedDisk()
     directory = opened(disk)
     assert len(bytes.fromhex(directory.directory_id)) == 16
@@ -62,7 +60,7 @@ def test_two_directories_have_different_ids() -> None:
     assert len(ids) == 5
 
 
-def test_the_parts_of_a_group_have_their_places() -> None:
+def test_group_files_have_fixed_paths() -> None:
     disk = SimulatedDisk()
     directory = opened(disk)
     assert directory.journal_path == "/data/groups/0/journal"
@@ -85,7 +83,7 @@ def test_forming_is_durable_and_happens_once() -> None:
         assert (survivor.cluster_id, survivor.voters) == ("cluster", VOTERS)
 
 
-def test_what_was_proposed_is_durable_until_the_cluster_is_formed() -> None:
+def test_proposal_is_durable_until_formation() -> None:
     disk = SimulatedDisk()
     directory = opened(disk)
     assert directory.proposal == ({}, False)
@@ -98,7 +96,7 @@ def test_what_was_proposed_is_durable_until_the_cluster_is_formed() -> None:
 
 
 @pytest.mark.parametrize("value", ['{"n1": "11"}', '[{"n1": 1}, true]', "[{}, 1]", "[]"])
-def test_a_proposal_that_is_none_is_refused(value: str) -> None:
+def test_invalid_proposal_is_refused(value: str) -> None:
     disk = SimulatedDisk()
     opened(disk).close()
     values = json.loads(text(disk, "node.json"))
@@ -108,7 +106,7 @@ def test_a_proposal_that_is_none_is_refused(value: str) -> None:
         opened(disk)
 
 
-def test_a_crash_at_any_operation_of_the_first_start_leaves_a_directory_that_starts() -> None:
+def test_first_start_survives_crash_at_any_operation() -> None:
     survivors: list[tuple[SimulatedDisk, str | None]] = []
     written: list[DataDirectory] = []
 
@@ -136,7 +134,7 @@ def test_a_second_process_is_refused() -> None:
     opened(disk).close()
 
 
-def test_a_refused_start_does_not_keep_the_lock() -> None:
+def test_refused_start_releases_lock() -> None:
     disk = SimulatedDisk()
     opened(disk).close()
     for _ in range(2):
@@ -146,7 +144,7 @@ def test_a_refused_start_does_not_keep_the_lock() -> None:
 
 
 @pytest.mark.parametrize("found", ["2\n", "17"])
-def test_a_newer_format_is_refused_and_nothing_is_changed(tmp_path: Path, found: str) -> None:
+def test_newer_format_is_refused_unchanged(tmp_path: Path, found: str) -> None:
     DataDirectory.open(RealDisk(), str(tmp_path), "n1", Random(1)).close()
     (tmp_path / "FORMAT").write_text(found)
     before = tree(tmp_path)
@@ -156,7 +154,7 @@ def test_a_newer_format_is_refused_and_nothing_is_changed(tmp_path: Path, found:
     assert tree(tmp_path) == before
 
 
-def test_a_format_that_is_no_number_is_refused() -> None:
+def test_non_numeric_format_is_refused() -> None:
     disk = SimulatedDisk()
     opened(disk).close()
     write(disk, "FORMAT", "one\n")
@@ -172,9 +170,7 @@ def test_a_format_that_is_no_number_is_refused() -> None:
         (lambda path: (path.mkdir(), (path / f"{0:020d}.log").write_text("x")), "distlog import"),
     ],
 )
-def test_what_is_no_data_directory_is_refused_and_left_alone(
-    tmp_path: Path, make: object, problem: str
-) -> None:
+def test_foreign_directory_is_refused_unchanged(tmp_path: Path, make: object, problem: str) -> None:
     path = tmp_path / "data"
     assert callable(make)
     make(path)
@@ -188,19 +184,19 @@ def test_what_is_no_data_directory_is_refused_and_left_alone(
     assert tree(tmp_path) == before
 
 
-def test_a_mount_point_with_its_lost_and_found_is_empty(tmp_path: Path) -> None:
+def test_lost_and_found_counts_as_empty(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     DataDirectory.open(RealDisk(), str(tmp_path), "n1", Random(1)).close()
     assert (tmp_path / "node.json").exists()
 
 
-def test_a_directory_that_cannot_be_written_is_refused_with_the_reason(tmp_path: Path) -> None:
+def test_unwritable_directory_is_refused_with_reason(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(DataDirectoryUnusable, match="File exists"):
         DataDirectory.open(RealDisk(), f"{tmp_path}/file/data", "n1", Random(1))
 
 
-def test_a_disk_that_fails_at_any_operation_is_a_clear_error_and_the_next_start_works() -> None:
+def test_disk_error_is_clear_and_next_start_works() -> None:
     refused = 0
     for nth in range(1, 30):
         disk = SimulatedDisk()
@@ -217,7 +213,7 @@ def test_a_disk_that_fails_at_any_operation_is_a_clear_error_and_the_next_start_
     assert 10 < refused < 29
 
 
-def test_a_full_disk_is_a_full_disk() -> None:
+def test_full_disk_raises_storage_full() -> None:
     with pytest.raises(StorageFull):
         opened(SimulatedDisk(capacity=20))
 
@@ -240,7 +236,7 @@ def test_a_full_disk_is_a_full_disk() -> None:
         "\xff\x00",
     ],
 )
-def test_a_node_json_that_cannot_be_understood_is_refused_and_kept(content: str) -> None:
+def test_unparsable_node_json_is_refused_and_kept(content: str) -> None:
     disk = SimulatedDisk()
     opened(disk).close()
     write(disk, "node.json", content)
@@ -250,7 +246,7 @@ def test_a_node_json_that_cannot_be_understood_is_refused_and_kept(content: str)
     assert text(disk, "node.json") == content
 
 
-def test_a_lost_node_json_is_not_replaced_by_a_new_identity() -> None:
+def test_lost_node_json_gets_no_new_identity() -> None:
     disk = SimulatedDisk()
     opened(disk).close()
     disk.remove("/data/node.json")
@@ -259,7 +255,7 @@ def test_a_lost_node_json_is_not_replaced_by_a_new_identity() -> None:
     assert not disk.exists("/data/node.json")
 
 
-def test_looking_at_a_directory_changes_nothing_in_it(tmp_path: Path) -> None:
+def test_inspecting_changes_nothing(tmp_path: Path) -> None:
     directory = DataDirectory.open(RealDisk(), str(tmp_path), "n1", Random(1))
     directory.form("cluster", VOTERS)
     directory.close()
@@ -271,7 +267,7 @@ def test_looking_at_a_directory_changes_nothing_in_it(tmp_path: Path) -> None:
     assert tree(tmp_path) == before
 
 
-def test_there_is_nothing_to_look_at_where_no_node_was(tmp_path: Path) -> None:
+def test_inspecting_needs_a_node_directory(tmp_path: Path) -> None:
     with pytest.raises(DistlogError, match="no node has used it"):
         DataDirectory.open_offline(RealDisk(), str(tmp_path))
     assert tree(tmp_path) == {}
@@ -280,7 +276,7 @@ def test_there_is_nothing_to_look_at_where_no_node_was(tmp_path: Path) -> None:
 # --- Filled before the first start ------------------------------------------------------------------
 
 
-def test_a_directory_that_is_being_filled_is_started_on_only_when_it_is_finished() -> None:
+def test_unfinished_directory_cannot_be_opened() -> None:
     disk = SimulatedDisk()
     directory = DataDirectory.begin(disk, "/data", "n1", Random(1))
     directory.form("cluster", VOTERS)

@@ -1,4 +1,4 @@
-"""A node that may open no more files: what it has promised is paid with spare descriptors, and they come back."""
+"""A node without free descriptors uses spare ones to finish its acknowledged work, and replenishes them later."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ def highest_descriptor(number: int) -> Iterator[None]:
 
 @pytest.fixture
 def lowest_free() -> int:
-    """The number that the next descriptor gets."""
+    """The number of the next descriptor."""
     descriptor = os.open("/", os.O_RDONLY)
     os.close(descriptor)
     return descriptor
 
 
-def test_spares_pay_for_what_must_be_opened_until_none_is_left() -> None:
+def test_spares_are_used_until_none_is_left() -> None:
     disk, spares, sparing = limited(limit=6, spare_count=4)
     files = [sparing.open(f"/top/{number}", create=True) for number in range(6)]
     assert spares.held == 0
@@ -61,7 +61,7 @@ def test_spares_pay_for_what_must_be_opened_until_none_is_left() -> None:
     sparing.open("/top/more", create=True)
 
 
-def test_every_operation_that_takes_a_descriptor_is_paid_for() -> None:
+def test_spares_cover_every_opening_operation() -> None:
     operations: list[Callable[[ReservedDisk], object]] = [
         lambda disk: disk.open("/top/new", create=True),
         lambda disk: disk.list_directory("/top"),
@@ -76,7 +76,7 @@ def test_every_operation_that_takes_a_descriptor_is_paid_for() -> None:
         assert disk.refused_count > 0
 
 
-def test_a_map_is_paid_for_too() -> None:
+def test_spares_cover_maps() -> None:
     disk, spares, sparing = limited(limit=4, spare_count=3)
     file = sparing.open("/top/a", create=True)
     file.reserve(10)
@@ -86,7 +86,7 @@ def test_a_map_is_paid_for_too() -> None:
     assert (spares.held, disk.open_count) == (2, 4)
 
 
-def test_spares_come_back_when_descriptors_are_free_again() -> None:
+def test_spares_are_replenished() -> None:
     _, spares, sparing = limited(limit=4, spare_count=3)
     files = [sparing.open(f"/top/{number}", create=True) for number in range(3)]
     assert not spares.is_intact
@@ -99,7 +99,7 @@ def test_spares_come_back_when_descriptors_are_free_again() -> None:
     assert not spares.is_used_up
 
 
-def test_a_lowered_limit_is_found_before_anything_depends_on_it() -> None:
+def test_lowered_limit_is_detected_early() -> None:
     disk, spares, sparing = limited(limit=100, spare_count=12)
     disk.descriptor_max = 5
     assert not spares.refresh()
@@ -113,7 +113,7 @@ def test_a_lowered_limit_is_found_before_anything_depends_on_it() -> None:
     sparing.open("/top/a", create=True)
 
 
-def test_idle_files_are_closed_before_a_spare_is_given_up() -> None:
+def test_idle_files_close_before_spares_are_used() -> None:
     disk, spares, sparing = limited(limit=5, spare_count=2)
     idle = [disk.open(f"/top/{number}", create=True) for number in range(3)]
     spares.close_idle = lambda: idle.pop().close() if idle else None
@@ -121,7 +121,7 @@ def test_idle_files_are_closed_before_a_spare_is_given_up() -> None:
     assert (len(idle), spares.held) == (2, 2)
 
 
-def test_a_disk_that_has_room_for_no_spare_begins_without() -> None:
+def test_disk_may_start_without_spares() -> None:
     disk, spares, _ = limited(limit=3, spare_count=10)
     assert spares.held == 3
     assert not spares.is_intact
@@ -129,22 +129,22 @@ def test_a_disk_that_has_room_for_no_spare_begins_without() -> None:
     assert disk.open_count == 0
 
 
-def test_a_log_rolls_and_reads_on_at_the_limit_and_loses_nothing() -> None:
+def test_log_rolls_and_reads_at_the_limit() -> None:
     disk, spares, sparing = limited(limit=1000, spare_count=12)
     cache = SegmentCache()
     log = Log.create(sparing, "/top/log", SMALL, cache)
     spares.close_idle = cache.close_idle
-    # The spares, and the files of one active segment, which are not open yet.
+    # Allow the spares, and the files of one active segment, which are not open yet.
     disk.descriptor_max = disk.open_count_max = disk.open_count + 3
     records = [b"%05d" % number + b"." * 1000 for number in range(200)]
     for number, record in enumerate(records):
         block = Block.from_records([record])
         assert log.append(block, timestamp_ms=number, raft_index=number + 2, term=1) == number
-        # Cold ones too.
+        # Read cold segments too.
         assert log.read(number // 2, 1)[0].base_offset == number // 2
     assert len(log.describe()) > 40
     assert disk.open_count_max <= disk.descriptor_max
-    # Then every sealed segment is synced, and what it held comes back.
+    # Sync every sealed segment, which frees its descriptors.
     log.begin_sync()()
     log.begin_sync()()
     cache.close_idle()
@@ -168,7 +168,7 @@ def test_a_log_rolls_and_reads_on_at_the_limit_and_loses_nothing() -> None:
     ],
     ids=["create", "open", "list", "sync directory", "lock"],
 )
-def test_the_real_disk_says_that_no_descriptor_is_left(
+def test_real_disk_reports_descriptor_exhaustion(
     operation: Callable[[Disk, str], object], tmp_path: Path, lowest_free: int
 ) -> None:
     disk, top = RealDisk(), str(tmp_path)
@@ -188,9 +188,7 @@ def test_a_real_map_takes_a_descriptor(tmp_path: Path) -> None:
     file.map(10, writable=True).close()
 
 
-def test_real_spares_follow_a_limit_that_is_lowered_and_raised(
-    tmp_path: Path, lowest_free: int
-) -> None:
+def test_real_spares_follow_limit_changes(tmp_path: Path, lowest_free: int) -> None:
     disk = RealDisk()
     disk.open(f"{tmp_path}/FORMAT", create=True).close()
     spares = SpareDescriptors(disk, f"{tmp_path}/FORMAT", 10)

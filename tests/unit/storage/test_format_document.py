@@ -1,4 +1,4 @@
-"""docs/change/formats.md says what the code does: its example is made anew, its tables name every byte."""
+"""docs/change/formats.md matches the code: its example is reproduced, and its tables name every byte."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def table(heading: str) -> list[tuple[int, int]]:
 
 @pytest.fixture(scope="module")
 def written() -> dict[str, bytes]:
-    """What the example's log leaves on the disk."""
+    """The files of the example's log."""
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SegmentLimits())
     block = Block.from_records([b"hello", b"world!!!"])
@@ -48,7 +48,7 @@ def written() -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("name", ["store", "index", "batch", "synced", "block"])
-def test_the_example_is_what_is_written(written: dict[str, bytes], name: str) -> None:
+def test_example_matches_written_bytes(written: dict[str, bytes], name: str) -> None:
     assert written[name] == example(name)
 
 
@@ -59,7 +59,7 @@ def test_the_tables_name_every_byte_once(heading: str, size: int) -> None:
     assert ranges[-1][1] == size - 1
 
 
-def test_the_data_directory_has_the_parts_that_the_document_names() -> None:
+def test_data_directory_has_documented_parts() -> None:
     disk = SimulatedDisk()
     DataDirectory.open(disk, "/data", "n1", Random(1))
     names = disk.list_directory("/data")
@@ -68,7 +68,7 @@ def test_the_data_directory_has_the_parts_that_the_document_names() -> None:
         assert re.search(rf"^  {re.escape(name)}\b", DOCUMENT, re.MULTILINE)
 
 
-def test_every_invariant_that_verify_names_is_described_once() -> None:
+def test_each_verify_invariant_is_documented_once() -> None:
     section = DOCUMENT.partition("## What `distlog verify` checks\n")[2]
     named = re.findall(r"^\| ([a-z-]+) \|", section, re.MULTILINE)
     assert named == ["invariant", *(each.value for each in Invariant)]

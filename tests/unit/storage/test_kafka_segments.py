@@ -42,7 +42,7 @@ def mixed(disk: SimulatedDisk, path: str = PATH) -> Log:
     return log
 
 
-def test_the_store_has_the_batches_as_they_were_sent_and_the_index_a_row_for_each_frame() -> None:
+def test_stored_as_sent_with_one_index_row_each() -> None:
     disk = SimulatedDisk()
     mixed(disk).close()
     before, after = Block.from_records([b"x", b"yy"]).frames, Block.from_records([b"z"]).frames
@@ -61,7 +61,7 @@ def test_the_store_has_the_batches_as_they_were_sent_and_the_index_a_row_for_eac
     ]
 
 
-def test_a_read_returns_the_frames_that_were_appended_together() -> None:
+def test_read_returns_frames_of_one_append() -> None:
     log = mixed(SimulatedDisk())
     (batch,) = log.read(6, 0)
     assert (batch.base_offset, batch.next_offset, batch.attributes) == (2, 9, ATTRIBUTE_KAFKA)
@@ -77,7 +77,7 @@ def test_a_read_returns_the_frames_that_were_appended_together() -> None:
     ]
 
 
-def test_the_table_remembers_how_late_records_are_for_the_rest_of_the_segment() -> None:
+def test_table_keeps_greatest_lead_of_timestamps() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, SegmentLimits(row_count_max=5))
     for record_ms in (3_000, 5_001, 7_500, 5_000, 1 << 50, 9_000):
@@ -88,7 +88,7 @@ def test_the_table_remembers_how_late_records_are_for_the_rest_of_the_segment() 
     assert [row.ahead_s for row in rows if row] == [0, 1, 3, 3, AHEAD_MAX_S, 4]
 
 
-def test_a_segment_is_full_by_frames_and_not_by_offsets() -> None:
+def test_segment_fills_by_frames_not_offsets() -> None:
     log = Log.create(SimulatedDisk(), PATH, SegmentLimits(row_count_max=16))
     for _ in range(20):
         append(log, kafka_block([[b"x"] * 50] * 4))
@@ -97,13 +97,13 @@ def test_a_segment_is_full_by_frames_and_not_by_offsets() -> None:
 
 
 def of_offsets(count: int) -> Block:
-    """Return a block that says it has so many offsets."""
+    """Return a block that claims the given number of offsets."""
     batch = bytearray(ONE)
     struct.pack_into(">i", batch, 23, count - 1)
     return Block.from_kafka(bytes(batch))
 
 
-def test_a_segment_has_no_more_offsets_than_its_table_can_count() -> None:
+def test_segment_offset_count_fits_its_table() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     for count in (1 << 31, (1 << 31) - 1, 1, 1 << 31):
@@ -116,10 +116,10 @@ def test_a_segment_has_no_more_offsets_than_its_table_can_count() -> None:
     assert again.read_record(RECORD_COUNT_MAX - 1) == again.read(1 << 31, 0)[0].frames[8:]
 
 
-# --- What verify looks at ---------------------------------------------------------------------------
+# --- Verification ---------------------------------------------------------------------------------
 
 
-def test_windows_of_kafka_batches_are_checked_as_a_whole() -> None:
+def test_kafka_windows_are_checked_in_bulk() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     for number in range(200):
@@ -127,20 +127,20 @@ def test_windows_of_kafka_batches_are_checked_as_a_whole() -> None:
         append(log, Block.from_records([b"y"] * (number % 4 + 1)))
     log.close()
     scan = SegmentScan(disk, PATH, 0)
-    # A window is None; batches that are looked at one by one are not said at all.
+    # A window yields None.  Batches that are checked one by one yield nothing.
     assert list(scan.steps()) == [None]
     assert scan.scanned.next_offset == log.next_offset
 
 
 def change_row(disk: SimulatedDisk, number: int, change: Callable[[BatchRow], BatchRow]) -> None:
-    """Change a row of the table, and give it the right checksum."""
+    """Change a row of the table, and repair its checksum."""
     row = decode_row(content(disk, TABLE)[64 * number : 64 * number + 64])
     assert row is not None
     disk.open(segment_path(PATH, 0, TABLE)).write_at(64 * number, [change(row).encode()])
 
 
 def change_frame(disk: SimulatedDisk, position: int, data: bytes) -> None:
-    """Change the first Kafka batch, with the right checksum in its row."""
+    """Change the first Kafka batch, and repair the checksum in its row."""
     disk.open(segment_path(PATH, 0, STORE)).write_at(19 + PREFIX_SIZE + position, [data])
     change_row(
         disk,
@@ -196,7 +196,7 @@ FAULTS: dict[str, tuple[Callable[[SimulatedDisk], None], Invariant, int]] = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_planted_fault_is_found_where_it_is(fault: str) -> None:
+def test_planted_fault_is_located(fault: str) -> None:
     disk = SimulatedDisk()
     mixed(disk).close()
     assert survey_log(disk, PATH, deep=True).faults == []
@@ -219,7 +219,7 @@ def test_every_changed_byte_is_found(suffix: str) -> None:
     assert survey_log(disk, PATH, deep=True).faults == []
 
 
-def test_what_follows_a_damaged_row_is_held_against_the_index_again() -> None:
+def test_index_check_resumes_after_damaged_row() -> None:
     disk = SimulatedDisk()
     log = mixed(disk)
     append(log, kafka_block([[b"x"] * 3, [b"y"]]))

@@ -1,4 +1,4 @@
-"""The record with the greatest time is found in the last batches, and also where producers have written old records."""
+"""The search for the greatest timestamp looks in the last batches, and still works if producers write old timestamps."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.simulated_disk import SimulatedDisk
 
 # A few batches in each segment.
 SMALL = SegmentLimits(store_size_max=400)
-# The leader's clock, and in each batch the times that a producer has given; none: a batch of gRPC with two records.
+# Each batch's leader time and producer timestamps.  No timestamps means a gRPC batch of two records.
 Batches = Sequence[tuple[int, Sequence[int]]]
 
 
@@ -49,25 +49,25 @@ def found_in(log: Log) -> FoundRecord:
     trimmed=st.integers(0, 30),
 )
 @settings(max_examples=60)
-def test_it_is_the_greatest_of_a_list(last_count: int, batches: Batches, trimmed: int) -> None:
+def test_result_matches_list_maximum(last_count: int, batches: Batches, trimmed: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(read_plan, "LAST_COUNT", last_count)
         log, times = log_of(batches)
         log.trim(trimmed)
         kept = times[log.start_offset :]
-        # The second search knows what the first one has found out.
+        # The second search reuses the first one's findings.
         for _ in range(2):
             offset, timestamp_ms = found_in(log)
             assert timestamp_ms == (max(kept) if kept else None)
             assert timestamp_ms is None or times[offset] == timestamp_ms
 
 
-def test_records_in_the_order_of_their_times_are_found_by_one_read() -> None:
+def test_ordered_timestamps_need_one_read() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SegmentLimits(store_size_max=1 << 20))
     for now_ms in range(0, 300_000, 1000):
         block = Block.from_kafka(kafka_batch([b"z"], [now_ms]))
         log.append(block, timestamp_ms=now_ms, raft_index=1, term=1)
     search = log.plan_latest_search()
-    # Nothing else is left to be done.
+    # One step completes the search.
     assert search.step() == (299, 299_000)

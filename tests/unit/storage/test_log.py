@@ -1,4 +1,4 @@
-"""One log through its door: append, read, roll, trim, sync, reopen."""
+"""One log through its public methods: append, read, roll, trim, sync, reopen."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from tests.unit.storage.small_logs import ALL, SMALL, all_records, append, marke
 LIMITS = SegmentLimits()
 
 
-# --- The ancestors' behaviours --------------------------------------------------------------------
+# --- Behaviours of the predecessor systems --------------------------------------------------------
 
 
-def test_parity_b05_offsets_begin_at_0_and_values_read_back_across_segments(
+def test_parity_b05_values_read_back_across_segments(
     place: tuple[Disk, str],
 ) -> None:
     log = Log.create(*place, SMALL)
@@ -33,7 +33,7 @@ def test_parity_b05_offsets_begin_at_0_and_values_read_back_across_segments(
     assert len(log.describe()) == 10
 
 
-def test_parity_b06_reading_an_empty_log_is_out_of_range_and_carries_the_offset(
+def test_parity_b06_empty_log_is_out_of_range(
     place: tuple[Disk, str],
 ) -> None:
     log = Log.create(*place, LIMITS)
@@ -44,7 +44,7 @@ def test_parity_b06_reading_an_empty_log_is_out_of_range_and_carries_the_offset(
         assert caught.value.high_watermark == 0
 
 
-def test_parity_b07_a_reopened_log_has_its_bounds_and_goes_on_where_it_ended(
+def test_parity_b07_reopened_log_keeps_its_bounds(
     place: tuple[Disk, str],
 ) -> None:
     log = Log.create(*place, LIMITS)
@@ -58,7 +58,7 @@ def test_parity_b07_a_reopened_log_has_its_bounds_and_goes_on_where_it_ended(
     assert log.recovery == []
 
 
-def test_parity_b08_a_raw_reader_yields_exactly_the_frames(place: tuple[Disk, str]) -> None:
+def test_parity_b08_raw_reader_yields_frames(place: tuple[Disk, str]) -> None:
     log = Log.create(*place, LIMITS)
     blocks = [Block.from_records([b"hello", b""]), Block.from_records([b"world!!!"])]
     for block in blocks:
@@ -70,7 +70,7 @@ def test_parity_b08_a_raw_reader_yields_exactly_the_frames(place: tuple[Disk, st
     assert disk.open(f"{path}/{0:020d}.log").read_at(0, 1000) == frames
 
 
-def test_parity_b09_a_trim_makes_old_offsets_unreadable_and_frees_their_files(
+def test_parity_b09_trim_drops_offsets_and_files(
     place: tuple[Disk, str],
 ) -> None:
     disk, path = place
@@ -96,7 +96,7 @@ def test_parity_b09_a_trim_makes_old_offsets_unreadable_and_frees_their_files(
 # --- Rolling --------------------------------------------------------------------------------------
 
 
-def test_a_log_rolls_by_bytes_of_store_and_by_rows_of_index(place: tuple[Disk, str]) -> None:
+def test_log_rolls_by_store_size_and_index_rows(place: tuple[Disk, str]) -> None:
     log = Log.create(*place, SegmentLimits(store_size_max=100, row_count_max=4))
     append(log, b"x" * 92)
     append(log, b"")
@@ -113,7 +113,7 @@ def test_a_log_rolls_by_bytes_of_store_and_by_rows_of_index(place: tuple[Disk, s
     ]
 
 
-def test_a_first_record_larger_than_a_segment_gets_one_of_its_own(place: tuple[Disk, str]) -> None:
+def test_oversized_record_gets_own_segment(place: tuple[Disk, str]) -> None:
     log = Log.create(*place, SMALL)
     large = b"L" * 1000
     append(log, large)
@@ -125,7 +125,7 @@ def test_a_first_record_larger_than_a_segment_gets_one_of_its_own(place: tuple[D
     assert all_records(log) == [large, b"small", large]
 
 
-def test_the_same_appends_give_the_same_bytes_on_every_node(tmp_path: Path) -> None:
+def test_same_appends_give_same_bytes(tmp_path: Path) -> None:
     places: list[tuple[Disk, str]] = [(RealDisk(), f"{tmp_path}/a"), (SimulatedDisk(), "/b")]
     for disk, path in places:
         log = Log.create(disk, path, SMALL)
@@ -153,7 +153,7 @@ def test_the_same_appends_give_the_same_bytes_on_every_node(tmp_path: Path) -> N
     assert len(contents[0]) > 20
 
 
-def test_time_never_goes_back_in_a_log(place: tuple[Disk, str]) -> None:
+def test_timestamps_never_decrease(place: tuple[Disk, str]) -> None:
     log = Log.create(*place, SMALL)
     for timestamp_ms in (5, 9, 3, 12):
         append(log, b"x" * 80, timestamp_ms=timestamp_ms)
@@ -167,7 +167,7 @@ def test_time_never_goes_back_in_a_log(place: tuple[Disk, str]) -> None:
 # --- Reading --------------------------------------------------------------------------------------
 
 
-def test_a_read_returns_whole_batches_up_to_the_limit_and_at_least_one(
+def test_read_returns_whole_batches_up_to_limit(
     place: tuple[Disk, str],
 ) -> None:
     log = Log.create(*place, LIMITS)
@@ -179,7 +179,7 @@ def test_a_read_returns_whole_batches_up_to_the_limit_and_at_least_one(
     assert [b.base_offset for b in log.read(0, ALL)] == [0, 2, 4, 6]
 
 
-def test_a_read_of_tiny_batches_ends_before_it_takes_long() -> None:
+def test_read_of_tiny_batches_is_bounded() -> None:
     log = Log.create(SimulatedDisk(), "/log", LIMITS)
     for _ in range(2 * BATCHES_MAX):
         append(log, b"")
@@ -187,7 +187,7 @@ def test_a_read_of_tiny_batches_ends_before_it_takes_long() -> None:
     assert log.read(BATCHES_MAX, ALL)[-1].next_offset == 2 * BATCHES_MAX
 
 
-def test_a_read_of_sealed_segments_goes_on_across_them_but_not_into_the_active_one(
+def test_read_spans_sealed_segments_not_active(
     place: tuple[Disk, str],
 ) -> None:
     log = Log.create(*place, SMALL)
@@ -202,7 +202,7 @@ def test_a_read_of_sealed_segments_goes_on_across_them_but_not_into_the_active_o
     assert [b.base_offset for b in plan.run()] == [10, 11, 12]
 
 
-def test_a_plan_for_the_active_segment_reads_the_same_after_it_was_sealed(
+def test_read_plan_survives_sealing(
     place: tuple[Disk, str],
 ) -> None:
     log = Log.create(*place, SMALL)
@@ -229,7 +229,7 @@ def test_files_stay_while_a_reader_holds_the_segment(place: tuple[Disk, str]) ->
     assert not disk.exists(f"{path}/{5:020d}.idx")
 
 
-def test_a_plan_that_is_forgotten_or_released_holds_nothing(place: tuple[Disk, str]) -> None:
+def test_dropped_or_released_plan_holds_nothing(place: tuple[Disk, str]) -> None:
     log = Log.create(*place, SMALL)
     for number in range(11):
         append(log, b"%d" % number)
@@ -262,7 +262,7 @@ def test_a_long_log_keeps_few_files_open(tmp_path: Path) -> None:
 # --- Sync -----------------------------------------------------------------------------------------
 
 
-def test_a_sync_covers_sealed_segments_names_and_the_mark_of_the_moment() -> None:
+def test_sync_covers_segments_names_and_mark() -> None:
     operations: list[tuple[str, str]] = []
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SMALL)
@@ -286,7 +286,7 @@ def test_a_sync_covers_sealed_segments_names_and_the_mark_of_the_moment() -> Non
     assert disk.open(f"/log/{0:020d}.log").size() == 5 * 9, "a synced segment has its exact size"
 
 
-def test_a_sync_with_nothing_to_do_touches_nothing() -> None:
+def test_idle_sync_touches_nothing() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SMALL)
     append(log, b"x")
@@ -296,7 +296,7 @@ def test_a_sync_with_nothing_to_do_touches_nothing() -> None:
     assert disk.operation_count == before
 
 
-def test_a_sync_that_never_ran_is_done_by_the_next_one() -> None:
+def test_next_sync_covers_abandoned_one() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SMALL)
     for number in range(7):
@@ -308,7 +308,7 @@ def test_a_sync_that_never_ran_is_done_by_the_next_one() -> None:
         assert all_records(log) == [b"%d" % number for number in range(7)]
 
 
-def test_a_sealed_segment_can_be_read_while_a_sync_gives_back_its_space() -> None:
+def test_sealed_segment_is_readable_during_sync() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SMALL)
     for number in range(6):
@@ -328,7 +328,7 @@ def test_a_sealed_segment_can_be_read_while_a_sync_gives_back_its_space() -> Non
 # --- Full disk ------------------------------------------------------------------------------------
 
 
-def test_a_log_on_a_full_disk_refuses_appends_keeps_its_records_and_goes_on_later() -> None:
+def test_full_disk_refuses_appends_then_recovers() -> None:
     disk = SimulatedDisk(capacity=1 << 20)
     log = Log.create(disk, "/log", SegmentLimits(store_size_max=100_000))
     while disk.free_space("/") > 250_000:
@@ -345,7 +345,7 @@ def test_a_log_on_a_full_disk_refuses_appends_keeps_its_records_and_goes_on_late
 
 
 @pytest.mark.parametrize("nth", range(1, 10))
-def test_an_append_that_the_disk_refuses_can_be_tried_again(nth: int) -> None:
+def test_refused_append_can_be_retried(nth: int) -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SMALL)
     for number in range(5):
@@ -362,7 +362,7 @@ def test_an_append_that_the_disk_refuses_can_be_tried_again(nth: int) -> None:
 # --- Opening --------------------------------------------------------------------------------------
 
 
-def test_there_is_no_log_where_there_is_nothing(place: tuple[Disk, str]) -> None:
+def test_missing_log_does_not_open(place: tuple[Disk, str]) -> None:
     disk, path = place
     disk.make_directory(path)
     with pytest.raises(DataDirectoryUnusable, match="no log"):
@@ -380,7 +380,7 @@ def test_a_log_is_removed_with_its_directory(place: tuple[Disk, str]) -> None:
     assert not disk.exists(path)
 
 
-def test_a_log_opens_at_a_mark_and_everything_after_it_is_gone(place: tuple[Disk, str]) -> None:
+def test_open_at_mark_drops_later_data(place: tuple[Disk, str]) -> None:
     disk, path = place
     log = Log.create(disk, path, SMALL)
     marks = [log.mark()]
@@ -404,7 +404,7 @@ def test_a_log_opens_at_a_mark_and_everything_after_it_is_gone(place: tuple[Disk
 
 
 @pytest.mark.parametrize("suffix", [".log", ".batch"])
-def test_a_mark_does_not_open_a_log_that_lacks_a_file_of_its_segment(suffix: str) -> None:
+def test_open_at_mark_fails_without_segment_file(suffix: str) -> None:
     disk, mark = marked_log(17)
     disk.remove(f"/log/{10:020d}{suffix}")
     names = disk.list_directory("/log")
@@ -413,7 +413,7 @@ def test_a_mark_does_not_open_a_log_that_lacks_a_file_of_its_segment(suffix: str
     assert disk.list_directory("/log") == names, "what is left may be needed to find out why"
 
 
-def test_a_mark_does_not_open_a_log_that_lacks_its_segment() -> None:
+def test_open_at_mark_fails_without_segment() -> None:
     disk, mark = marked_log()
     remove_segment(disk, "/log", 10)
     with pytest.raises(CorruptBatch):
@@ -421,7 +421,7 @@ def test_a_mark_does_not_open_a_log_that_lacks_its_segment() -> None:
 
 
 @pytest.mark.parametrize("suffix", [".log", ".batch"])
-def test_a_mark_does_not_open_a_log_whose_last_files_are_too_short(suffix: str) -> None:
+def test_open_at_mark_fails_on_short_files(suffix: str) -> None:
     disk, mark = marked_log()
     file = disk.open(f"/log/{10:020d}{suffix}")
     file.truncate(file.size() - 1)
@@ -429,7 +429,7 @@ def test_a_mark_does_not_open_a_log_whose_last_files_are_too_short(suffix: str) 
         Log.open_at(disk, "/log", SMALL, mark)
 
 
-def test_segments_that_a_trim_left_behind_are_removed_at_the_next_start(
+def test_start_removes_trimmed_segments(
     place: tuple[Disk, str],
 ) -> None:
     disk, path = place

@@ -1,4 +1,4 @@
-"""A log is a Python list: under any order of append, read, roll, trim, sync, close, kill and power cut."""
+"""A log behaves like a Python list under any order of append, read, roll, trim, sync, close, kill and power cut."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ RECORDS = st.one_of(
 
 
 class Batch(NamedTuple):
-    """One append: where it begins and ends, the time that it was stored with, and what each frame holds."""
+    """One append: its offset range, its stored timestamp, and each frame's content."""
 
     base_offset: int
     next_offset: int
@@ -47,28 +47,28 @@ class Batch(NamedTuple):
 
 
 class LogIsAList(RuleBasedStateMachine):
-    """The list is the model; `synced` is how much of it a power cut must leave."""
+    """The list is the model.  `synced` is the part that must survive a power cut."""
 
-    # Of all examples together.
+    # Counted over all examples.
     steps = 0
 
     def __init__(self) -> None:
         super().__init__()
-        # The invariants are also looked at once before the first step.
+        # The invariants also run once before the first step.
         LogIsAList.steps -= 1
         self.disk = SimulatedDisk()
         self.log = Log.create(self.disk, "/log", LIMITS)
         # By offset: the record, or the Kafka batch that it is in.
         self.records: list[bytes] = []
-        # Of each record: its producer's time if it came in a Kafka batch, otherwise the time that the log has.
+        # Each record's time: its producer's if it came in a Kafka batch, otherwise the log's.
         self.times: list[int] = []
         self.start = 0
         self.synced = self.log.mark()
         self.raft_index = 0
         self.batches: list[Batch] = []
-        # A sync that was begun and not run, and its mark.
+        # A sync that was started but has not run, and its mark.
         self.sync_under_way: tuple[Callable[[], None], LogMark] | None = None
-        # Reads of sealed segments that were planned and not run, with what they must give first.
+        # Planned reads of sealed segments that have not run, each with the offset that it must return first.
         self.plans: list[tuple[ReadPlan, int]] = []
 
     @rule(
@@ -251,7 +251,7 @@ class LogIsAList(RuleBasedStateMachine):
         self.disk = self.disk.kill()
         self.log = Log.open(self.disk, "/log", LIMITS)
         assert self.log.next_offset == len(self.records)
-        # A trim is remembered when it is synced.
+        # A trim survives only once it is synced.
         self.start = self.log.start_offset
         self.synced = self.log.mark()
 
@@ -262,7 +262,7 @@ class LogIsAList(RuleBasedStateMachine):
         self.disk = self.disk.crash(Random(seed))
         self.log = Log.open(self.disk, "/log", LIMITS)
         assert self.synced.next_offset <= self.log.next_offset <= len(self.records)
-        # A sync that was cut off may have written its mark.
+        # An interrupted sync may have written its mark.
         assert self.synced.start_offset <= self.log.start_offset <= trimmed_to
         self.forget_what_is_gone()
         self.synced = self.log.mark()
@@ -295,7 +295,7 @@ class LogIsAList(RuleBasedStateMachine):
         assert (survey.faults, survey.next_offset) == ([], len(self.records))
 
 
-def test_a_log_is_a_list_whatever_is_done_to_it(tally: CrashTally) -> None:
+def test_log_matches_list_model(tally: CrashTally) -> None:
     """The same examples each time; `--full-matrix --hypothesis-seed N` tries others."""
     run_state_machine_as_test(
         LogIsAList,

@@ -1,4 +1,4 @@
-"""The mark that a log keeps itself, held against a checkpoint's: what a crash leaves fits, what is another log's does not."""
+"""A log's own mark is checked against the checkpoint's: any state after a crash passes, and another log's mark fails."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def own_mark(disk: SimulatedDisk) -> LogMark:
 
 
 def say(disk: SimulatedDisk, mark: LogMark) -> None:
-    """Put a file in the place of the log's own that says `mark`."""
+    """Replace the log's mark file by one that holds `mark`."""
     disk.remove(SYNCED)
     MarkFile.create(disk, PATH).write(mark)
 
@@ -56,7 +56,7 @@ def problems(survey: LogSurvey) -> list[str]:
 
 @pytest.mark.parametrize("deep", [False, True])
 @pytest.mark.parametrize("content", [b"", bytes(64), bytes(128)])
-def test_a_mark_that_says_nothing_is_noted(content: bytes, deep: bool) -> None:
+def test_empty_mark_is_noted(content: bytes, deep: bool) -> None:
     disk, mark = a_log(7, 7)
     disk.open(SYNCED).truncate(0)
     disk.open(SYNCED).write_at(0, [content])
@@ -67,7 +67,7 @@ def test_a_mark_that_says_nothing_is_noted(content: bytes, deep: bool) -> None:
 
 @pytest.mark.parametrize("deep", [False, True])
 @pytest.mark.parametrize("checkpointed", [0, 1, 5, 7, 10, 12])
-def test_a_mark_ahead_of_the_checkpoint_fits(checkpointed: int, deep: bool) -> None:
+def test_mark_ahead_of_checkpoint_passes(checkpointed: int, deep: bool) -> None:
     for synced in range(checkpointed, 13):
         disk, mark = a_log(checkpointed, synced)
         survey = survey_log(disk, PATH, mark, deep=deep)
@@ -114,7 +114,7 @@ def test_a_mark_ahead_of_the_checkpoint_fits(checkpointed: int, deep: bool) -> N
         ),
     ],
 )
-def test_a_mark_that_cannot_be_this_logs_is_a_fault(
+def test_impossible_mark_is_a_fault(
     change: dict[str, int], problem: str | None, deep: bool
 ) -> None:
     disk = SimulatedDisk()
@@ -129,8 +129,8 @@ def test_a_mark_that_cannot_be_this_logs_is_a_fault(
     assert problems(survey_log(disk, PATH, mark, deep=deep)) == expected
 
 
-def test_a_trim_beyond_the_checkpoint_fits() -> None:
-    """A crash between the sync of the logs and the checkpoint that it is for leaves this."""
+def test_trim_beyond_checkpoint_passes() -> None:
+    """A crash between syncing the logs and writing their checkpoint leaves this state."""
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     append(log, 7)
@@ -143,8 +143,8 @@ def test_a_trim_beyond_the_checkpoint_fits() -> None:
     assert (survey.faults, survey.notes) == ([], [])
 
 
-def test_the_segment_of_a_mark_may_be_trimmed_and_gone() -> None:
-    """It was sealed where the mark is, and the checkpoint that let it go has the same mark."""
+def test_segment_of_mark_may_be_trimmed() -> None:
+    """The segment was sealed at the mark, and the checkpoint that released it has the same mark."""
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     append(log, 5)
@@ -158,8 +158,8 @@ def test_the_segment_of_a_mark_may_be_trimmed_and_gone() -> None:
         assert survey.faults == []
 
 
-def test_a_log_that_no_checkpoint_has_may_say_anything() -> None:
-    """Its removal takes the segments first."""
+def test_log_outside_checkpoint_may_have_any_mark() -> None:
+    """Removing a log deletes its segments first."""
     disk, _ = a_log(7, 7)
     for suffix in SUFFIXES:
         disk.remove(segment_path(PATH, 5, suffix))
@@ -169,7 +169,7 @@ def test_a_log_that_no_checkpoint_has_may_say_anything() -> None:
     ]
 
 
-def test_a_damaged_mark_is_one_fault_though_the_other_one_is_older() -> None:
+def test_damaged_mark_counts_as_one_fault() -> None:
     disk, mark = a_log(7, 7)
     marks = MarkFile.open(disk, PATH)
     assert marks is not None

@@ -1,4 +1,4 @@
-"""Which files are open: none of what is idle, few of what is used, and all that is written and not synced."""
+"""Open files: none of idle logs, a few of those in use, and all that have unsynced writes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def append(log: Log, block: Block = X) -> int:
 
 
 def open_files(directory: Path) -> list[str]:
-    """Return what this process has open below `directory`, once for each descriptor."""
+    """Return this process's open files below `directory`, once for each descriptor."""
     found = []
     for link in os.listdir("/proc/self/fd"):
         try:
@@ -47,10 +47,10 @@ def maps(directory: Path) -> list[str]:
     return [line for line in lines if str(directory) in line]
 
 
-def test_thousands_of_sealed_segments_hold_no_descriptor_and_no_map_until_one_is_read(
+def test_sealed_segments_hold_nothing_until_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Thousands of them take a minute on a busy disk, and descriptors are what is counted here.
+    # Thousands of syncs take a minute on a busy disk, and this test counts only descriptors.
     monkeypatch.setattr(os, "fdatasync", lambda _: None)
     cache = SegmentCache(written_max=20)
     log = Log.create(RealDisk(), f"{tmp_path}/log", SMALL, cache)
@@ -77,7 +77,7 @@ def test_thousands_of_sealed_segments_hold_no_descriptor_and_no_map_until_one_is
     assert open_files(tmp_path) == []
 
 
-def test_an_idle_log_holds_nothing_open_and_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_idle_log_closes_files_and_resumes(tmp_path: Path) -> None:
     cache = SegmentCache(written_max=5)
     logs = [Log.create(RealDisk(), f"{tmp_path}/{name}", LIMITS, cache) for name in range(40)]
     assert open_files(tmp_path) == [], "an empty log that nobody has used"
@@ -85,7 +85,7 @@ def test_an_idle_log_holds_nothing_open_and_goes_on_where_it_was(tmp_path: Path)
         for number, log in enumerate(logs):
             assert append(log, Block.from_records([b"%d of %d" % (turn, number)])) == turn
             assert log.read_record(turn) == b"%d of %d" % (turn, number)
-            # Three files, and the maps of two of them that reading made.
+            # Three files, and the two maps that reading created.
             assert len(open_files(tmp_path)) <= 5 * 6
             assert cache.written_count <= 5
         for log in logs:
@@ -99,7 +99,7 @@ def test_an_idle_log_holds_nothing_open_and_goes_on_where_it_was(tmp_path: Path)
     assert open_files(tmp_path) == []
 
 
-def test_logs_whose_files_come_and_go_have_the_same_bytes_as_one_that_is_alone() -> None:
+def test_closing_files_does_not_change_bytes() -> None:
     random = Random(1)
     alone, crowded = SimulatedDisk(), SimulatedDisk()
     limits = SegmentLimits(store_size_max=3_000, row_count_max=20)
@@ -130,7 +130,7 @@ def test_logs_whose_files_come_and_go_have_the_same_bytes_as_one_that_is_alone()
                 assert contents[0] == contents[1]
 
 
-def test_files_that_are_not_synced_are_closed_only_after_a_sync() -> None:
+def test_unsynced_files_close_only_after_sync() -> None:
     operations: list[tuple[str, str]] = []
     disk = SimulatedDisk(hook=lambda operation, path: operations.append((operation, path)))
     cache = SegmentCache(written_max=2)
@@ -153,7 +153,7 @@ def test_files_that_are_not_synced_are_closed_only_after_a_sync() -> None:
     assert not cache.is_short, "what is synced is closed as it is"
 
 
-def test_files_of_a_sync_that_has_not_run_are_not_closed_unsynced() -> None:
+def test_files_of_pending_sync_stay_open() -> None:
     operations: list[str] = []
     disk = SimulatedDisk(hook=lambda operation, path: operations.append(operation))
     cache = SegmentCache(written_max=1)
@@ -168,7 +168,7 @@ def test_files_of_a_sync_that_has_not_run_are_not_closed_unsynced() -> None:
     assert Log.open(survivor, "/0", LIMITS).read_record(0) == b"x"
 
 
-def test_a_segment_that_was_written_to_after_its_sync_began_stays_open_when_it_is_sealed(
+def test_segment_written_during_sync_stays_open(
     tmp_path: Path,
 ) -> None:
     log = Log.create(RealDisk(), f"{tmp_path}/log", SegmentLimits(row_count_max=2))
@@ -185,7 +185,7 @@ def test_a_segment_that_was_written_to_after_its_sync_began_stays_open_when_it_i
     log.discard()
 
 
-def test_a_segment_that_was_closed_unsealed_and_rolls_is_sealed_like_any_other() -> None:
+def test_closed_active_segment_seals_normally() -> None:
     disk = SimulatedDisk()
     cache = SegmentCache(written_max=1)
     log = Log.create(disk, "/log", SegmentLimits(row_count_max=2), cache)
@@ -201,7 +201,7 @@ def test_a_segment_that_was_closed_unsealed_and_rolls_is_sealed_like_any_other()
     assert [log.read_record(offset) for offset in range(3)] == [b"x"] * 3
 
 
-def test_where_no_descriptor_is_left_a_log_closes_others_instead_of_failing() -> None:
+def test_descriptor_shortage_closes_other_files() -> None:
     limited = SimulatedDisk(descriptor_max=40)
     cache = SegmentCache(written_max=100)
     logs = [Log.create(limited, f"/{name}", LIMITS, cache) for name in range(30)]
@@ -213,7 +213,7 @@ def test_where_no_descriptor_is_left_a_log_closes_others_instead_of_failing() ->
     assert [log.read_record(2) for log in logs] == [b"x"] * 30
 
 
-def test_an_append_is_refused_when_nothing_is_left_to_close_and_can_be_tried_again() -> None:
+def test_append_without_descriptors_can_be_retried() -> None:
     limited = SimulatedDisk(descriptor_max=10)
     log = Log.create(limited, "/log", LIMITS)
     limited.descriptor_max = 2
@@ -228,7 +228,7 @@ def test_an_append_is_refused_when_nothing_is_left_to_close_and_can_be_tried_aga
 @pytest.mark.parametrize(
     ("open_max", "written"), [(1, 1), (256, 40), (4096, 640), (1 << 16, WRITTEN_MAX)]
 )
-def test_half_of_the_descriptors_are_for_what_is_written(open_max: int, written: int) -> None:
+def test_half_of_descriptors_are_for_writing(open_max: int, written: int) -> None:
     disk = SimulatedDisk()
     cache = SegmentCache.within(open_max)
     logs = [Log.create(disk, f"/{name}", LIMITS, cache) for name in range(min(written + 3, 700))]
@@ -237,7 +237,7 @@ def test_half_of_the_descriptors_are_for_what_is_written(open_max: int, written:
     assert cache.written_count == min(written, len(logs))
 
 
-def test_appends_in_turn_to_all_logs_that_have_room_open_no_file_again() -> None:
+def test_round_robin_appends_reopen_no_file() -> None:
     disk = SimulatedDisk()
     cache = SegmentCache.within(256)
     logs = [Log.create(disk, f"/{name}", LIMITS, cache) for name in range(40)]
@@ -250,7 +250,7 @@ def test_appends_in_turn_to_all_logs_that_have_room_open_no_file_again() -> None
     assert opened == []
 
 
-def test_maps_of_written_segments_have_a_limit_and_the_oldest_ends_for_a_new_one() -> None:
+def test_map_limit_evicts_oldest_map() -> None:
     limited = SimulatedDisk(descriptor_max=1_000)
     cache = SegmentCache(maps_max=5)
     logs = [Log.create(limited, f"/{name}", LIMITS, cache) for name in range(10)]
@@ -266,7 +266,7 @@ def test_maps_of_written_segments_have_a_limit_and_the_oldest_ends_for_a_new_one
     assert (len(cache.maps), limited.open_count) == (0, 0)
 
 
-# --- Nothing of a log's beginning or end waits for the disk -------------------------------------------
+# --- Creating and removing a log never waits for the disk -----------------------------------------
 
 
 def syncs_of(disk: SimulatedDisk, action: Callable[[], object]) -> list[str]:
@@ -277,7 +277,7 @@ def syncs_of(disk: SimulatedDisk, action: Callable[[], object]) -> list[str]:
     return found
 
 
-def test_a_log_that_is_not_made_durable_syncs_nothing_until_its_first_sync() -> None:
+def test_lazy_log_syncs_nothing_until_first_sync() -> None:
     disk = SimulatedDisk()
     made: list[Log] = []
     create = lambda: made.append(Log.create(disk, "/top/log", LIMITS, durable=False))  # noqa: E731
@@ -293,7 +293,7 @@ def test_a_log_that_is_not_made_durable_syncs_nothing_until_its_first_sync() -> 
         assert log.read_record(0) == b"x"
 
 
-def test_a_log_that_is_discarded_syncs_nothing_and_holds_nothing(tmp_path: Path) -> None:
+def test_discarded_log_syncs_and_holds_nothing(tmp_path: Path) -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SMALL)
     append(log)
@@ -311,7 +311,7 @@ def test_a_log_that_is_discarded_syncs_nothing_and_holds_nothing(tmp_path: Path)
     assert open_files(tmp_path) == []
 
 
-def test_trimmed_segments_are_let_go_at_once_and_unlinked_by_what_is_returned() -> None:
+def test_trim_releases_at_once_and_unlinks_later() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SMALL)
     for _ in range(5):

@@ -1,6 +1,4 @@
-"""What a log finds after a kill, a torn write, bit rot or a lost file: cut, rebuilt, or set
-aside, never invented.
-"""
+"""Log recovery after a kill, a torn write, bit rot or a lost file.  Data is cut, rebuilt or set aside, but never invented."""
 
 from __future__ import annotations
 
@@ -41,7 +39,7 @@ def each_by_index(log: Log) -> list[bytes]:
 
 
 def two_batches(*, promised: bool) -> SimulatedDisk:
-    """A killed log of two batches, of which the last was synced only if it is promised."""
+    """A killed log of two batches.  The last one is synced only on request."""
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, LIMITS)
     append(log, FIRST)
@@ -53,7 +51,7 @@ def two_batches(*, promised: bool) -> SimulatedDisk:
 
 
 def last_batch_bytes(suffix: str) -> range:
-    """Where the bytes of the last batch are in its file."""
+    """The byte range of the last batch in its file."""
     first, last = Block.from_records(FIRST).size, Block.from_records(LAST).size
     return {
         ".log": range(first, first + last),
@@ -72,7 +70,7 @@ def changed(disk: SimulatedDisk, suffix: str, position: int, data: bytes) -> Sim
     return twin
 
 
-def test_a_killed_log_has_everything_that_was_appended() -> None:
+def test_killed_log_keeps_all_appends() -> None:
     for promised in (False, True):
         log = reopened(two_batches(promised=promised))
         assert all_records(log) == each_by_index(log) == FIRST + LAST
@@ -80,11 +78,11 @@ def test_a_killed_log_has_everything_that_was_appended() -> None:
         assert all_records(log) == [*FIRST, *LAST, b"next"]
 
 
-# --- The last batch was never synced: it is whole or it is gone -----------------------------------
+# --- The last batch was never synced: it is intact or gone ----------------------------------------
 
 
 @pytest.mark.parametrize("suffix", [".log", ".batch"])
-def test_a_write_torn_at_any_byte_of_the_last_batch_takes_that_batch_only(suffix: str) -> None:
+def test_torn_last_batch_loses_only_that_batch(suffix: str) -> None:
     disk = two_batches(promised=False)
     where = last_batch_bytes(suffix)
     for position in where:
@@ -99,19 +97,19 @@ def test_a_write_torn_at_any_byte_of_the_last_batch_takes_that_batch_only(suffix
 
 
 @pytest.mark.parametrize("suffix", EXTENSIONS)
-def test_a_file_cut_at_any_byte_of_the_last_batch_takes_at_most_that_batch(suffix: str) -> None:
+def test_cut_last_batch_loses_at_most_that_batch(suffix: str) -> None:
     disk = two_batches(promised=False)
     for size in last_batch_bytes(suffix):
         torn = disk.kill()
         torn.open(segment_path(PATH, 0, suffix)).truncate(size)
         log = Log.open(torn, PATH, LIMITS)
-        # The index is a cache: what it lacks is rebuilt from the store.
+        # The index is a cache: missing rows are rebuilt from the store.
         assert all_records(log) == each_by_index(log) == FIRST + (LAST if suffix == ".idx" else [])
         assert len(log.recovery) <= 1
 
 
 @pytest.mark.parametrize("suffix", [".log", ".batch"])
-def test_a_flipped_bit_at_any_byte_of_the_last_batch_takes_that_batch_only(suffix: str) -> None:
+def test_flip_in_last_batch_loses_only_that_batch(suffix: str) -> None:
     disk = two_batches(promised=False)
     for position in last_batch_bytes(suffix):
         before = disk.open(segment_path(PATH, 0, suffix)).read_at(position, 1)[0]
@@ -123,7 +121,7 @@ def test_a_flipped_bit_at_any_byte_of_the_last_batch_takes_that_batch_only(suffi
             assert log.recovery[0].startswith("cut /log/")
 
 
-def test_a_flipped_bit_at_any_byte_of_the_last_index_rows_is_repaired() -> None:
+def test_flip_in_last_index_rows_is_repaired() -> None:
     disk = two_batches(promised=False)
     for position in last_batch_bytes(".idx"):
         before = disk.open(segment_path(PATH, 0, ".idx")).read_at(position, 1)[0]
@@ -140,10 +138,10 @@ def test_a_flipped_bit_at_any_byte_of_the_last_index_rows_is_repaired() -> None:
             assert rotten.open(index).read_at(0, 999) == whole.open(index).read_at(0, 999)
 
 
-# --- The last batch was promised: it is never cut away --------------------------------------------
+# --- The last batch was synced: it is never cut ---------------------------------------------------
 
 
-def test_a_flipped_bit_in_a_promised_batch_is_an_error_and_the_rest_reads_on() -> None:
+def test_flip_in_synced_batch_fails_only_that_batch() -> None:
     disk = two_batches(promised=True)
     for position in last_batch_bytes(".log"):
         before = disk.open(segment_path(PATH, 0, ".log")).read_at(position, 1)[0]
@@ -157,7 +155,7 @@ def test_a_flipped_bit_in_a_promised_batch_is_an_error_and_the_rest_reads_on() -
         assert list(log.read(6, 1 << 20)[0].records()) == [b"next"]
 
 
-def test_a_flipped_bit_in_a_promised_table_row_sets_the_segment_aside() -> None:
+def test_flip_in_synced_row_sets_segment_aside() -> None:
     disk = two_batches(promised=True)
     files = {
         suffix: disk.open(segment_path(PATH, 0, suffix)).read_at(0, 999) for suffix in EXTENSIONS
@@ -177,7 +175,7 @@ def test_a_flipped_bit_in_a_promised_table_row_sets_the_segment_aside() -> None:
         assert rotten.open(segment_path(PATH, 0, ".batch")).read_at(0, 999) == kept
 
 
-def test_an_index_that_lost_promised_rows_is_rebuilt() -> None:
+def test_index_missing_synced_rows_is_rebuilt() -> None:
     disk = two_batches(promised=True)
     whole = disk.open(segment_path(PATH, 0, ".idx")).read_at(0, 96)
     for size in range(96):
@@ -188,7 +186,7 @@ def test_an_index_that_lost_promised_rows_is_rebuilt() -> None:
         assert short.open(segment_path(PATH, 0, ".idx")).read_at(0, 999) == whole
 
 
-def test_an_index_of_zeros_a_longer_one_and_none_at_all_are_repaired() -> None:
+def test_zeroed_long_or_missing_index_is_repaired() -> None:
     disk = two_batches(promised=True)
     index = segment_path(PATH, 0, ".idx")
     zeros, longer, gone = disk.kill(), disk.kill(), disk.kill()
@@ -212,8 +210,7 @@ def test_a_checkpointed_log_repairs_its_index_too() -> None:
     assert "rebuilt" in log.recovery[0]
 
 
-# --- Several segments
-# -------------------------------------------------------------------------------
+# --- Several segments -----------------------------------------------------------------------------
 
 
 def three_segments(*, promised: bool) -> SimulatedDisk:
@@ -230,7 +227,7 @@ def three_segments(*, promised: bool) -> SimulatedDisk:
 NUMBERS = [b"%d" % number for number in range(12)]
 
 
-def test_an_unsynced_tail_over_several_segments_is_cut_where_it_ends() -> None:
+def test_unsynced_tail_across_segments_is_cut() -> None:
     for base_offset, end in ((0, 0), (5, 5), (10, 10)):
         disk = three_segments(promised=False)
         disk.open(segment_path(PATH, base_offset, ".batch")).write_at(0, [bytes(64)])
@@ -249,7 +246,7 @@ def contents(disk: SimulatedDisk) -> dict[str, bytes]:
     return {name: disk.open(f"{PATH}/{name}").read_at(0, 1 << 20) for name in names}
 
 
-def test_a_promised_segment_that_is_gone_is_refused_and_the_others_are_read() -> None:
+def test_missing_synced_segment_fails_alone() -> None:
     for base_offset in (0, 5):
         disk = three_segments(promised=True)
         for suffix in EXTENSIONS:
@@ -269,7 +266,7 @@ def test_a_promised_segment_that_is_gone_is_refused_and_the_others_are_read() ->
 
 
 @pytest.mark.parametrize("suffix", [".log", ".batch"])
-def test_a_promised_segment_with_a_damaged_end_is_set_aside_with_its_files(suffix: str) -> None:
+def test_damaged_synced_segment_is_set_aside(suffix: str) -> None:
     disk = three_segments(promised=True)
     file = disk.open(segment_path(PATH, 5, suffix))
     file.truncate(file.size() - 3)
@@ -282,7 +279,7 @@ def test_a_promised_segment_with_a_damaged_end_is_set_aside_with_its_files(suffi
     with pytest.raises(CorruptBatch):
         log.read_record(9)
     assert [log.read_record(offset) for offset in (4, 10)] == [b"4", b"10"]
-    # A read that comes from before ends where what cannot be read begins.
+    # A read that starts earlier stops at the unreadable part.
     assert [batch.base_offset for batch in log.read(2, 1 << 20)][:3] == [2, 3, 4]
     assert log.read(2, 1 << 20)[-1].next_offset < 10
     append(log, [b"next"])
@@ -313,7 +310,7 @@ def test_an_empty_active_segment_is_no_damage() -> None:
         assert opened.read_record(0) == b"first"
 
 
-def test_a_mark_that_says_empty_does_not_make_the_files_of_a_log_go_away() -> None:
+def test_mark_of_empty_log_deletes_no_files() -> None:
     disk = two_batches(promised=True)
     empty = SimulatedDisk()
     Log.create(empty, PATH, LIMITS).close()
@@ -326,12 +323,11 @@ def test_a_mark_that_says_empty_does_not_make_the_files_of_a_log_go_away() -> No
     assert disk.open(segment_path(PATH, 0, ".log")).read_at(0, 1 << 20) == store
 
 
-# --- The mark itself
-# --------------------------------------------------------------------------------
+# --- The mark itself ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("position", range(0, 128, 5))
-def test_a_damaged_mark_costs_at_most_caution(position: int) -> None:
+def test_damaged_mark_loses_no_records(position: int) -> None:
     disk = two_batches(promised=True)
     file = disk.open(f"{PATH}/synced")
     file.write_at(position, [bytes([file.read_at(position, 1)[0] ^ 0xFF])])
@@ -341,7 +337,7 @@ def test_a_damaged_mark_costs_at_most_caution(position: int) -> None:
     assert all_records(Log.open(disk, PATH, LIMITS)) == FIRST + LAST
 
 
-def test_without_a_mark_damage_in_the_middle_is_set_aside_and_a_torn_tail_is_cut() -> None:
+def test_no_mark_sets_damage_aside_and_cuts_tail() -> None:
     middle, tail = two_batches(promised=True), two_batches(promised=True)
     for disk, position in ((middle, 8), (tail, Block.from_records(FIRST).size)):
         disk.remove(f"{PATH}/synced")
@@ -355,7 +351,7 @@ def test_without_a_mark_damage_in_the_middle_is_set_aside_and_a_torn_tail_is_cut
     assert all_records(Log.open(tail, PATH, LIMITS)) == FIRST
 
 
-def test_a_lost_mark_is_written_again() -> None:
+def test_lost_mark_is_rewritten() -> None:
     disk = two_batches(promised=True)
     disk.remove(f"{PATH}/synced")
     Log.open(disk, PATH, LIMITS)
@@ -363,7 +359,7 @@ def test_a_lost_mark_is_written_again() -> None:
         assert all_records(Log.open(disk.crash(Random(seed)), PATH, LIMITS)) == FIRST + LAST
 
 
-def test_names_that_are_no_segments_are_left_alone() -> None:
+def test_foreign_files_are_left_alone() -> None:
     disk = two_batches(promised=True)
     for name in ("notes.txt", "1.log", f"{7:020d}.bak", "x" * 20 + ".idx"):
         disk.open(f"{PATH}/{name}", create=True)

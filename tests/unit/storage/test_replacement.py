@@ -1,4 +1,4 @@
-"""Sealed segments that are missing or cut short when a log is opened at a checkpoint: set aside, and replaced while it is open."""
+"""When a log opens at a checkpoint, missing or truncated sealed segments are set aside.  They can be replaced while it is open."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def both(disk: SimulatedDisk) -> None:
     whole(5)(disk)
 
 
-# What happens to the disk, and the offsets that cannot be read then.
+# Each kind of damage, and the offsets that it makes unreadable.
 DAMAGES: dict[str, tuple[Damage, range]] = {
     "the first store": (gone((0, ".log")), range(5)),
     "the second table": (gone((5, ".batch")), range(5, 10)),
@@ -62,7 +62,7 @@ DAMAGES: dict[str, tuple[Damage, range]] = {
 
 
 def fetched(log: Log, disk: SimulatedDisk, source: SimulatedDisk) -> list[list[SegmentListing]]:
-    """Put in place what another node has where this one has set something aside; return it."""
+    """Replace the set-aside range by another node's copy, and return it."""
     found = []
     for each in log.describe():
         if each.problem:
@@ -80,7 +80,7 @@ def fetched(log: Log, disk: SimulatedDisk, source: SimulatedDisk) -> list[list[S
 
 
 @pytest.mark.parametrize("name", DAMAGES)
-def test_what_is_lost_of_a_sealed_segment_is_refused_until_it_is_replaced(name: str) -> None:
+def test_lost_range_is_refused_until_replaced(name: str) -> None:
     disk, mark = marked_log()
     damage, lost = DAMAGES[name]
     source = disk.kill()
@@ -116,7 +116,7 @@ def test_what_is_lost_of_a_sealed_segment_is_refused_until_it_is_replaced(name: 
     assert (log.recovery, all_records(log)) == ([], [*NUMBERS, b"12"])
 
 
-def test_a_segment_that_a_trim_has_reached_is_replaced_as_a_whole() -> None:
+def test_partly_trimmed_segment_is_fully_replaced() -> None:
     disk, _ = marked_log()
     log = Log.open(disk, PATH, SMALL)
     log.trim(7)
@@ -133,7 +133,7 @@ def test_a_segment_that_a_trim_has_reached_is_replaced_as_a_whole() -> None:
     assert log.describe()[0].base_offset == 5
 
 
-def test_what_does_not_fit_in_the_place_of_what_is_lost_is_seen() -> None:
+def test_mismatched_replacement_is_detected() -> None:
     disk, mark = marked_log()
     whole(5)(disk)
     log = Log.open_at(disk, PATH, SMALL, mark)
@@ -151,7 +151,7 @@ def test_what_does_not_fit_in_the_place_of_what_is_lost_is_seen() -> None:
         assert not log.can_replace([wrong]), wrong
 
 
-def test_files_that_are_being_replaced_stay_although_they_are_trimmed() -> None:
+def test_trim_keeps_files_being_replaced() -> None:
     disk, mark = marked_log()
     gone((0, ".log"))(disk)
     log = Log.open_at(disk, PATH, SMALL, mark)
@@ -165,11 +165,11 @@ def test_files_that_are_being_replaced_stay_although_they_are_trimmed() -> None:
     assert [each.base_offset for each in log.describe()] == [10]
 
 
-def test_a_retention_by_size_or_age_goes_by_what_can_be_read() -> None:
+def test_retention_counts_only_readable_segments() -> None:
     disk, mark = marked_log()
     whole(0)(disk)
     log = Log.open_at(disk, PATH, SMALL, mark)
-    # Never more than what was asked for; and what cannot be read goes when what follows it does.
+    # Never trim more than requested.  An unreadable segment goes when its successor does.
     assert log.plan_retention(size=ALL).run() == 0
     assert log.plan_retention(before_ms=1).run() == 0
     assert log.plan_retention(before_ms=2).run() == 10

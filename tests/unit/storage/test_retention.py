@@ -1,4 +1,4 @@
-"""Retention: which start a size, an age or an offset comes to, and that readers of what goes finish safely."""
+"""Retention: the start offset that a size, an age or an offset gives, and safe completion of reads of trimmed data."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import TABLE, segment_path
 from tests.support.simulated_disk import SimulatedDisk
 
-# Three records of 100 bytes of store a segment.
+# Each segment holds three records of 100 stored bytes.
 SMALL = SegmentLimits(store_size_max=300, row_count_max=100)
 PATH = "/log"
 RECORD = bytes(92)
 
 
 def filled(disk: Disk, path: str, count: int = 11) -> Log:
-    """Return a log of `count` batches of one record, number n of time 10 n: segments begin at 0, 3, 6, 9."""
+    """Return a log of `count` one-record batches.  Batch n has time 10 n, and segments begin at 0, 3, 6, 9."""
     log = Log.create(disk, path, SMALL)
     for number in range(count):
         block = Block.from_records([RECORD])
@@ -45,7 +45,7 @@ def filled(disk: Disk, path: str, count: int = 11) -> Log:
         pytest.param(1 << 62, 0, id="more than there is"),
     ],
 )
-def test_a_size_keeps_so_many_bytes_and_less_than_a_segment_more(size: int, start: int) -> None:
+def test_size_keeps_less_than_one_segment_extra(size: int, start: int) -> None:
     log = filled(SimulatedDisk(), PATH)
     assert log.plan_retention(size=size).run() == start
 
@@ -57,9 +57,7 @@ def test_a_size_keeps_so_many_bytes_and_less_than_a_segment_more(size: int, star
         *((80, 6), (81, 9), (100, 9), (101, 9), (1 << 62, 9)),
     ],
 )
-def test_an_age_lets_a_segment_go_with_its_youngest_batch(
-    before_ms: int | None, start: int
-) -> None:
+def test_segment_expires_with_its_youngest_batch(before_ms: int | None, start: int) -> None:
     log = filled(SimulatedDisk(), PATH)
     assert log.plan_retention(before_ms=before_ms).run() == start
 
@@ -72,14 +70,14 @@ def test_an_offset_is_kept_with_its_segment(offset: int, start: int) -> None:
     assert log.plan_retention(offset=offset).run() == start
 
 
-def test_of_several_limits_the_strictest_holds() -> None:
+def test_strictest_limit_wins() -> None:
     log = filled(SimulatedDisk(), PATH)
     assert log.plan_retention(size=501, before_ms=51).run() == 6
     assert log.plan_retention(size=200, before_ms=51).run() == 9
     assert log.plan_retention(size=501, before_ms=0, offset=4).run() == 3
 
 
-def test_what_was_trimmed_before_does_not_count_and_does_not_come_back() -> None:
+def test_trimmed_data_neither_counts_nor_returns() -> None:
     log = filled(SimulatedDisk(), PATH)
     log.trim(4)
     assert log.plan_retention().run() == 4
@@ -88,7 +86,7 @@ def test_what_was_trimmed_before_does_not_count_and_does_not_come_back() -> None
     assert log.plan_retention(before_ms=0, offset=1).run() == 4
 
 
-def test_an_empty_log_keeps_what_it_has(place: tuple[Disk, str]) -> None:
+def test_empty_log_is_not_trimmed(place: tuple[Disk, str]) -> None:
     log = Log.create(*place, SMALL)
     assert log.plan_retention(size=1, before_ms=1 << 62, offset=7).run() == 0
 
@@ -100,7 +98,7 @@ def test_an_empty_log_keeps_what_it_has(place: tuple[Disk, str]) -> None:
     trimmed=st.integers(0, 40),
 )
 @settings(max_examples=200)
-def test_a_retention_is_what_counting_segment_by_segment_comes_to(
+def test_retention_matches_naive_model(
     records: list[tuple[int, int]], size: int, before_ms: int | None, trimmed: int
 ) -> None:
     log = Log.create(SimulatedDisk(), PATH, SegmentLimits(store_size_max=200, row_count_max=7))
@@ -130,7 +128,7 @@ def test_a_retention_is_what_counting_segment_by_segment_comes_to(
     trimmed=st.integers(0, 40),
 )
 @settings(max_examples=50)
-def test_with_a_slack_exactly_what_is_too_old_goes_once_something_is_by_the_slack(
+def test_slack_delays_trim_but_keeps_it_exact(
     steps: list[int], before_ms: int, slack_ms: int, trimmed: int
 ) -> None:
     log = Log.create(SimulatedDisk(), PATH, SegmentLimits(store_size_max=200, row_count_max=7))
@@ -147,17 +145,17 @@ def test_with_a_slack_exactly_what_is_too_old_goes_once_something_is_by_the_slac
     assert found == max(start, whole_segments)
 
 
-def test_a_segment_that_cannot_be_read_goes_when_its_successor_does() -> None:
+def test_unreadable_segment_goes_with_successor() -> None:
     disk = SimulatedDisk()
     filled(disk, PATH).close()
     disk.remove(segment_path(PATH, 3, TABLE))
     log = Log.open(disk, PATH, SMALL)
     assert [each.base_offset for each in log.describe() if each.problem] == [3]
-    # What it holds lies between times 20 and 60: until 60 is too old nobody knows.
+    # Its timestamps lie between 20 and 60, so it may go only once 60 is too old.
     assert [log.plan_retention(before_ms=when).run() for when in (21, 51, 80, 81)] == [3, 3, 3, 9]
 
 
-def test_the_question_about_an_age_is_for_a_worker_and_that_about_a_size_is_not() -> None:
+def test_only_age_check_needs_a_worker() -> None:
     log = filled(SimulatedDisk(), PATH)
     assert not log.plan_retention(size=300, offset=4).blocking
     plan = log.plan_retention(before_ms=31)
@@ -170,7 +168,7 @@ def test_the_question_about_an_age_is_for_a_worker_and_that_about_a_size_is_not(
     assert len(log.describe()) == 1
 
 
-def test_an_age_that_was_asked_for_once_opens_nothing_the_next_time() -> None:
+def test_repeated_age_check_opens_no_file() -> None:
     disk = SimulatedDisk()
     filled(disk, PATH).close()
     log = Log.open(disk, PATH, SMALL)
@@ -181,7 +179,7 @@ def test_an_age_that_was_asked_for_once_opens_nothing_the_next_time() -> None:
     assert opened == []
 
 
-def test_readers_of_what_retention_takes_away_finish_and_later_ones_are_told(
+def test_running_reads_finish_and_later_ones_fail(
     place: tuple[Disk, str],
 ) -> None:
     disk, path = place
@@ -209,7 +207,7 @@ def test_readers_of_what_retention_takes_away_finish_and_later_ones_are_told(
     assert (log.start_offset, log.next_offset, log.recovery) == (9, 11, [])
 
 
-def test_a_retention_says_whether_anything_ever_goes() -> None:
+def test_retention_tells_whether_it_is_limited() -> None:
     assert not KEEP_ALL
     assert Retention(size=1)
     assert Retention(age_ms=1)

@@ -1,4 +1,4 @@
-"""Directories of the seed system: read in place, exactly the records that are there, nothing changed."""
+"""Directories of the seed system are read in place: exactly the existing records, with no change to the files."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def checksums(directory: Path) -> dict[str, str]:
     }
 
 
-def test_the_seeds_own_directory_opens_with_exactly_8_records_and_stays_as_it_is() -> None:
+def test_real_seed_has_8_records_and_is_unchanged() -> None:
     before = checksums(SEED)
     log = Log.open(RealDisk(), str(SEED), LIMITS)
     assert (log.start_offset, log.next_offset) == (0, 8)
@@ -83,7 +83,7 @@ def test_the_seeds_own_directory_opens_with_exactly_8_records_and_stays_as_it_is
     assert checksums(SEED) == before
 
 
-def test_a_reader_of_a_seed_gets_about_as_many_bytes_as_it_asked_for() -> None:
+def test_read_returns_about_requested_size() -> None:
     log = Log.open(RealDisk(), str(SEED), LIMITS)
     assert [batch.record_count for batch in log.read(3, 0)] == [1]
     assert [batch.record_count for batch in log.read(3, 46)] == [2]
@@ -104,26 +104,26 @@ def test_a_seed_is_never_appended_to_or_trimmed() -> None:
     assert len(disk.list_directory("/seed")) == 2
 
 
-def test_space_that_was_never_written_is_not_a_record() -> None:
+def test_unwritten_space_is_not_a_record() -> None:
     assert records_of(seed_log([], store_size=1 << 20)) == []
     assert records_of(seed_log([b"one"], store_size=1 << 20)) == [b"one"]
 
 
-def test_empty_records_are_records_if_the_index_says_so() -> None:
+def test_indexed_empty_records_are_records() -> None:
     assert records_of(seed_log([b"", b"a", b""])) == [b"", b"a", b""]
     assert records_of(seed_log([b"a", b"", b""])) == [b"a", b"", b""]
-    # Not in the index: nothing tells them from space.
+    # Without index rows, empty records look like unused space.
     assert records_of(seed_log([b"a", b"", b""], index_rows=1)) == [b"a"]
 
 
-def test_an_empty_first_record_is_one_unless_nothing_follows() -> None:
+def test_empty_first_record_needs_a_successor() -> None:
     assert records_of(seed_log([b"", b""])) == [b"", b""]
-    # All zeros: one empty record and none look the same, and a killed empty log is the likelier.
+    # With all zeros, one empty record and no record look the same.  A killed empty log is more likely.
     assert records_of(seed_log([b""])) == []
 
 
 @pytest.mark.parametrize("index_rows", range(5))
-def test_records_that_the_index_lacks_are_found_in_the_store(index_rows: int) -> None:
+def test_unindexed_records_are_found_in_store(index_rows: int) -> None:
     records = [b"zero", b"one", b"two", b"three"]
     assert records_of(seed_log(records, index_rows=index_rows)) == records
     assert records_of(seed_log(records, index_rows=index_rows, row_count=index_rows)) == records
@@ -136,7 +136,7 @@ def test_a_seed_without_an_index_is_scanned() -> None:
 
 
 @pytest.mark.parametrize("row", range(4))
-def test_a_wrong_index_row_does_not_hide_or_invent_records(row: int) -> None:
+def test_wrong_index_row_changes_no_records(row: int) -> None:
     records = [b"zero", b"one", b"two", b"three"]
     for value in (0, 1, 13, 1 << 63, (1 << 64) - 1):
         for column in (0, 8):
@@ -147,7 +147,7 @@ def test_a_wrong_index_row_does_not_hide_or_invent_records(row: int) -> None:
 
 
 @pytest.mark.parametrize("size", range(4 + 8, 4 + 8 + 3 + 8))
-def test_a_record_torn_at_the_end_of_the_file_is_not_there(size: int) -> None:
+def test_torn_last_record_is_dropped(size: int) -> None:
     disk = seed_log([b"zero", b"one"])
     disk.open(f"/seed/{0:020d}.log").truncate(size)
     assert records_of(disk) == [b"zero"]
@@ -160,7 +160,7 @@ def test_an_impossible_length_ends_the_records(length: int) -> None:
     assert records_of(disk) == [b"zero"]
 
 
-def test_a_seed_of_several_segments_reads_as_one_log() -> None:
+def test_several_segments_read_as_one_log() -> None:
     disk = seed_log([b"0", b"1", b"2"])
     seed_log([b"3", b""], base_offset=3, disk=disk)
     seed_log([], base_offset=5, disk=disk)
@@ -170,7 +170,7 @@ def test_a_seed_of_several_segments_reads_as_one_log() -> None:
     assert [segment.base_offset for segment in log.describe()] == [0, 3, 5]
 
 
-def test_a_seed_that_starts_later_was_trimmed() -> None:
+def test_later_start_means_trimmed() -> None:
     disk = seed_log([b"16", b"17"], base_offset=16)
     log = Log.open(disk, "/seed", LIMITS)
     assert (log.start_offset, log.next_offset) == (16, 18)
@@ -179,7 +179,7 @@ def test_a_seed_that_starts_later_was_trimmed() -> None:
         log.read_record(15)
 
 
-def test_records_that_are_missing_between_two_segments_are_an_error_where_they_are() -> None:
+def test_gap_between_segments_fails_at_gap() -> None:
     disk = seed_log([b"0", b"1"])
     seed_log([b"5"], base_offset=5, disk=disk)
     log = Log.open(disk, "/seed", LIMITS)
@@ -189,7 +189,7 @@ def test_records_that_are_missing_between_two_segments_are_an_error_where_they_a
             log.read_record(offset)
 
 
-def test_a_segment_does_not_reach_into_the_next_one() -> None:
+def test_segment_does_not_overlap_next() -> None:
     disk = seed_log([b"0", b"1", b"not this"])
     seed_log([b"2"], base_offset=2, disk=disk)
     assert records_of(disk) == [b"0", b"1", b"2"]

@@ -1,4 +1,4 @@
-"""Adopting a seed's log: the same records in the same segments, with a batch table, and the seed as it was."""
+"""Importing a seed's log keeps its records and segments, adds a batch table, and leaves the seed unchanged."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def adopted(disk: SimulatedDisk, record_size_max: int = 1 << 20) -> tuple[Log, L
     return Log.open_at(disk, "/log", LIMITS, mark), mark
 
 
-def test_the_seeds_own_records_are_adopted_and_can_be_appended_to(tmp_path: Path) -> None:
+def test_real_seed_imports_and_takes_appends(tmp_path: Path) -> None:
     disk = RealDisk()
     before = {path.name: path.read_bytes() for path in SEED.iterdir()}
     segments = open_seed(disk, str(SEED), 1 << 20)
@@ -64,7 +64,7 @@ def test_the_seeds_own_records_are_adopted_and_can_be_appended_to(tmp_path: Path
     assert kept == (before[f"{name}.log"][:210], before[f"{name}.idx"][:128])
 
 
-def test_segments_stay_as_they_are_and_empty_ones_go() -> None:
+def test_segments_are_kept_except_empty_ones() -> None:
     disk = SimulatedDisk()
     seed_segment(disk, 16, [b"a", b"", b"ccc"])
     seed_segment(disk, 19, [b"d"])
@@ -75,7 +75,7 @@ def test_segments_stay_as_they_are_and_empty_ones_go() -> None:
     assert [log.read_record(offset) for offset in range(16, 20)] == [b"a", b"", b"ccc", b"d"]
 
 
-def test_an_empty_seed_becomes_an_empty_log_that_starts_where_the_seed_did() -> None:
+def test_empty_seed_keeps_its_start_offset() -> None:
     disk = SimulatedDisk()
     seed_segment(disk, 5, [])
     log, _ = adopted(disk)
@@ -97,7 +97,7 @@ def test_many_records_become_several_batches() -> None:
     assert copied == [3 * 300_008, 6 * 300_008, 9 * 300_008]
 
 
-def test_a_record_that_no_node_would_take_is_refused() -> None:
+def test_oversized_record_is_refused() -> None:
     disk = SimulatedDisk()
     seed_segment(disk, 0, [b"small", b"x" * 101])
     with pytest.raises(RecordTooLarge) as caught:
@@ -105,7 +105,7 @@ def test_a_record_that_no_node_would_take_is_refused() -> None:
     assert (caught.value.size, caught.value.size_max) == (101, 100)
 
 
-def test_a_seed_with_a_hole_is_refused() -> None:
+def test_seed_with_gap_is_refused() -> None:
     disk = SimulatedDisk()
     seed_segment(disk, 0, [b"0"])
     seed_segment(disk, 2, [b"2"])
@@ -113,7 +113,7 @@ def test_a_seed_with_a_hole_is_refused() -> None:
         open_seed(disk, "/seed", 100)
 
 
-def test_what_is_no_seed_is_refused() -> None:
+def test_non_seed_directory_is_refused() -> None:
     disk = SimulatedDisk()
     disk.make_directory("/seed")
     Log.create(disk, "/ours", LIMITS).close()
@@ -122,7 +122,7 @@ def test_what_is_no_seed_is_refused() -> None:
             open_seed(disk, path, 100)
 
 
-def test_a_record_that_changes_while_it_is_read_is_noticed() -> None:
+def test_record_changed_during_read_is_detected() -> None:
     disk = SimulatedDisk()
     seed_segment(disk, 0, [b"one", b"two"])
     segments = open_seed(disk, "/seed", 100)

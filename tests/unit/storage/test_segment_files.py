@@ -52,7 +52,7 @@ def content(place: tuple[Disk, str], suffix: str, base_offset: int = 0) -> bytes
 # --- Store ----------------------------------------------------------------------------------------
 
 
-def test_parity_b01_a_store_returns_each_record_at_its_position_and_so_does_a_new_one(
+def test_parity_b01_store_reads_records_by_position(
     place: tuple[Disk, str],
 ) -> None:
     disk, directory = place
@@ -69,7 +69,7 @@ def test_parity_b01_a_store_returns_each_record_at_its_position_and_so_does_a_ne
         assert [reader.read(position, 16) for position in positions] == frames
 
 
-def test_parity_b02_closing_flushes_and_the_file_holds_exactly_what_was_appended(
+def test_parity_b02_close_flushes_exact_contents(
     place: tuple[Disk, str],
 ) -> None:
     segment = new_segment(place)
@@ -83,7 +83,7 @@ def test_parity_b02_closing_flushes_and_the_file_holds_exactly_what_was_appended
     assert len(content(place, ".batch")) == ROW_SIZE
 
 
-def test_a_store_that_ends_too_early_is_corrupt(place: tuple[Disk, str]) -> None:
+def test_truncated_store_is_corrupt(place: tuple[Disk, str]) -> None:
     disk, directory = place
     files = SegmentFiles.create(disk, directory, 0, LIMITS)
     files.append(b"12345678", bytes(16), bytes(ROW_SIZE))
@@ -91,7 +91,7 @@ def test_a_store_that_ends_too_early_is_corrupt(place: tuple[Disk, str]) -> None
         files.store.read(4, 5)
 
 
-def test_the_overhead_is_8_bytes_in_the_store_and_16_in_the_index(place: tuple[Disk, str]) -> None:
+def test_overhead_is_8_in_store_and_16_in_index(place: tuple[Disk, str]) -> None:
     segment = new_segment(place)
     for number in range(100):
         append(segment, bytes(number))
@@ -109,7 +109,7 @@ def new_index(place: tuple[Disk, str], base_offset: int = 0) -> tuple[Index, Map
     return Index(memory, base_offset, 0), memory
 
 
-def test_parity_b03_an_index_keeps_its_rows_and_refuses_to_read_past_them(
+def test_parity_b03_index_keeps_rows_and_bounds(
     place: tuple[Disk, str],
 ) -> None:
     disk, directory = place
@@ -129,7 +129,7 @@ def test_parity_b03_an_index_keeps_its_rows_and_refuses_to_read_past_them(
     assert [again.position(0), again.position(1)] == [0, 10]
 
 
-def test_an_index_row_that_names_another_offset_is_corrupt(place: tuple[Disk, str]) -> None:
+def test_index_row_with_wrong_offset_is_corrupt(place: tuple[Disk, str]) -> None:
     index, memory = new_index(place, base_offset=16)
     index.reserve(2)
     index.append(frame_offsets(16, 2), np.array([0, 9], dtype=np.uint64))
@@ -157,7 +157,7 @@ ROW = BatchRow(
 )
 
 
-def test_a_batch_row_is_64_bytes_in_the_documented_order() -> None:
+def test_batch_row_matches_docs() -> None:
     data = ROW.encode()
     assert data[:60] == bytes.fromhex(
         "0807060504030201 1817161514131211 24232221 34333231 feffffffffffffff"
@@ -168,7 +168,7 @@ def test_a_batch_row_is_64_bytes_in_the_documented_order() -> None:
 
 
 @pytest.mark.parametrize("position", range(ROW_SIZE))
-def test_no_flipped_bit_of_a_batch_row_goes_unnoticed(position: int) -> None:
+def test_every_bit_flip_in_batch_row_is_detected(position: int) -> None:
     for bit in range(8):
         data = bytearray(ROW.encode())
         data[position] ^= 1 << bit
@@ -200,7 +200,7 @@ def test_the_table_finds_the_batch_of_every_offset(place: tuple[Disk, str]) -> N
 # --- The golden example of the seed's document ----------------------------------------------------
 
 
-def test_the_worked_example_of_the_seed_is_stored_to_the_byte(place: tuple[Disk, str]) -> None:
+def test_seed_example_is_stored_exactly(place: tuple[Disk, str]) -> None:
     segment = new_segment(place)
     append(segment, *FRAME)
     segment.give_back()
@@ -217,14 +217,14 @@ def test_the_worked_example_of_the_seed_is_stored_to_the_byte(place: tuple[Disk,
     )
 
 
-def test_files_are_named_by_the_base_offset_in_20_digits() -> None:
+def test_files_are_named_by_20_digit_base_offset() -> None:
     assert segment_path("d", 16, ".log") == "d/00000000000000000016.log"
 
 
 # --- Segment --------------------------------------------------------------------------------------
 
 
-def test_parity_b04_a_segment_starts_at_its_base_and_is_full_by_index_or_by_store(
+def test_parity_b04_segment_has_base_and_two_limits(
     place: tuple[Disk, str],
 ) -> None:
     one = Block.from_records([b"x" * 100])
@@ -257,7 +257,7 @@ def test_a_record_of_any_size_reads_back(place: tuple[Disk, str], size: int) -> 
     assert list(segment.read(1, 0)[0].records()) == [b"before", bytes([7]) * size, b"after"]
 
 
-def test_an_empty_segment_takes_a_batch_that_is_larger_than_its_limits(
+def test_empty_segment_takes_oversized_batch(
     place: tuple[Disk, str],
 ) -> None:
     limits = SegmentLimits(store_size_max=100, row_count_max=4)
@@ -269,7 +269,7 @@ def test_an_empty_segment_takes_a_batch_that_is_larger_than_its_limits(
     assert not segment.has_room(Block.from_records([b""]), limits)
 
 
-def test_what_is_read_is_what_was_appended_with_its_provenance(place: tuple[Disk, str]) -> None:
+def test_read_returns_appended_data_and_metadata(place: tuple[Disk, str]) -> None:
     segment = new_segment(place, base_offset=3)
     block = Block.from_records([b"a", b"", b"ccc"], attributes=1)
     segment.append(block, timestamp_ms=11, raft_index=22, term=33)
@@ -281,7 +281,7 @@ def test_what_is_read_is_what_was_appended_with_its_provenance(place: tuple[Disk
     assert segment.batch_of(5).base_offset == 3
 
 
-def test_a_read_ends_before_a_damaged_batch_and_fails_only_at_it(place: tuple[Disk, str]) -> None:
+def test_read_stops_before_damaged_batch(place: tuple[Disk, str]) -> None:
     segment = new_segment(place)
     for record in (b"first", b"second", b"third"):
         append(segment, record)
@@ -295,7 +295,7 @@ def test_a_read_ends_before_a_damaged_batch_and_fails_only_at_it(place: tuple[Di
     assert [batch.base_offset for batch in segment.read(2, 1 << 20)] == [2]
 
 
-def test_a_record_is_found_through_its_batch_when_the_index_row_is_damaged(
+def test_damaged_index_row_falls_back_to_batch(
     place: tuple[Disk, str],
 ) -> None:
     segment = new_segment(place)
@@ -314,7 +314,7 @@ def test_a_record_is_found_through_its_batch_when_the_index_row_is_damaged(
         index.write_at(position, [before])
 
 
-def test_a_full_disk_refuses_an_append_and_changes_nothing() -> None:
+def test_full_disk_refuses_append_cleanly() -> None:
     disk = SimulatedDisk(capacity=3 * RESERVE_SIZE_MIN + 100)
     disk.make_directory("/log")
     segment = new_segment((disk, "/log"))
@@ -323,13 +323,13 @@ def test_a_full_disk_refuses_an_append_and_changes_nothing() -> None:
         with pytest.raises(StorageFull):
             append(segment, b"y" * 60_000)
         assert (segment.next_offset, segment.batch_count) == (1, 1)
-    # The doubling step does not fit any more, what is needed does.
+    # Doubling no longer fits, but the needed size does.
     append(segment, b"z" * 5_540)
     assert [len(segment.read_record(offset)) for offset in range(2)] == [60_000, 5_540]
 
 
 @pytest.mark.parametrize("nth", range(1, 10))
-def test_a_failed_creation_leaves_no_file_of_the_segment(nth: int) -> None:
+def test_failed_creation_leaves_no_files(nth: int) -> None:
     disk = SimulatedDisk()
     disk.make_directory("/log")
     disk.fail_at = disk.operation_count + nth
@@ -341,11 +341,10 @@ def test_a_failed_creation_leaves_no_file_of_the_segment(nth: int) -> None:
     assert (files is None) == (nth <= 3)
 
 
-# --- Files that are open
-# ---------------------------------------------------------------------------
+# --- Open files -----------------------------------------------------------------------------------
 
 
-def test_space_is_reserved_in_steps_that_double_up_to_the_limit() -> None:
+def test_preallocation_doubles_up_to_limit() -> None:
     disk = SimulatedDisk()
     file = disk.open("/a", create=True)
     memory = MappedFile(file, 0, size_max=5 * RESERVE_SIZE_MIN)
@@ -359,7 +358,7 @@ def test_space_is_reserved_in_steps_that_double_up_to_the_limit() -> None:
     assert sizes[4] == pytest.approx(5 * RESERVE_SIZE_MIN, abs=1000)
 
 
-def test_the_cache_keeps_the_files_that_were_used_last_and_closes_the_others() -> None:
+def test_cache_closes_least_recently_used_files() -> None:
     disk = SimulatedDisk()
     disk.make_directory("/log")
     cache = SegmentCache(open_max=2)
@@ -381,7 +380,7 @@ def test_the_cache_keeps_the_files_that_were_used_last_and_closes_the_others() -
     assert was_open == [False, False, True, False, True, False, False]
 
 
-def test_two_readers_of_one_sealed_segment_have_files_of_their_own() -> None:
+def test_readers_of_sealed_segment_have_own_files() -> None:
     disk = SimulatedDisk()
     disk.make_directory("/log")
     cache = SegmentCache()
@@ -395,6 +394,6 @@ def test_two_readers_of_one_sealed_segment_have_files_of_their_own() -> None:
     assert len(cache) == 1
 
 
-def test_positions_of_frames_are_relative_to_their_block() -> None:
+def test_frame_positions_are_relative_to_block() -> None:
     block = Block.from_records([b"hello", b"", b"world!!!"])
     assert frame_positions(block.lengths).tolist() == [0, 13, 21]

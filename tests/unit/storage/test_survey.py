@@ -1,4 +1,4 @@
-"""Looking at a log changes nothing, and finds every damage to what was promised."""
+"""Surveying a log changes nothing, and finds all damage to synced data."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def ranges(survey: LogSurvey) -> list[tuple[int, int]]:
 
 @pytest.mark.parametrize("deep", [False, True])
 @pytest.mark.parametrize("close", [False, True])
-def test_a_whole_log_is_described_and_left_alone(deep: bool, close: bool) -> None:
+def test_intact_log_is_described_and_unchanged(deep: bool, close: bool) -> None:
     disk, mark = a_log(close=close)
     before = contents(disk)
     for known in (None, mark):
@@ -72,9 +72,7 @@ def test_a_whole_log_is_described_and_left_alone(deep: bool, close: bool) -> Non
 
 @pytest.mark.parametrize("suffix", EXTENSIONS)
 @pytest.mark.parametrize("base_offset", [0, 5, 10])
-def test_every_flipped_bit_of_what_was_promised_is_found_where_it_is(
-    base_offset: int, suffix: str
-) -> None:
+def test_bit_flip_in_synced_data_is_located(base_offset: int, suffix: str) -> None:
     disk, _ = a_log()
     path = segment_path(PATH, base_offset, suffix)
     data = contents(disk)[path.rpartition("/")[2]]
@@ -83,7 +81,7 @@ def test_every_flipped_bit_of_what_was_promised_is_found_where_it_is(
         rotten.open(path).write_at(position, [bytes([data[position] ^ 1 << position % 8])])
         faults = survey_log(rotten, PATH, deep=True).faults
         assert [fault.path for fault in faults] == [path]
-        # The fault is named by the row or the batch that it is in.
+        # The fault's position is the start of its row or batch.
         assert 0 <= position - faults[0].position < 64
         assert base_offset <= faults[0].offset < base_offset + 5
 
@@ -91,9 +89,7 @@ def test_every_flipped_bit_of_what_was_promised_is_found_where_it_is(
 @pytest.mark.parametrize("suffix", EXTENSIONS)
 @pytest.mark.parametrize("base_offset", [0, 5, 10])
 @pytest.mark.parametrize("deep", [False, True])
-def test_a_file_that_is_gone_or_too_short_is_a_fault(
-    base_offset: int, suffix: str, deep: bool
-) -> None:
+def test_missing_or_short_file_is_a_fault(base_offset: int, suffix: str, deep: bool) -> None:
     disk, _ = a_log()
     path = segment_path(PATH, base_offset, suffix)
     gone, short = disk.kill(), disk.kill()
@@ -108,7 +104,7 @@ def test_a_file_that_is_gone_or_too_short_is_a_fault(
 
 
 @pytest.mark.parametrize("base_offset", [0, 5, 10])
-def test_a_segment_that_is_gone_is_a_fault(base_offset: int) -> None:
+def test_missing_segment_is_a_fault(base_offset: int) -> None:
     disk, _ = a_log()
     for suffix in EXTENSIONS:
         disk.remove(segment_path(PATH, base_offset, suffix))
@@ -118,7 +114,7 @@ def test_a_segment_that_is_gone_is_a_fault(base_offset: int) -> None:
 
 
 @pytest.mark.parametrize("deep", [False, True])
-def test_what_was_never_synced_may_be_torn_and_is_only_noted(deep: bool) -> None:
+def test_torn_unsynced_tail_is_only_noted(deep: bool) -> None:
     disk, mark = a_log(count=8, close=False)
     log = Log.open(disk, PATH, LIMITS)
     for number in range(8, 14):
@@ -134,7 +130,7 @@ def test_what_was_never_synced_may_be_torn_and_is_only_noted(deep: bool) -> None
     assert f"{10:020d}.log follows what is not whole" in survey.notes[1]
 
 
-def test_what_a_trim_left_behind_is_only_noted() -> None:
+def test_trim_leftovers_are_only_noted() -> None:
     disk, _ = a_log(close=False)
     log = Log.open(disk, PATH, LIMITS)
     log.trim(7)
@@ -155,7 +151,7 @@ def test_a_lost_mark_is_noted() -> None:
     assert "nothing says what was synced" in survey.notes[0]
 
 
-def test_there_is_nothing_to_see_where_no_log_is() -> None:
+def test_missing_log_has_no_survey() -> None:
     disk = SimulatedDisk()
     disk.make_directory("/empty")
     with pytest.raises(DataDirectoryUnusable, match="no log"):
@@ -186,12 +182,12 @@ def differences(disk: SimulatedDisk) -> list[tuple[str, int, int]]:
 
 
 @pytest.mark.parametrize("other_count", [0, 3, 5, 9, 10, 12])
-def test_a_log_equals_one_that_is_not_as_far(other_count: int) -> None:
+def test_log_equals_its_prefix(other_count: int) -> None:
     disk = two_logs(12, other_count)
     assert differences(disk) == []
 
 
-def test_a_trimmed_log_equals_one_that_is_not() -> None:
+def test_trimmed_log_equals_untrimmed_one() -> None:
     disk = two_logs(12, 12)
     log = Log.open(disk, "/b", LIMITS)
     log.trim(6)
@@ -209,7 +205,7 @@ def test_reserved_space_is_no_difference() -> None:
 
 
 @pytest.mark.parametrize("suffix", EXTENSIONS)
-def test_a_changed_byte_is_a_difference_where_it_is(suffix: str) -> None:
+def test_changed_byte_is_located(suffix: str) -> None:
     disk = two_logs(12, 12)
     path = segment_path("/b", 5, suffix)
     file = disk.open(path)
@@ -226,7 +222,7 @@ def test_a_changed_byte_is_a_difference_where_it_is(suffix: str) -> None:
         file.write_at(position, [byte])
 
 
-def test_a_doubled_or_missing_record_is_a_difference() -> None:
+def test_duplicate_or_missing_record_differs() -> None:
     disk = SimulatedDisk()
     fill(disk, "/a", 12)
     log = Log.create(disk, "/b", LIMITS)
@@ -236,7 +232,7 @@ def test_a_doubled_or_missing_record_is_a_difference() -> None:
     assert [found[2] for found in differences(disk)] == [3, 5, 10]
 
 
-def test_segments_that_roll_elsewhere_are_a_difference() -> None:
+def test_different_segment_boundaries_differ() -> None:
     disk = SimulatedDisk()
     fill(disk, "/a", 12)
     log = Log.create(disk, "/b", SegmentLimits(store_size_max=120, row_count_max=4))

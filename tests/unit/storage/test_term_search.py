@@ -15,7 +15,7 @@ SMALL = SegmentLimits(store_size_max=1 << 20, row_count_max=3)
 
 
 def reference(terms: Sequence[int], start: int, term: int) -> tuple[int, int]:
-    """Return what a search finds in a log whose records have these terms, and that keeps those from `start` on."""
+    """Return the expected result for a log whose records have these terms and that starts at `start`."""
     earlier = [offset for offset, each in enumerate(terms) if offset >= start and each <= term]
     return (terms[earlier[-1]], earlier[-1] + 1) if earlier else (term, start)
 
@@ -26,9 +26,7 @@ def reference(terms: Sequence[int], start: int, term: int) -> tuple[int, int]:
     term=st.integers(0, 40),
 )
 @settings(max_examples=200)
-def test_a_search_is_a_search_of_a_list(
-    batches: list[tuple[int, int]], start: int, term: int
-) -> None:
+def test_search_matches_list_model(batches: list[tuple[int, int]], start: int, term: int) -> None:
     log = Log.create(SimulatedDisk(), "/log", SMALL)
     terms: list[int] = []
     current = 1

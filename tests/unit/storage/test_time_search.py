@@ -1,4 +1,4 @@
-"""Seek by time: the first record at or after a timestamp, in few steps, and never a guess where something is damaged."""
+"""Seek by time finds the first record at or after a timestamp in few steps, and never guesses around damage."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from distlog.storage.segment_files import STORE, TABLE, segment_path
 from tests.support.kafka_batches import kafka_batch
 from tests.support.simulated_disk import SimulatedDisk
 
-# Three batches of one record a segment.
+# Each segment holds three one-record batches.
 SMALL = SegmentLimits(store_size_max=1 << 20, row_count_max=3)
 PATH = "/log"
 ROW_SIZE = 64
@@ -41,12 +41,12 @@ def log_of(disk: Disk, path: str, timestamps: Sequence[int]) -> Log:
 
 
 def reference(timestamps: Sequence[int], timestamp_ms: int, start_offset: int = 0) -> int:
-    """Return what a search finds in a log of batches of one record."""
+    """Return the expected result for a log of one-record batches."""
     found = [offset for offset, each in enumerate(timestamps) if each >= timestamp_ms]
     return max(start_offset, found[0]) if found else len(timestamps)
 
 
-def test_every_time_of_a_log_and_between_is_found(place: tuple[Disk, str]) -> None:
+def test_every_exact_and_in_between_time_is_found(place: tuple[Disk, str]) -> None:
     timestamps = [10, 10, 12, 14, 14, 14, 14, 14, 15, 20, 20]
     log = log_of(*place, timestamps)
     for timestamp_ms in range(8, 23):
@@ -61,7 +61,7 @@ def test_every_time_of_a_log_and_between_is_found(place: tuple[Disk, str]) -> No
     timestamp_ms=st.integers(-3, 125),
 )
 @settings(max_examples=200)
-def test_a_search_is_a_search_of_a_list(steps: list[int], start: int, timestamp_ms: int) -> None:
+def test_search_matches_list_model(steps: list[int], start: int, timestamp_ms: int) -> None:
     timestamps = [sum(steps[: number + 1]) for number in range(len(steps))]
     log = log_of(SimulatedDisk(), PATH, timestamps)
     log.trim(start)
@@ -71,7 +71,7 @@ def test_a_search_is_a_search_of_a_list(steps: list[int], start: int, timestamp_
     assert log.plan_time_search(timestamp_ms).run().offset == expected
 
 
-def test_a_batch_of_several_records_is_found_by_its_first_one_that_is_kept() -> None:
+def test_batch_is_found_at_first_retained_record() -> None:
     log = Log.create(SimulatedDisk(), PATH, SegmentLimits())
     append(log, 10, record_count=5)
     append(log, 20, record_count=5)
@@ -84,7 +84,7 @@ def test_a_batch_of_several_records_is_found_by_its_first_one_that_is_kept() -> 
     ) == (7, 7, 10)
 
 
-def test_an_empty_log_has_no_time_at_all(place: tuple[Disk, str]) -> None:
+def test_empty_log_finds_nothing(place: tuple[Disk, str]) -> None:
     log = Log.create(*place, SMALL)
     assert [log.plan_time_search(timestamp_ms).run().offset for timestamp_ms in (-1, 0, 1)] == [
         0,
@@ -96,7 +96,7 @@ def test_an_empty_log_has_no_time_at_all(place: tuple[Disk, str]) -> None:
     assert log.plan_time_search(10).run().offset == 1
 
 
-def test_a_search_finds_the_same_after_the_log_was_opened_again(place: tuple[Disk, str]) -> None:
+def test_result_is_the_same_after_reopening(place: tuple[Disk, str]) -> None:
     timestamps = list(range(0, 100, 7))
     log_of(*place, timestamps).close()
     log = Log.open(*place, SMALL)
@@ -124,7 +124,7 @@ def test_a_search_opens_logarithmically_many_segments(segment_count: int) -> Non
         log.close()
 
 
-def test_only_a_search_among_sealed_segments_touches_files() -> None:
+def test_only_sealed_segments_need_file_access() -> None:
     log = log_of(SimulatedDisk(), PATH, [10, 20, 30, 40, 50])
     for timestamp_ms, blocking in ((51, False), (50, False), (41, False), (40, True), (5, True)):
         plan = log.plan_time_search(timestamp_ms)
@@ -132,7 +132,7 @@ def test_only_a_search_among_sealed_segments_touches_files() -> None:
         plan.release()
 
 
-def test_files_stay_while_a_search_may_need_them(place: tuple[Disk, str]) -> None:
+def test_files_stay_during_search(place: tuple[Disk, str]) -> None:
     log = log_of(*place, range(12))
     plan = log.plan_time_search(4)
     log.trim(12)
@@ -143,17 +143,17 @@ def test_files_stay_while_a_search_may_need_them(place: tuple[Disk, str]) -> Non
     assert len(log.describe()) == 1
 
 
-# --- Kafka batches: records with times of their own ---------------------------------------------------
+# --- Kafka batches: records with their own timestamps ---------------------------------------------
 
 
 class Appended(NamedTuple):
-    """One append: records of a gRPC client at the time of the log, or Kafka batches with the times of their records."""
+    """One append: gRPC records with the log's time, or Kafka batches with their records' own times."""
 
     timestamp_ms: int
     batches: list[list[int]] | int
 
 
-# Producers' clocks are behind the leader's and ahead of it, and records wait.
+# Producers' clocks may be behind or ahead of the leader's, and records may wait before they are sent.
 TIMES = st.lists(st.integers(-9_000, 3_000), min_size=1, max_size=3)
 APPENDS = st.lists(
     st.builds(
@@ -166,7 +166,7 @@ APPENDS = st.lists(
 
 
 def fill(log: Log, appends: list[Appended]) -> list[int]:
-    """Append what is asked for, each so much later than the one before; return the time of each record."""
+    """Append the given batches, each after its delay; return the time of each record."""
     now, times = 20_000, []
     for later_ms, batches in appends:
         now += later_ms
@@ -192,7 +192,7 @@ def fill(log: Log, appends: list[Appended]) -> list[int]:
     reopened=st.booleans(),
 )
 @settings(max_examples=300)
-def test_a_search_finds_the_first_record_of_a_time_whatever_the_times_of_producers(
+def test_search_handles_any_producer_timestamps(
     appends: list[Appended], start: int, wanted: list[int], reopened: bool
 ) -> None:
     disk = SimulatedDisk()
@@ -213,7 +213,7 @@ def test_a_search_finds_the_first_record_of_a_time_whatever_the_times_of_produce
         assert log.plan_time_search(timestamp_ms).run() == expected
 
 
-def test_a_search_among_old_records_gives_way_and_remembers_what_it_has_seen() -> None:
+def test_long_search_yields_and_caches() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, SegmentLimits(store_size_max=6 << 20))
     batch = Block.from_kafka(kafka_batch([bytes(1 << 20)] * 2, [100, 200]))
@@ -242,7 +242,7 @@ def test_a_search_among_old_records_gives_way_and_remembers_what_it_has_seen() -
     assert counts[1][1] < counts[0][1] / 5
 
 
-def test_a_search_reads_the_written_segment_as_it_was_when_it_was_decided() -> None:
+def test_search_sees_active_segment_as_planned() -> None:
     log = Log.create(SimulatedDisk(), PATH, SMALL)
     for number in range(2):
         log.append(
@@ -263,7 +263,7 @@ def test_a_search_reads_the_written_segment_as_it_was_when_it_was_decided() -> N
     assert log.plan_time_search(12).run() == (6, 12)
 
 
-def test_a_search_through_a_damaged_kafka_batch_says_so() -> None:
+def test_search_reports_damaged_kafka_batch() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, SMALL)
     for number in range(6):
@@ -281,7 +281,7 @@ def test_a_search_through_a_damaged_kafka_batch_says_so() -> None:
 
 
 def damaged(bases: Sequence[int], timestamps: Sequence[int]) -> Log:
-    """Return a log whose segments at `bases` cannot be read: their tables are gone after the log was opened."""
+    """Return a log whose segments at `bases` are unreadable, because their tables were deleted after opening."""
     disk = SimulatedDisk()
     log_of(disk, PATH, timestamps).close()
     log = Log.open(disk, PATH, SMALL)
@@ -292,7 +292,7 @@ def damaged(bases: Sequence[int], timestamps: Sequence[int]) -> Log:
     return log
 
 
-def test_a_damaged_segment_hides_only_the_times_that_may_be_in_it() -> None:
+def test_damaged_segment_hides_only_its_times() -> None:
     timestamps = list(range(0, 180, 10))
     # Offsets 6 to 8, of times 60 to 80.
     log = damaged([6], timestamps)
@@ -315,7 +315,7 @@ def test_a_damaged_segment_hides_only_the_times_that_may_be_in_it() -> None:
     timestamp_ms=st.integers(-3, 125),
 )
 @settings(max_examples=300)
-def test_with_any_segments_damaged_a_search_is_right_or_says_that_it_cannot_tell(
+def test_search_with_damage_is_right_or_fails(
     steps: list[int], bases: set[int], timestamp_ms: int
 ) -> None:
     timestamps = [sum(steps[: number + 1]) for number in range(len(steps))]
@@ -324,7 +324,7 @@ def test_with_any_segments_damaged_a_search_is_right_or_says_that_it_cannot_tell
     try:
         found = log.plan_time_search(timestamp_ms).run().offset
     except CorruptBatch:
-        # Only where the damaged ones lie between the last segment that is older and the first one that is not.
+        # It may fail only if a damaged segment lies between the last older segment and the first one that is not older.
         expected = reference(timestamps, timestamp_ms)
         segment = expected // 3 * 3
         assert segment in bases or segment - 3 in bases
@@ -332,7 +332,7 @@ def test_with_any_segments_damaged_a_search_is_right_or_says_that_it_cannot_tell
         assert found == reference(timestamps, timestamp_ms)
 
 
-def test_a_quarantined_segment_is_not_opened_and_hides_no_other_time() -> None:
+def test_quarantined_segment_is_skipped_unopened() -> None:
     disk = SimulatedDisk()
     log_of(disk, PATH, range(0, 120, 10)).close()
     disk.remove(segment_path(PATH, 3, TABLE))
@@ -344,7 +344,7 @@ def test_a_quarantined_segment_is_not_opened_and_hides_no_other_time() -> None:
         log.plan_time_search(40).run()
 
 
-def test_a_damaged_row_is_never_an_answer_and_never_leads_to_a_wrong_one() -> None:
+def test_damaged_row_never_gives_wrong_result() -> None:
     timestamps = list(range(100, 1100, 10))
     random = Random(5)
     refused = 0

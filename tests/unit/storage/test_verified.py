@@ -1,4 +1,4 @@
-"""Bits for the records whose batch was checked, against a set."""
+"""The bitmap of records whose batch was verified, compared with a set."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.simulated_disk import SimulatedDisk
 
 
 @given(st.lists(st.tuples(st.integers(0, 90), st.integers(1, 40)), max_size=8))
-def test_the_records_of_each_range_and_no_others_are_verified(
+def test_exactly_the_given_ranges_are_verified(
     ranges: list[tuple[int, int]],
 ) -> None:
     verified = VerifiedRecords()
@@ -27,8 +27,8 @@ def test_the_records_of_each_range_and_no_others_are_verified(
     assert {number for number in range(200) if number in verified} == expected
 
 
-def test_a_record_read_alone_is_never_other_bytes_than_were_written() -> None:
-    """Every bit of the store, the index and the table of a log, flipped while the log was closed."""
+def test_single_read_never_returns_wrong_bytes() -> None:
+    """Flip every bit of the store, the index and the table while the log is closed."""
     disk = SimulatedDisk()
     log = Log.create(disk, "/log", SegmentLimits(store_size_max=64, row_count_max=16))
     records = [b"%d" % number * 5 for number in range(14)]

@@ -1,4 +1,4 @@
-"""Nodes for tests leave nothing behind, and say why they do not start."""
+"""The test nodes leave nothing behind, and report why they fail to start."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from distlog.errors import InvalidRequest, NodeNotReady
 from distlog.testing import Cluster, node
 
-# Says when a node is ready, and waits to be killed.
+# Prints when a node is ready, and waits to be killed.
 PROGRAM = (
     "from distlog.testing import node\nwith node() as log: print(log.address, flush=True); input()"
 )
@@ -25,7 +25,7 @@ def children(pid: int) -> list[int]:
     return [int(each) for each in text.split()]
 
 
-def test_nothing_is_left_of_a_test_process_that_was_killed(tmp_path: Path) -> None:
+def test_killed_test_process_leaves_nothing(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", PROGRAM],
         stdin=subprocess.PIPE,
@@ -45,7 +45,7 @@ def test_nothing_is_left_of_a_test_process_that_was_killed(tmp_path: Path) -> No
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_node_that_does_not_start_says_why() -> None:
+def test_failed_start_gives_reason() -> None:
     with (
         pytest.raises(NodeNotReady, match=r"n1 is not ready: it ended.*\n.*record-size-max"),
         node(record_size_max="1 banana"),
@@ -53,6 +53,6 @@ def test_a_node_that_does_not_start_says_why() -> None:
         pass
 
 
-def test_a_name_that_no_node_has_is_refused(distlog: Cluster) -> None:
+def test_unknown_node_name_is_refused(distlog: Cluster) -> None:
     with pytest.raises(InvalidRequest, match="'n2' is not one of n1"):
         distlog.kill("n2")

@@ -1,4 +1,4 @@
-"""The fixtures that pytest finds where distlog is installed, as a project uses them."""
+"""distlog's pytest fixtures, used as another project would use them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def values_in(address: str, topic: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("value", [b"a", b"b"])
-def test_each_test_has_a_topic_of_its_own_on_one_node(distlog: Cluster, value: bytes) -> None:
+def test_each_test_has_own_topic_on_one_node(distlog: Cluster, value: bytes) -> None:
     async def produce() -> None:
         async with Client(distlog.address) as client:
             await client.produce(value, topic=distlog.topic)
@@ -38,7 +38,7 @@ def test_kafka_clients_use_the_same_node(distlog: Cluster) -> None:
     assert asyncio.run(values_in(distlog.address, distlog.topic)) == [b"from Kafka"]
 
 
-def test_a_cluster_goes_on_without_its_leader(distlog_cluster: Cluster) -> None:
+def test_cluster_survives_loss_of_leader(distlog_cluster: Cluster) -> None:
     async def produce(value: bytes) -> None:
         async with Client(distlog_cluster.address) as client:
             await client.produce(value, topic=distlog_cluster.topic)
@@ -55,7 +55,7 @@ def test_a_cluster_goes_on_without_its_leader(distlog_cluster: Cluster) -> None:
     assert found == [b"before", b"after a kill", b"during a pause"]
 
 
-def test_the_next_test_finds_all_nodes_at_work(distlog_cluster: Cluster) -> None:
+def test_next_test_finds_all_nodes_running(distlog_cluster: Cluster) -> None:
     async def answering() -> list[str]:
         async with Client(distlog_cluster.address) as client:
             addresses = distlog_cluster.address.split(",")
@@ -64,7 +64,7 @@ def test_the_next_test_finds_all_nodes_at_work(distlog_cluster: Cluster) -> None
     assert asyncio.run(answering()) == ["n1", "n2", "n3"]
 
 
-def test_the_plugin_loads_nothing_for_projects_that_do_not_use_it() -> None:
+def test_unused_plugin_imports_nothing() -> None:
     program = "import pytest, sys; before = set(sys.modules); import distlog.testing_plugin; print(*set(sys.modules) - before)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert set(done.stdout.split()) == {"distlog", "distlog.testing_plugin"}, done.stderr

@@ -1,4 +1,4 @@
-"""The tests in docs/use/recipes.md run as they stand there."""
+"""The tests in docs/use/recipes.md run as written."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ PAGE = ROOT / "docs" / "use" / "recipes.md"
 SECTION = PAGE.read_text("utf-8").partition("\n## Tests with real nodes\n")[2]
 PROGRAMS = re.findall(r"^```python\n(.*?)^```", SECTION, re.M | re.S)
 
-# pytest finds what they define.
+# pytest collects the tests that they define.
 for program in PROGRAMS:
     exec(program)
 

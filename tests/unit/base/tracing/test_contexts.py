@@ -1,4 +1,4 @@
-"""What is believed of what others say that a request is part of; and that nothing is recorded where nobody records."""
+"""Parsing incoming trace contexts.  Without an SDK, nothing is recorded."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def begun(parent: object = None) -> Span:
     return span
 
 
-def test_a_context_that_one_node_tells_another_leads_back_to_its_span() -> None:
+def test_context_round_trips_between_nodes() -> None:
     span = begun()
     assert len(span.context) == CONTEXT_SIZE
     assert span.context[:16].hex() == span.ids[0]
@@ -46,22 +46,22 @@ def test_a_context_that_one_node_tells_another_leads_back_to_its_span() -> None:
         b"1" * (CONTEXT_SIZE + 1),
     ],
 )
-def test_a_context_that_is_none_is_no_part_of_anything(context: bytes) -> None:
+def test_invalid_context_has_no_parent(context: bytes) -> None:
     assert TRACER.go_on(context, "further", SpanKind.SERVER, {}) is None
 
 
-def test_a_context_that_its_sender_does_not_sample_is_not_gone_on_with() -> None:
+def test_unsampled_context_is_not_continued() -> None:
     assert TRACER.go_on(b"1" * 24 + b"\x00", "further", SpanKind.SERVER, {}) is None
 
 
 @pytest.mark.parametrize("header", HOSTILE.values(), ids=list(HOSTILE))
-def test_nonsense_in_a_header_is_nothing(header: str) -> None:
+def test_invalid_header_is_ignored(header: str) -> None:
     assert TRACER.parent_in([("traceparent", header)]) is None
     assert TRACER.parent_of(header) is None
 
 
 @given(header=st.text(max_size=200))
-def test_no_text_is_more_than_nonsense_or_a_context(header: str) -> None:
+def test_any_text_is_ignored_or_a_context(header: str) -> None:
     for parent in (TRACER.parent_of(header), TRACER.parent_in([("traceparent", header)])):
         assert parent is None or trace.get_current_span(parent).get_span_context().is_valid
 
@@ -77,19 +77,19 @@ def test_no_text_is_more_than_nonsense_or_a_context(header: str) -> None:
     ],
     ids=["two of them", "bytes", "a state alone", "another header", "nothing"],
 )
-def test_metadata_without_one_header_that_says_it_are_nothing(
+def test_metadata_needs_exactly_one_header(
     metadata: list[tuple[str, object]],
 ) -> None:
     assert TRACER.parent_in(metadata) is None
 
 
 @pytest.mark.parametrize("state", ["x" * 513, "no state", ",,,", "a=" + "b" * 300])
-def test_a_state_that_is_none_leaves_the_context_of_use(state: str) -> None:
+def test_invalid_tracestate_keeps_context(state: str) -> None:
     parent = TRACER.parent_in([("traceparent", SAMPLED), ("tracestate", state)])
     assert begun(parent).ids[0] == TRACE_ID
 
 
-def test_a_later_version_of_the_header_is_read_as_far_as_it_is_known() -> None:
+def test_later_header_version_is_partly_read() -> None:
     parent = TRACER.parent_of(f"01-{TRACE_ID}-{SPAN_ID}-01-more")
     assert begun(parent).ids[0] == TRACE_ID
 
@@ -104,14 +104,12 @@ def test_a_program_without_an_sdk_records_nothing() -> None:
     assert (NO_TRACER.parent_of(SAMPLED), NO_TRACER.parent_here()) == (None, None)
 
 
-def test_an_sdk_that_is_disabled_records_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disabled_sdk_records_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
     assert tracer_of(TracerProvider(shutdown_on_exit=False)) is NO_TRACER
 
 
-def test_a_client_loads_opentelemetry_only_if_its_program_has_and_no_node_loads_the_sdk_for_nothing() -> (
-    None
-):
+def test_opentelemetry_is_imported_only_if_needed() -> None:
     script = """
 import asyncio, sys
 from distlog.client import Client

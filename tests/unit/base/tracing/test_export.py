@@ -1,4 +1,4 @@
-"""The way of spans out of a node: bounded, counted, and never in the way of the event loop or of a stop."""
+"""Span export is bounded and counted, and never delays the event loop or a stop."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NEVER_S = 3600.0
 
 
 class Exporter(SpanExporter):
-    """Takes spans when it may, and answers what a test says."""
+    """An exporter whose timing and results the test controls."""
 
     def __init__(self) -> None:
         self.names: list[str] = []
@@ -46,7 +46,7 @@ class Exporter(SpanExporter):
 
 
 class Story:
-    """A queue, what it sends to, and a tracer whose spans go there."""
+    """A queue, its exporter, and a tracer that feeds it."""
 
     def __init__(self, **limits: float) -> None:
         self.exporter = Exporter()
@@ -62,7 +62,7 @@ class Story:
             self.tracer.start_span(f"{number}").end()
 
     async def sent(self, count: int) -> None:
-        """Return when so many have come to the exporter, or have failed to."""
+        """Wait until the given number of spans have been exported or have failed."""
 
         async def are_sent() -> bool:
             return self.counts.exported + self.counts.failed >= count
@@ -78,7 +78,7 @@ def run(story: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-def test_spans_come_in_order_in_batches_by_one_thread_that_is_not_the_loops() -> None:
+def test_spans_export_in_order_off_the_loop() -> None:
     async def story() -> None:
         told = Story(batch_size=10, queue_size=100)
         told.spans(35)
@@ -93,7 +93,7 @@ def test_spans_come_in_order_in_batches_by_one_thread_that_is_not_the_loops() ->
     run(story)
 
 
-def test_what_a_full_queue_drops_is_counted_and_the_rest_still_comes() -> None:
+def test_full_queue_drops_are_counted() -> None:
     async def story() -> None:
         told = Story(batch_size=5, queue_size=20)
         told.exporter.may_take.clear()
@@ -110,7 +110,7 @@ def test_what_a_full_queue_drops_is_counted_and_the_rest_still_comes() -> None:
     run(story)
 
 
-def test_what_the_exporter_cannot_send_is_counted_and_it_is_tried_with_the_next() -> None:
+def test_export_failure_is_counted_and_not_fatal() -> None:
     async def story() -> None:
         told = Story()
         for result in (SpanExportResult.FAILURE, RuntimeError("no collector")):
@@ -127,7 +127,7 @@ def test_what_the_exporter_cannot_send_is_counted_and_it_is_tried_with_the_next(
     run(story)
 
 
-def test_a_stop_sends_what_waits() -> None:
+def test_stop_flushes_queue() -> None:
     async def story() -> None:
         told = Story(delay_s=NEVER_S, batch_size=10)
         told.spans(25)
@@ -140,7 +140,7 @@ def test_a_stop_sends_what_waits() -> None:
     run(story)
 
 
-def test_a_stop_waits_no_longer_than_its_time_for_a_collector_that_hangs() -> None:
+def test_stop_times_out_on_hung_collector() -> None:
     async def story() -> None:
         told = Story(delay_s=NEVER_S, batch_size=10)
         told.exporter.may_take.clear()
@@ -150,13 +150,13 @@ def test_a_stop_waits_no_longer_than_its_time_for_a_collector_that_hangs() -> No
         await told.queue.stop(0.05)
         assert loop.time() - began_at < 5
         assert told.exporter.is_shut_down
-        # Ten are with the exporter.
+        # The exporter holds ten.
         assert (told.counts.dropped, told.counts.waiting) == (15, 10)
 
     run(story)
 
 
-def test_the_loop_goes_on_while_a_collector_hangs() -> None:
+def test_loop_runs_while_collector_hangs() -> None:
     async def story() -> None:
         told = Story(batch_size=1)
         told.exporter.may_take.clear()

@@ -1,4 +1,4 @@
-"""Traces while nodes fail: every span ends once and says how, and nothing is followed for ever."""
+"""Traces while nodes fail: every span ends once with an outcome, and none stays open forever."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def told(story: Story) -> None:
 
 
 def produce(cluster: NodeCluster, tracer: FakeTracer) -> asyncio.Future[AppendResult]:
-    """Propose a record within a call that is traced."""
+    """Propose a record within a traced call."""
     token = SERVED.set(FakeSpan(tracer, "a call"))
     try:
         return cluster.leader.log.propose_append("", Block.from_records([b"x"]))
@@ -41,12 +41,12 @@ def produce(cluster: NodeCluster, tracer: FakeTracer) -> asyncio.Future[AppendRe
 
 
 def is_quiet(cluster: NodeCluster) -> bool:
-    """Tell whether no node follows anything."""
+    """Tell whether no node is tracing any entry."""
     groups = [place.replica for place in cluster.places.values()]
     return not any(group.traces.is_following for group in groups)
 
 
-def test_an_entry_is_followed_to_its_end_on_all_nodes_and_no_further() -> None:
+def test_entry_trace_ends_on_all_nodes() -> None:
     async def story(cluster: NodeCluster, tracer: FakeTracer) -> None:
         await produce(cluster, tracer)
         await cluster.loop.until(lambda: is_quiet(cluster))
@@ -59,7 +59,7 @@ def test_an_entry_is_followed_to_its_end_on_all_nodes_and_no_further() -> None:
     told(story)
 
 
-def test_a_follower_that_is_cut_off_is_waited_for_until_its_connection_is_lost() -> None:
+def test_isolated_follower_span_ends_on_disconnect() -> None:
     async def story(cluster: NodeCluster, tracer: FakeTracer) -> None:
         lost, stays = cluster.followers
         await produce(cluster, tracer)
@@ -78,7 +78,7 @@ def test_a_follower_that_is_cut_off_is_waited_for_until_its_connection_is_lost()
     told(story)
 
 
-def test_what_a_leader_that_is_cut_off_was_asked_ends_as_unknown() -> None:
+def test_isolated_leader_spans_end_as_unknown() -> None:
     async def story(cluster: NodeCluster, tracer: FakeTracer) -> None:
         leader = cluster.leader
         cluster.network.partition([leader.name], [each.name for each in cluster.followers])
@@ -93,7 +93,7 @@ def test_what_a_leader_that_is_cut_off_was_asked_ends_as_unknown() -> None:
     told(story)
 
 
-def test_after_a_hand_over_the_next_leader_s_entries_are_followed() -> None:
+def test_next_leaders_entries_are_traced() -> None:
     async def story(cluster: NodeCluster, tracer: FakeTracer) -> None:
         for _ in range(3):
             await produce(cluster, tracer)
@@ -107,7 +107,7 @@ def test_after_a_hand_over_the_next_leader_s_entries_are_followed() -> None:
     told(story)
 
 
-def test_what_nobody_samples_is_followed_nowhere() -> None:
+def test_unsampled_entry_is_traced_nowhere() -> None:
     async def story(cluster: NodeCluster, tracer: FakeTracer) -> None:
         await cluster.append(10, 20)
         assert is_quiet(cluster)
@@ -116,7 +116,7 @@ def test_what_nobody_samples_is_followed_nowhere() -> None:
     told(story)
 
 
-def test_nodes_that_record_nothing_follow_nothing_whatever_they_are_told() -> None:
+def test_nodes_without_tracer_ignore_contexts() -> None:
     async def main() -> None:
         tracer = FakeTracer()
         cluster = NodeCluster()
@@ -129,8 +129,8 @@ def test_nodes_that_record_nothing_follow_nothing_whatever_they_are_told() -> No
     on_virtual_time(main)
 
 
-def test_a_step_that_a_call_kicks_is_no_part_of_that_call() -> None:
-    """It serves all: what it logs, or begins, belongs to nobody in particular."""
+def test_step_is_not_part_of_call_that_woke_it() -> None:
+    """A step serves all calls, so its logs and spans belong to none of them."""
 
     async def story(cluster: NodeCluster, tracer: FakeTracer) -> None:
         seen: list[object] = []
@@ -151,7 +151,7 @@ def test_a_step_that_a_call_kicks_is_no_part_of_that_call() -> None:
 
 
 def end_calls(tracer: FakeTracer) -> None:
-    """End the last parts of the calls, as the server does with them."""
+    """End the calls' last spans, as the server does."""
     for span in tracer.open:
         if span.name == "acknowledge":
             span.end()

@@ -1,7 +1,7 @@
-"""Samplers, span processors and whole SDKs may fail.  That costs traces, but neither a record nor its acknowledgement.
+"""Failing samplers, span processors and SDKs cost traces, but never a record or its acknowledgement.
 
-The SDK of OpenTelemetry catches some of these errors itself, and which ones depends on its version.  So two kinds of providers are
-tried: the SDK with faulty parts, where somebody must log the error, and providers that let every error through, where distlog must.
+OpenTelemetry's SDK catches some of these errors itself, depending on its version.  So the tests use two kinds of providers: the SDK
+with faulty parts, where either side must log the error, and providers that let every error through, where distlog must.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class FaultySampler(Sampler):
 
 
 class FaultySpan(trace.NonRecordingSpan):
-    """Records, as it says, and fails whatever it is told."""
+    """Claims to be recording, and fails on every call."""
 
     def is_recording(self) -> bool:
         return True
@@ -114,7 +114,7 @@ PROVIDERS = SDKS | OTHERS
 
 
 def use_spans(provider: trace.TracerProvider) -> None:
-    """Do with three spans all that can be done with one."""
+    """Call every span operation on three spans."""
     tracer = tracer_of(provider)
     for _ in range(3):
         span = tracer.begin("a span", SpanKind.INTERNAL, None, {})
@@ -135,18 +135,14 @@ def of_distlog(record: logging.LogRecord) -> bool:
 
 
 @pytest.mark.parametrize("name", SDKS)
-def test_a_span_can_be_used_to_its_end_whatever_fails_in_the_sdk(
-    name: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_span_is_usable_despite_sdk_errors(name: str, caplog: pytest.LogCaptureFixture) -> None:
     use_spans(SDKS[name]())
     assert MISTAKE in caplog.text, "nobody logged it"
     assert len([each for each in caplog.records if of_distlog(each)]) <= 1
 
 
 @pytest.mark.parametrize("name", OTHERS)
-def test_errors_that_an_sdk_lets_through_are_logged_once(
-    name: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_uncaught_sdk_errors_are_logged_once(name: str, caplog: pytest.LogCaptureFixture) -> None:
     use_spans(OTHERS[name]())
     (record,) = caplog.records
     assert of_distlog(record)

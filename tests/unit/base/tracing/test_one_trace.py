@@ -1,4 +1,4 @@
-"""One produce is one trace, on the client and on all three nodes that have a part in it."""
+"""One produce gives one trace across the client and all three nodes."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def with_nodes(story: Story, directory: Path, **options: Sampler) -> None:
 
 
 def drawn(traced: Traced, lines: list[str], depth: int = 0) -> list[str]:
-    """Return how lines are drawn in a trace, with how a proposal goes through the cluster in the place of `propose`."""
+    """Return the expected lines of a trace, with `propose` expanded to a proposal's spans in the cluster."""
     leader = traced.leader
     entry = [f"{leader} propose", f"  {leader} append", f"  {leader} apply"]
     for follower in sorted(traced.followers):
@@ -56,19 +56,19 @@ def drawn(traced: Traced, lines: list[str], depth: int = 0) -> list[str]:
 
 
 def whole_traces(spans: list[Spanned]) -> list[list[Spanned]]:
-    """Return the traces of whose every proposal all three nodes have said what there was to say, and whose root has ended."""
+    """Return the traces whose root has ended and whose proposals have all spans from all three nodes."""
     found = []
     for trace in traces_of(spans).values():
         proposed = sum(span.name == "propose" for span in trace)
         applied = sum(span.name == "apply" for span in trace)
-        # A follower may have applied the entry before the leader hears that it has it.
+        # A follower may apply the entry before the leader gets its acknowledgement.
         has_parents = {span.parent_id for span in trace} <= {None, *(span.id for span in trace)}
         if proposed and applied == 3 * proposed and has_parents:
             found.append(trace)
     return found
 
 
-def test_one_record_is_one_connected_trace_across_three_nodes(tmp_path: Path) -> None:
+def test_one_record_is_one_trace_across_nodes(tmp_path: Path) -> None:
     async def story(traced: Traced) -> None:
         value, key, header = (word.encode() for word in SECRETS)
         leader = traced.leader
@@ -106,7 +106,7 @@ def test_one_record_is_one_connected_trace_across_three_nodes(tmp_path: Path) ->
     with_nodes(story, tmp_path)
 
 
-def test_the_first_record_of_a_client_shows_that_it_opens_a_producer_first(tmp_path: Path) -> None:
+def test_first_record_shows_open_producer(tmp_path: Path) -> None:
     async def story(traced: Traced) -> None:
         leader = traced.leader
         async with traced.client() as client:
@@ -125,14 +125,14 @@ def test_the_first_record_of_a_client_shows_that_it_opens_a_producer_first(tmp_p
     with_nodes(story, tmp_path)
 
 
-def test_a_batch_is_one_trace_and_has_the_parent_that_its_first_record_was_produced_in(
+def test_batch_has_parent_of_its_first_record(
     tmp_path: Path,
 ) -> None:
     async def story(traced: Traced) -> None:
         leader = traced.leader
         tracer = traced.provider("program").get_tracer("of the user")
         async with traced.client() as client, await client.open_producer("default") as producer:
-            # A trace of the leader alone, which nobody has asked for one.
+            # Wait for the trace of opening the producer, which the leader starts by itself.
             await traced.until_there(lambda spans: len(whole_traces(spans)) == 1)
             traced.exporter.clear()
             with tracer.start_as_current_span("order"):
@@ -160,7 +160,7 @@ def test_a_batch_is_one_trace_and_has_the_parent_that_its_first_record_was_produ
     with_nodes(story, tmp_path)
 
 
-def test_many_at_once_are_a_connected_trace_each_and_an_entry_costs_no_more_than_a_few(
+def test_concurrent_traces_have_bounded_entry_cost(
     tmp_path: Path,
 ) -> None:
     async def story(traced: Traced) -> None:
@@ -185,7 +185,7 @@ def test_many_at_once_are_a_connected_trace_each_and_an_entry_costs_no_more_than
         for name in ("append", "replicate", "apply"):
             here = [span for span in spans if span.place == (traced.leader, name)]
             assert len(here) <= PER_ENTRY_MAX * entries * (2 if name == "replicate" else 1)
-        # Who shares the work of an entry without a part of its own points to who shows it.
+        # A proposal without its own entry spans links to the one that has them.
         shown = {span.parent_id for span in spans if span.place == (traced.leader, "append")}
         for span in spans:
             if span.name == "propose":
@@ -195,7 +195,7 @@ def test_many_at_once_are_a_connected_trace_each_and_an_entry_costs_no_more_than
     with_nodes(story, tmp_path)
 
 
-def test_nothing_of_a_trace_is_in_any_file_and_the_nodes_have_the_same_bytes(
+def test_traces_never_reach_files(
     tmp_path: Path,
 ) -> None:
     async def story(traced: Traced) -> None:
@@ -219,7 +219,7 @@ def test_nothing_of_a_trace_is_in_any_file_and_the_nodes_have_the_same_bytes(
 
 
 async def produce(traced: Traced, metadata: Any, batch: str | None = None) -> None:
-    """Produce one record by a plain gRPC client, in one call or as a batch that says itself what it is a part of."""
+    """Produce one record with a plain gRPC client, in a unary call or as a batch with its own trace context."""
     address = traced.addresses[traced.leader]
     async with grpc.aio.insecure_channel(address) as channel:
         stub: Any = log_pb2_grpc.LogStub(channel)
@@ -233,9 +233,7 @@ async def produce(traced: Traced, metadata: Any, batch: str | None = None) -> No
 
 
 @pytest.mark.parametrize("batch", [None, SAMPLED, ""])
-def test_a_client_of_another_make_is_followed_by_the_standard_s_header(
-    batch: str | None, tmp_path: Path
-) -> None:
+def test_foreign_client_is_traced_by_traceparent(batch: str | None, tmp_path: Path) -> None:
     async def story(traced: Traced) -> None:
         state = ("tracestate", "vendor=7")
         await produce(traced, [("traceparent", SAMPLED), state], batch)
@@ -250,7 +248,7 @@ def test_a_client_of_another_make_is_followed_by_the_standard_s_header(
     with_nodes(story, tmp_path)
 
 
-def test_a_stream_of_single_records_is_part_of_what_its_call_is_part_of(tmp_path: Path) -> None:
+def test_record_stream_inherits_context_of_call(tmp_path: Path) -> None:
     async def story(traced: Traced) -> None:
         async with grpc.aio.insecure_channel(traced.addresses[traced.leader]) as channel:
             stub: Any = log_pb2_grpc.LogStub(channel)
@@ -266,9 +264,7 @@ def test_a_stream_of_single_records_is_part_of_what_its_call_is_part_of(tmp_path
 
 
 @pytest.mark.parametrize("as_batch", [False, True])
-def test_nonsense_begins_a_trace_of_its_own_and_the_record_is_written(
-    as_batch: bool, tmp_path: Path
-) -> None:
+def test_invalid_context_starts_new_trace(as_batch: bool, tmp_path: Path) -> None:
     async def story(traced: Traced) -> None:
         for header in HOSTILE.values():
             if as_batch:
@@ -292,7 +288,7 @@ def test_nonsense_begins_a_trace_of_its_own_and_the_record_is_written(
     with_nodes(story, tmp_path)
 
 
-def test_what_its_caller_does_not_sample_is_sampled_nowhere(tmp_path: Path) -> None:
+def test_unsampled_call_is_sampled_nowhere(tmp_path: Path) -> None:
     async def story(traced: Traced) -> None:
         await produce(traced, [("traceparent", SAMPLED[:-1] + "0")])
         await produce(traced, [("traceparent", SAMPLED[:-1] + "0")], SAMPLED[:-1] + "0")
@@ -304,7 +300,7 @@ def test_what_its_caller_does_not_sample_is_sampled_nowhere(tmp_path: Path) -> N
     with_nodes(story, tmp_path)
 
 
-def test_a_node_that_samples_nothing_still_goes_on_with_what_others_sample(tmp_path: Path) -> None:
+def test_non_sampling_node_continues_sampled_trace(tmp_path: Path) -> None:
     async def story(traced: Traced) -> None:
         await produce(traced, None)
         await produce(traced, [("traceparent", SAMPLED)])
@@ -314,7 +310,7 @@ def test_a_node_that_samples_nothing_still_goes_on_with_what_others_sample(tmp_p
     with_nodes(story, tmp_path, sampler=ParentBased(ALWAYS_OFF))
 
 
-def test_a_refusal_is_in_the_trace_by_its_reason_and_without_its_words(tmp_path: Path) -> None:
+def test_refusal_is_traced_by_reason_without_text(tmp_path: Path) -> None:
     async def story(traced: Traced) -> None:
         (follower, *_) = traced.followers
         async with grpc.aio.insecure_channel(traced.addresses[follower]) as channel:
@@ -325,13 +321,13 @@ def test_a_refusal_is_in_the_trace_by_its_reason_and_without_its_words(tmp_path:
         assert span.place == (follower, "log.v1.Log/Produce")
         assert span.attributes["rpc.response.status_code"] == "FAILED_PRECONDITION"
         assert span.attributes["error.type"] == "FAILED_PRECONDITION"
-        # It is no fault of this node.
+        # A refusal is not this node's fault.
         assert span.is_ok
 
     with_nodes(story, tmp_path)
 
 
-def test_an_incident_is_logged_with_the_ids_of_the_span_that_says_it_failed(
+def test_incident_log_has_ids_of_failed_span(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     output = io.StringIO()

@@ -1,4 +1,4 @@
-"""A process that is told to trace: it does, or says in one warning why not and what to do, and works in any case."""
+"""A process that is asked to trace does so, or logs one warning with the reason and the remedy.  It works either way."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
 
 
-def test_a_node_that_is_not_asked_traces_nothing_and_says_nothing(
+def test_tracing_is_off_and_silent_by_default(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     tracing = tracing_of({})
@@ -41,14 +41,14 @@ def test_a_node_that_is_not_asked_traces_nothing_and_says_nothing(
     assert caplog.records == []
 
 
-def test_a_node_that_is_asked_traces(caplog: pytest.LogCaptureFixture) -> None:
+def test_node_traces_when_asked(caplog: pytest.LogCaptureFixture) -> None:
     tracing = tracing_of(OTLP)
     assert tracing.tracer.is_on
     assert tracing.counts is not None
     assert warnings(caplog) == []
 
 
-def test_without_the_extra_a_node_says_what_to_install_and_runs(
+def test_missing_extra_warns_and_node_runs(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in list(sys.modules):
@@ -70,7 +70,7 @@ def test_without_the_extra_a_node_says_what_to_install_and_runs(
         {"OTEL_TRACES_EXPORTER": "zipkin"},
     ],
 )
-def test_a_mistake_in_the_variables_traces_nothing_rather_than_everything(
+def test_invalid_variables_disable_tracing(
     wrong: dict[str, str], caplog: pytest.LogCaptureFixture
 ) -> None:
     tracing = tracing_of(OTLP | wrong)
@@ -80,10 +80,10 @@ def test_a_mistake_in_the_variables_traces_nothing_rather_than_everything(
     assert f"problem={name}={value}: " in line
 
 
-def test_variables_that_only_the_sdk_refuses_are_named_in_the_warning(
+def test_sdk_refusal_names_variables_in_warning(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Which ones it refuses depends on its version, so this one stands for it."""
+    """Which variables the SDK refuses depends on its version, so a stand-in refuses them here."""
 
     def refuse(**_settings: object) -> None:
         raise ValueError("OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT must be a number")
@@ -96,7 +96,7 @@ def test_variables_that_only_the_sdk_refuses_are_named_in_the_warning(
     assert "OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT" in line
 
 
-def test_who_records_is_the_node_unless_the_variables_say_it_in_other_words(
+def test_resource_defaults_to_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     from distlog.base.tracing.export import resource_of
@@ -121,7 +121,7 @@ def logged(form: logging.Formatter) -> str:
     return output.getvalue()
 
 
-def test_a_line_that_is_logged_while_a_traced_call_is_served_has_its_ids() -> None:
+def test_log_line_in_traced_call_has_its_ids() -> None:
     assert "trace_id" not in logged(JsonFormatter()) + logged(TextFormatter())
     token = SERVED.set(FakeSpan(FakeTracer(), "a call"))
     try:

@@ -1,4 +1,4 @@
-"""What the standard variables ask for: nothing unless they do, and never more than they say."""
+"""OpenTelemetry's standard variables: tracing is off without them, and never exceeds what they ask for."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
         ),
     ],
 )
-def test_traces_are_exported_if_and_where_the_variables_say_so(
+def test_variables_choose_whether_and_where(
     environ: dict[str, str], exporter: str, variable: str
 ) -> None:
     found = tracing_settings(environ)
     assert (found.exporter, found.variable) == (exporter, variable)
 
 
-def test_the_queue_has_the_limits_that_are_asked_for() -> None:
+def test_queue_has_configured_limits() -> None:
     otlp = {"OTEL_TRACES_EXPORTER": "otlp"}
     assert tracing_settings(otlp) == TracingSettings(OTLP, "OTEL_TRACES_EXPORTER", 2048, 512, 5.0)
     sizes = {"OTEL_BSP_MAX_QUEUE_SIZE": "100", "OTEL_BSP_SCHEDULE_DELAY": "250"}
@@ -82,7 +82,7 @@ def test_the_queue_has_the_limits_that_are_asked_for() -> None:
         ("OTEL_BSP_SCHEDULE_DELAY", "soon", "from 1 to"),
     ],
 )
-def test_a_mistake_is_said_with_what_would_be_right(name: str, value: str, words: str) -> None:
+def test_invalid_value_error_shows_valid_ones(name: str, value: str, words: str) -> None:
     with pytest.raises(ValueError, match=words) as raised:
         tracing_settings({ENDPOINT: "http://c:4318", name: value})
     assert f"{name}={value}" in str(raised.value)
@@ -100,15 +100,15 @@ def test_a_mistake_is_said_with_what_would_be_right(name: str, value: str, words
         "a b=s3cr3t",
     ],
 )
-def test_headers_that_are_none_are_not_shown(name: str, text: str) -> None:
-    """The exporter would write them to the log, where others read the key to the collector."""
+def test_invalid_headers_are_not_shown(name: str, text: str) -> None:
+    """The exporter would log them, which would expose the collector's key."""
     with pytest.raises(ValueError, match=f"{name}: must be NAME=VALUE") as raised:
         tracing_settings({ENDPOINT: "http://c:4318", name: text})
     assert "s3cr3t" not in str(raised.value)
 
 
 @pytest.mark.parametrize("name", HEADERS)
-def test_the_exporter_has_nothing_to_say_of_headers_that_are_taken(
+def test_accepted_headers_cause_no_exporter_log(
     name: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for text in ("a=b", " a = b , authorization=Bearer%20x==,", "x-key=a b", "a=", ""):
@@ -119,7 +119,7 @@ def test_the_exporter_has_nothing_to_say_of_headers_that_are_taken(
 
 
 @pytest.mark.parametrize("ratio", ["1 %", "-0.1", "1.1", "nan", "inf", "one"])
-def test_a_part_that_is_none_is_not_taken_for_all(ratio: str) -> None:
+def test_invalid_ratio_does_not_sample_all(ratio: str) -> None:
     environ = {"OTEL_TRACES_EXPORTER": "otlp", "OTEL_TRACES_SAMPLER": "traceidratio"}
     with pytest.raises(ValueError, match="from 0 to 1"):
         tracing_settings(environ | {"OTEL_TRACES_SAMPLER_ARG": ratio})

@@ -1,4 +1,4 @@
-"""Three real nodes in one process, each with the SDK's tracer of its own, and what they all have recorded together."""
+"""Three real nodes in one process, each with its own SDK tracer, and their recorded spans."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Traced:
         self.addresses: dict[str, str] = {}
 
     def provider(self, name: str) -> TracerProvider:
-        """Return a provider whose spans say that they are of `name`."""
+        """Return a provider whose spans are attributed to `name`."""
         resource = Resource({"service.name": "distlog", "service.instance.id": name})
         made = TracerProvider(sampler=self._sampler, resource=resource, shutdown_on_exit=False)
         made.add_span_processor(SimpleSpanProcessor(self.exporter))
@@ -92,12 +92,12 @@ class Traced:
         return Client(list(self.addresses.values()), tracer_provider=provider)
 
     def spans(self) -> list[Spanned]:
-        """Return what has ended so far, in the order of their beginnings."""
+        """Return the ended spans, in start order."""
         found = [Spanned(span) for span in self.exporter.get_finished_spans()]
         return sorted(found, key=lambda span: span.began_at)
 
     async def until_there(self, condition: Callable[[list[Spanned]], bool]) -> list[Spanned]:
-        """Return the spans when they are what a test waits for."""
+        """Wait until the spans satisfy a test's condition, and return them."""
 
         async def found() -> list[Spanned] | None:
             spans = self.spans()
@@ -116,7 +116,7 @@ class Traced:
 
 
 class Spanned:
-    """A span, as a test speaks of it."""
+    """A span in the form that tests use."""
 
     def __init__(self, span: ReadableSpan) -> None:
         assert span.context is not None
@@ -151,7 +151,7 @@ def traces_of(spans: Iterable[Spanned]) -> dict[str, list[Spanned]]:
 
 
 def tree_of(spans: Sequence[Spanned]) -> list[str]:
-    """Return a trace as lines, each indented below what it is a part of.  Fails unless the trace is one tree."""
+    """Return a trace as lines, each indented below its parent.  Fails unless the trace is one tree."""
     known = {span.id for span in spans}
     assert len(known) == len(spans), "each span is recorded once"
     (root,) = [span for span in spans if span.parent_id is None]
@@ -174,7 +174,7 @@ def tree_of(spans: Sequence[Spanned]) -> list[str]:
 
 @asynccontextmanager
 async def traced_nodes(directory: Path, sampler: Sampler = SAMPLES_ALL) -> AsyncIterator[Traced]:
-    """Run three nodes for as long as the body lasts."""
+    """Run three nodes while the body runs."""
     made = Traced(directory, sampler)
     try:
         await made.start()

@@ -1,4 +1,4 @@
-"""What is followed of entries: it ends, whatever becomes of them, and there is never more of it than a limit."""
+"""Tracing of entries: every span ends, whatever happens to its entry, and their number is bounded."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ TERM = 3
 
 
 class Followed:
-    """The traces of one node, and a tracer that writes down what they do."""
+    """The traces of one node, and a tracer that records their spans."""
 
     def __init__(self) -> None:
         self.tracer = FakeTracer()
         self.traces = EntryTraces(self.tracer)
 
     def propose(self, first_index: int, *counts: int) -> list[list[FakeSpan]]:
-        """Append entries with so many sampled proposals each; return their spans."""
+        """Append entries with the given numbers of sampled proposals; return their spans."""
         spans = [[FakeSpan(self.tracer, "propose") for _ in range(count)] for count in counts]
         payloads = [b"%d" % (first_index + place) for place in range(len(counts))]
         for payload, own in zip(payloads, spans, strict=True):
@@ -57,7 +57,7 @@ def told(followed: Followed, follower: str, *indexes: int) -> list[int]:
     return [raft_index for raft_index, _ in followed.traces.sending(follower, entries)]
 
 
-def test_an_entry_is_followed_until_it_is_applied_and_everywhere() -> None:
+def test_entry_is_traced_until_applied_everywhere() -> None:
     followed = Followed()
     followed.propose(5, 1)
     assert told(followed, "n2", 4, 5) == told(followed, "n3", 5) == [5]
@@ -72,7 +72,7 @@ def test_an_entry_is_followed_until_it_is_applied_and_everywhere() -> None:
     assert {span.name for span in followed.tracer.open} == {"propose"}
 
 
-def test_what_is_sent_again_is_told_again_as_the_same_and_not_after_it_is_acknowledged() -> None:
+def test_resend_carries_same_trace_until_acked() -> None:
     followed = Followed()
     followed.propose(5, 1)
     first = followed.traces.sending("n2", [(b"x", 5, TERM)])
@@ -82,7 +82,7 @@ def test_what_is_sent_again_is_told_again_as_the_same_and_not_after_it_is_acknow
     assert len(followed.tracer.named("replicate")) == 1
 
 
-def test_an_entry_of_another_term_is_not_the_one_that_was_followed() -> None:
+def test_entry_of_other_term_is_not_the_traced_one() -> None:
     followed = Followed()
     followed.propose(5, 1)
     assert followed.traces.sending("n2", [(b"x", 5, TERM + 1)]) == []
@@ -98,9 +98,7 @@ def test_an_entry_of_another_term_is_not_the_one_that_was_followed() -> None:
     assert applied.parent is follower.tracer.spans[1]
 
 
-def test_of_many_proposals_in_an_entry_a_few_are_followed_and_the_others_point_to_the_first() -> (
-    None
-):
+def test_excess_proposals_link_to_first() -> None:
     followed = Followed()
     (spans,) = followed.propose(5, 100)
     for name, count in (("append", PER_ENTRY_MAX), ("replicate", PER_ENTRY_MAX)):
@@ -111,19 +109,19 @@ def test_of_many_proposals_in_an_entry_a_few_are_followed_and_the_others_point_t
     )
 
 
-def test_a_message_tells_of_no_more_traces_than_its_receiver_takes() -> None:
+def test_traces_per_message_are_limited() -> None:
     followed = Followed()
     followed.propose(5, *[PER_ENTRY_MAX] * 10)
     entries = range(5, 15)
     assert len(told(followed, "n2", *entries)) == TRACE_COUNT_MAX
-    # Those that were told, once more; the others are not followed there.
+    # A resend carries the same traces.  The others are not traced on that follower.
     assert set(told(followed, "n2", *entries)) == set(
         range(5, 5 + TRACE_COUNT_MAX // PER_ENTRY_MAX)
     )
     assert len(followed.tracer.named("replicate")) == TRACE_COUNT_MAX
 
 
-def test_the_oldest_entries_are_let_go_where_a_follower_never_acknowledges() -> None:
+def test_silent_follower_evicts_oldest_entries() -> None:
     followed = Followed()
     for raft_index in range(5, 5 + 2 * ENTRY_COUNT_MAX):
         followed.propose(raft_index, 1)
@@ -138,7 +136,7 @@ def test_the_oldest_entries_are_let_go_where_a_follower_never_acknowledges() -> 
     assert not followed.traces.is_following
 
 
-def test_another_role_ends_everything() -> None:
+def test_role_change_ends_all_spans() -> None:
     followed = Followed()
     followed.propose(5, 2, 0, 1)
     told(followed, "n2", 5, 6, 7)
@@ -152,7 +150,7 @@ def test_another_role_ends_everything() -> None:
     assert not followed.traces.is_following
 
 
-def test_what_was_packed_and_could_not_be_appended_is_forgotten() -> None:
+def test_failed_append_drops_its_traces() -> None:
     followed = Followed()
     followed.traces.proposed(b"x", [FakeSpan(followed.tracer, "propose")])
     assert followed.traces.is_following
@@ -160,7 +158,7 @@ def test_what_was_packed_and_could_not_be_appended_is_forgotten() -> None:
     assert not followed.traces.is_following
 
 
-def test_a_follower_s_part_is_append_until_its_answer_leaves_and_then_apply() -> None:
+def test_follower_has_append_then_apply_span() -> None:
     followed = Followed()
     followed.receive(1, 5, 6)
     followed.traces.synced(6)
@@ -175,14 +173,14 @@ def test_a_follower_s_part_is_append_until_its_answer_leaves_and_then_apply() ->
     assert not followed.traces.is_following
 
 
-def test_entries_that_are_not_taken_say_so() -> None:
+def test_refused_entries_are_marked() -> None:
     followed = Followed()
     followed.receive(1, 5)
     followed.reply(1, success=False)
     assert followed.tracer.named("append") == [NOT_TAKEN]
 
 
-def test_a_leader_that_is_gone_is_answered_no_more() -> None:
+def test_lost_leader_ends_pending_spans() -> None:
     followed = Followed()
     followed.receive(1, 5)
     followed.traces.disconnected("n3")
@@ -191,7 +189,7 @@ def test_a_leader_that_is_gone_is_answered_no_more() -> None:
     assert followed.tracer.named("append") == [DISCONNECTED]
 
 
-def test_messages_that_are_never_answered_are_let_go() -> None:
+def test_unanswered_messages_are_evicted() -> None:
     followed = Followed()
     for number in range(2 * MESSAGE_COUNT_MAX):
         followed.receive(number, number + 5)

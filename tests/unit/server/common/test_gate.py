@@ -1,4 +1,4 @@
-"""What a change of the policy costs the event loop while many streams are open."""
+"""The event loop's cost of a policy change while many streams are open."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STREAM_COUNT, TOPIC_COUNT = 3, 500
 
 
 class Counting(PolicyEnforcer):
-    """Allows what does not begin with `forbidden`, and counts the questions."""
+    """Allows every name that does not start with `forbidden`, and counts the checks."""
 
     def __init__(self, forbidden: str = "-") -> None:
         super().__init__(Policy([Permission("root", "*", "*")]))
@@ -33,7 +33,7 @@ class Counting(PolicyEnforcer):
 
 
 def stream(gate: Gate, name: str, topic_count: int = TOPIC_COUNT) -> Access:
-    """Return a stream that has sent something to many topics."""
+    """Return a stream that has written to many topics."""
     access = Access(gate, "log.v1.Log.ProduceBatch", PRODUCE, "alice", "peer", is_stream=True)
     for number in range(topic_count):
         access.check(f"{name}-{number}")
@@ -45,7 +45,7 @@ def made() -> tuple[Authorizer, Gate]:
     return authorizer, Gate(authorizer, RecordedAudit(), lambda size: bytes(size))
 
 
-def test_the_topics_of_open_streams_are_asked_about_a_few_at_a_time() -> None:
+def test_open_streams_are_rechecked_in_batches() -> None:
     async def run() -> None:
         authorizer, gate = made()
         async with asyncio.timeout(30), AsyncExitStack() as streams:
@@ -63,7 +63,7 @@ def test_the_topics_of_open_streams_are_asked_about_a_few_at_a_time() -> None:
     asyncio.run(run())
 
 
-def test_a_stream_ends_for_the_last_of_its_topics_and_others_go_on() -> None:
+def test_revoking_last_topic_ends_only_its_stream() -> None:
     async def run() -> None:
         authorizer, gate = made()
 
@@ -80,7 +80,7 @@ def test_a_stream_ends_for_the_last_of_its_topics_and_others_go_on() -> None:
     asyncio.run(run())
 
 
-def test_a_stream_remembers_so_many_topics_and_no_more() -> None:
+def test_topics_per_stream_are_limited() -> None:
     async def run() -> None:
         _, gate = made()
         assert len(stream(gate, "a", STREAM_TOPIC_COUNT_MAX + 10).topics) == STREAM_TOPIC_COUNT_MAX

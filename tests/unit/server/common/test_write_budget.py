@@ -1,4 +1,4 @@
-"""Room for writes: connections get it in turns, small writes have their own, and a stream is read only when it has some."""
+"""The write budget: connections take turns, small writes have their own share, and a stream is read only when it has budget."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.server.grpc.producing import answers, request, round_trips
 
 
 @pytest.mark.seeds(20)
-def test_connections_get_room_in_the_order_in_which_they_ask(seed: int) -> None:
+def test_connections_get_budget_in_request_order(seed: int) -> None:
     random, share = Random(seed), BudgetShare(100)
     asked: list[int] = []
     granted: list[int] = []
@@ -38,7 +38,7 @@ def test_connections_get_room_in_the_order_in_which_they_ask(seed: int) -> None:
     assert (share.size, share.is_full) == (0, False)
 
 
-def test_a_stream_without_room_is_not_read_and_small_writes_are() -> None:
+def test_exhausted_budget_blocks_only_large_writes() -> None:
     async def body(server: Serving) -> None:
         fake = server.fake
         fake.holding = True
@@ -69,7 +69,7 @@ class Silent:
         await asyncio.get_running_loop().create_future()
 
 
-def test_a_stream_that_is_idle_gives_its_room_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_stream_returns_its_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(write_budget, "READ_TIME_MAX_S", 0)
 
     async def run() -> None:
@@ -96,7 +96,7 @@ class Eager:
         return bytes(MIB)
 
 
-def test_a_stream_that_holds_more_than_its_share_waits_for_its_own_answers() -> None:
+def test_stream_over_share_awaits_own_responses() -> None:
     async def run() -> None:
         room = WriteBudget(MIB, 7 * MIB)
         early, late = StreamBudget(room), StreamBudget(room)

@@ -28,13 +28,13 @@ RECORD_COUNT = 600
 
 
 def fill(fake: FakeReplicatedLog) -> None:
-    """Put more into the log than gRPC and the sockets can hold for a reader that does not read."""
+    """Append more than gRPC and the sockets can buffer for an idle reader."""
     for _ in range(RECORD_COUNT):
         fake.append(RECORD)
 
 
 async def settled(server: Serving, value: Callable[[], int]) -> int:
-    """Return the value once it does not change any more while other calls are served."""
+    """Return the value once it stops changing while other calls are served."""
     last = -1
     async with server.open_channel() as channel:
         ask = channel.unary_unary("/log.v1.Log/GetServers")

@@ -18,7 +18,7 @@ from distlog.records.block import Block
 from distlog.security.policy import Permission, RoleMembership
 from tests.support.secured_server import Secured
 
-# nobody has no rule; guest is in the role guests, of which nobody has heard anything but consume.
+# `nobody` has no rule.  `guest` has the role `guests`, which may only consume.
 POLICY = (
     Permission("root", "*", "*"),
     Permission("writer", "orders-*", "produce"),
@@ -29,7 +29,7 @@ POLICY = (
     Permission("exact", "orders-1", "produce"),
 )
 SUBJECTS = ("nobody", "writer", "reader", "keeper", "watcher", "exact", "root")
-# In the order of the subjects.  A call without a topic stands once.
+# The columns follow the order of the subjects.  A call without a topic has one row.
 TABLE = """
 Produce orders-1                - + - - - + +
 Produce orders-2                - + - - - - +
@@ -109,14 +109,14 @@ List                            + + + + + + +
 Watch                           + + + + + + +
 ServerReflectionInfo            + + + + + + +
 """
-# Older versions of grpcio-health-checking have no List, and so neither has the service.
+# Older versions of grpcio-health-checking lack List, and then so does the service.
 ABSENT: set[str] = set() if hasattr(health_pb2, "HealthListRequest") else {"List"}
 
 
 @dataclass(frozen=True)
 class Row:
     method: str
-    # "" for a call without one.
+    # "" for a call without a topic.
     topic: str
     allowed: dict[str, bool]
 
@@ -135,7 +135,7 @@ def rows() -> list[Row]:
 
 ROWS = rows()
 BLOCK = Block.from_records([b"y"]).encode()
-# What each call sends, as it is called by everybody; those that stream are below.
+# The request of each unary call, the same for all subjects.  Streaming calls are below.
 REQUESTS: dict[str, Callable[[str], Any]] = {
     "Produce": lambda topic: log_pb2.ProduceRequest(topic=topic, record=b"y"),
     "OpenProducer": lambda topic: log_pb2.OpenProducerRequest(),
@@ -188,7 +188,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
 
 
 def named(resource: str) -> str:
-    """Return the name of the group that a policy calls so."""
+    """Return the name of the group that has this name in a policy."""
     return resource.removeprefix("group:")
 
 
@@ -204,7 +204,7 @@ STUBS = (
 
 
 async def outcome(channel: grpc.aio.Channel, method: str, topic: str, request: Any = None) -> Any:
-    """Call; return the answer, the first one of a stream, or what it is refused with."""
+    """Make the call; return its response, a stream's first response, or its error."""
     stubs: list[Any] = [stub(channel) for stub in STUBS]
     call = next(getattr(stub, method) for stub in stubs if hasattr(stub, method))
     request = REQUESTS[method](topic) if request is None else request
@@ -227,7 +227,7 @@ async def outcome(channel: grpc.aio.Channel, method: str, topic: str, request: A
 async def first(call: Any) -> Any:
     answer = await call.read()
     if answer is grpc.aio.EOF:
-        # The status, which is raised.
+        # Awaiting the call raises its status.
         await call
     call.cancel()
     if isinstance(answer, log_pb2.ProduceBatchResponse) and answer.HasField("error"):
@@ -236,7 +236,7 @@ async def first(call: Any) -> Any:
 
 
 def fill_anew(server: Secured) -> None:
-    """Have every cell find the same topics."""
+    """Reset the topics, so that every cell starts from the same state."""
     server.fake.topics = {"default": server.fake.topics["default"]}
     for topic in ("orders-1", "orders-2", "bills"):
         server.fill(topic)

@@ -17,7 +17,7 @@ def request(*records: bytes, attributes: int = 0, **fields: Any) -> log_pb2.Prod
 
 
 async def answers(stream: Any) -> list[tuple[int, int]]:
-    """Return base offset and record count of the remaining answers of a stream that ends well."""
+    """Return base offset and record count of the remaining responses.  The stream must end without error."""
     found = []
     async for response in stream:
         assert not response.HasField("error"), response.error
@@ -26,6 +26,6 @@ async def answers(stream: Any) -> list[tuple[int, int]]:
 
 
 async def round_trips(server: Serving, count: int = 10) -> None:
-    """Let the server do whatever it would do anyway: calls on the same connection pass through its loop."""
+    """Let the server run its pending work, by making calls on the same connection."""
     for _ in range(count):
         await server.log.GetServers(log_pb2.GetServersRequest())

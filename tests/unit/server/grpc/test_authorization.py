@@ -1,4 +1,4 @@
-"""What the policy does to calls under way: streams end, topics of one stream are told apart, and the policy can be changed by a call."""
+"""The policy's effect on running calls: streams end, each topic of a stream is checked, and calls can change the policy."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.secured_server import RecordedAudit, Secured, secured
 ROOT = Permission("root", "*", "*")
 WRITES = Permission("alice", "orders-*", "produce")
 READS = Permission("alice", "orders-*", "consume")
-# A rule that is taken away ends what it had allowed within this time.
+# Revoking a rule ends the streams that it allowed within this time.
 END_TIMEOUT_S = 1.0
 
 
@@ -49,7 +49,7 @@ def run_secured(
 
 
 async def end_of(call: Any) -> Any:
-    """Return the error that a stream ends with, soon."""
+    """Wait briefly for a stream to end; return its error."""
 
     async def read_all() -> None:
         while await call.read() is not grpc.aio.EOF:
@@ -61,7 +61,7 @@ async def end_of(call: Any) -> Any:
 
 
 @pytest.mark.parametrize("method", ["ConsumeStream", "ConsumeBatch"])
-def test_a_tail_ends_when_its_rule_is_taken_away(method: str) -> None:
+def test_tail_ends_when_its_rule_is_revoked(method: str) -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         request = {
             "ConsumeStream": log_pb2.ConsumeRequest(topic="orders-1"),
@@ -77,7 +77,7 @@ def test_a_tail_ends_when_its_rule_is_taken_away(method: str) -> None:
     run_secured((ROOT, WRITES, READS), body)
 
 
-def test_a_tail_goes_on_through_changes_that_do_not_concern_it() -> None:
+def test_tail_survives_unrelated_changes() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         call = log.ConsumeStream(log_pb2.ConsumeRequest(topic="orders-1"))
         await call.read()
@@ -91,7 +91,7 @@ def test_a_tail_goes_on_through_changes_that_do_not_concern_it() -> None:
     run_secured((ROOT, READS), body)
 
 
-def test_a_tail_that_began_without_a_policy_ends_with_the_first_one() -> None:
+def test_first_policy_ends_unauthorized_tail() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         call = log.ConsumeStream(log_pb2.ConsumeRequest(topic="orders-1"))
         await call.read()
@@ -115,7 +115,7 @@ def test_many_tails_end_within_a_second() -> None:
     run_secured((ROOT, READS), body)
 
 
-def test_an_idle_produce_stream_ends_and_what_it_was_sent_before_is_answered() -> None:
+def test_revoked_produce_stream_answers_then_ends() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         server.fake.holding = True
         call = log.ProduceStream()
@@ -130,7 +130,7 @@ def test_an_idle_produce_stream_ends_and_what_it_was_sent_before_is_answered() -
     run_secured((ROOT, WRITES), body)
 
 
-def test_a_call_that_waits_is_not_told_what_it_may_not_read_any_more() -> None:
+def test_waiting_call_obeys_revoked_right() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         request = log_pb2.ConsumeRequest(topic="orders-1", offset=1, min_offset=1)
         for rules, is_told in (((ROOT, READS), True), ((ROOT, WRITES), False)):
@@ -148,7 +148,7 @@ def test_a_call_that_waits_is_not_told_what_it_may_not_read_any_more() -> None:
     run_secured((ROOT, READS), body)
 
 
-def test_a_write_that_was_taken_is_acknowledged_whatever_the_policy_says_meanwhile() -> None:
+def test_accepted_write_is_acked_despite_revocation() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         server.fake.holding = True
         call = log.Produce(log_pb2.ProduceRequest(topic="orders-1", record=b"y"))
@@ -160,7 +160,7 @@ def test_a_write_that_was_taken_is_acknowledged_whatever_the_policy_says_meanwhi
     run_secured((ROOT, WRITES), body)
 
 
-def test_each_request_of_a_stream_is_asked_about_its_own_topic() -> None:
+def test_stream_checks_topic_of_each_request() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         call = log.ProduceStream()
         for topic in ("orders-1", "orders-2", "orders-1", "bills"):
@@ -174,7 +174,7 @@ def test_each_request_of_a_stream_is_asked_about_its_own_topic() -> None:
     run_secured((ROOT, WRITES), body)
 
 
-def test_a_denied_block_ends_no_stream_of_blocks() -> None:
+def test_denied_block_does_not_end_stream() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         block = Block.from_records([b"y"]).encode()
         call = log.ProduceBatch()
@@ -188,7 +188,7 @@ def test_a_denied_block_ends_no_stream_of_blocks() -> None:
     run_secured((ROOT, WRITES), body)
 
 
-def test_nothing_but_the_topic_is_looked_at_before_the_policy_is_asked() -> None:
+def test_policy_is_checked_before_validation() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         large = b"x" * (2 << 20)
         for topic, expected in (("bills", NotAuthorized), ("orders-1", RecordTooLarge)):
@@ -201,7 +201,7 @@ def test_nothing_but_the_topic_is_looked_at_before_the_policy_is_asked() -> None
     run_secured((ROOT, WRITES), body)
 
 
-def test_a_subject_with_the_name_of_a_role_has_none_of_its_rights() -> None:
+def test_subject_named_like_role_lacks_its_rights() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         denied = await refusal(log.Consume(log_pb2.ConsumeRequest(topic="orders-1")))
         assert isinstance(denied.error, NotAuthorized)
@@ -210,7 +210,7 @@ def test_a_subject_with_the_name_of_a_role_has_none_of_its_rights() -> None:
     run_secured(rules, body, subject="readers")
 
 
-def test_a_node_may_have_itself_removed_and_no_other_one() -> None:
+def test_node_may_remove_only_itself() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         await cluster.RemoveMember(log_pb2.RemoveMemberRequest(node_id="n2"))
         other = cluster.RemoveMember(log_pb2.RemoveMemberRequest(node_id="n3"))
@@ -222,8 +222,8 @@ def test_a_node_may_have_itself_removed_and_no_other_one() -> None:
     run_secured((ROOT,), body, subject="distlog://node/n2")
 
 
-def test_a_node_is_no_client_that_may_do_what_nobody_has_allowed() -> None:
-    """Peers are not clients: what a node's certificate may do at the port for clients, a policy says."""
+def test_node_has_no_implicit_client_rights() -> None:
+    """On the client port, the policy decides what a node's certificate may do."""
 
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         for call in (
@@ -239,7 +239,7 @@ def test_a_node_is_no_client_that_may_do_what_nobody_has_allowed() -> None:
     run_secured((ROOT, WRITES, READS), body, subject="distlog://node/n2")
 
 
-def test_who_has_no_certificate_may_do_what_everybody_may_and_is_called_anonymous() -> None:
+def test_caller_without_certificate_is_anonymous() -> None:
     async def body(server: Serving) -> None:
         await server.log.Produce(log_pb2.ProduceRequest(topic="default", record=b"x"))
         denied = await refusal(server.log.Consume(log_pb2.ConsumeRequest()))
@@ -261,7 +261,7 @@ def test_who_has_no_certificate_may_do_what_everybody_may_and_is_called_anonymou
         ),
     ],
 )
-def test_a_denied_call_says_who_the_caller_is_to_the_node(name: str, subject: str) -> None:
+def test_denial_names_callers_subject(name: str, subject: str) -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         denied = (await refusal(log.Consume(log_pb2.ConsumeRequest()))).error
         assert isinstance(denied, NotAuthorized)
@@ -286,7 +286,7 @@ def test_the_policy_is_changed_and_read_by_calls() -> None:
         await cluster.ChangePolicy(log_pb2.ChangePolicyRequest(add=[role], remove=[rule]))
         policy = await cluster.GetPolicy(log_pb2.GetPolicyRequest())
         assert list(policy.rules) == [permission("root", "*", "*"), role]
-        # A node that may be behind must not show an old one to who has just changed it.
+        # A node that may lag must not return an old policy to a caller who has just changed it.
         server.fake.policy.unknown = NoLeader(problem="an election is under way", retry_delay_s=0.1)
         behind = await refusal(cluster.GetPolicy(log_pb2.GetPolicyRequest()))
         assert isinstance(behind.error, NoLeader)
@@ -325,7 +325,7 @@ def test_the_policy_is_changed_and_read_by_calls() -> None:
         ),
     ],
 )
-def test_a_change_that_is_not_acceptable_changes_nothing(
+def test_invalid_change_changes_nothing(
     change: dict[str, list[log_pb2.Rule]], problem: str
 ) -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
@@ -337,7 +337,7 @@ def test_a_change_that_is_not_acceptable_changes_nothing(
     run_secured((ROOT,), body, subject="root")
 
 
-def test_whoever_insists_locks_themselves_out_and_an_administrator_of_the_node_mends_it() -> None:
+def test_node_admin_repairs_forced_lockout() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         change = log_pb2.ChangePolicyRequest(
             add=[permission("bob", "*", "*")], remove=[permission("root", "*", "*")], force=True
@@ -351,7 +351,7 @@ def test_whoever_insists_locks_themselves_out_and_an_administrator_of_the_node_m
     run_secured((ROOT,), body, subject="root", administrators=("operator",))
 
 
-def test_the_first_rule_is_not_made_by_who_has_no_certificate_and_would_be_shut_out() -> None:
+def test_anonymous_caller_cannot_lock_itself_out() -> None:
     async def body(server: Any) -> None:
         change = log_pb2.ChangePolicyRequest(add=[permission("root", "*", "*")])
         refused = await refusal(server.cluster.ChangePolicy(change))
@@ -361,7 +361,7 @@ def test_the_first_rule_is_not_made_by_who_has_no_certificate_and_would_be_shut_
     serve(body)
 
 
-def test_a_policy_of_a_file_is_not_changed_by_calls() -> None:
+def test_file_policy_cannot_be_changed_by_calls() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         server.gate.authorizer.file = "policy.csv"
         change = log_pb2.ChangePolicyRequest(add=[permission("bob", "*", "*")])
@@ -396,7 +396,7 @@ def test_old_rules_count_only_after_catching_up() -> None:
     asyncio.run(run())
 
 
-def test_that_there_is_no_policy_is_believed_only_when_the_leader_says_so() -> None:
+def test_absent_policy_needs_leader_confirmation() -> None:
     async def run() -> None:
         policy, authorizer = FakePolicy(), Authorizer()
         policy.unknown = NoLeader(problem="an election is under way", retry_delay_s=0.1)
@@ -412,7 +412,7 @@ def test_that_there_is_no_policy_is_believed_only_when_the_leader_says_so() -> N
     asyncio.run(run())
 
 
-def test_on_loopback_without_certificates_nobody_has_to_confirm_that_there_is_no_policy() -> None:
+def test_plain_loopback_needs_no_confirmation() -> None:
     async def run() -> None:
         policy, authorizer = FakePolicy(), Authorizer()
         policy.unknown = NoLeader(problem="an election is under way", retry_delay_s=0.1)
@@ -424,10 +424,10 @@ def test_on_loopback_without_certificates_nobody_has_to_confirm_that_there_is_no
     asyncio.run(run())
 
 
-# --- What is taken note of ------------------------------------------------------------------------------
+# --- Auditing -------------------------------------------------------------------------------------
 
 
-def test_denied_and_administrative_calls_are_noted_with_who_and_what_and_nothing_else() -> None:
+def test_denied_and_admin_calls_are_audited() -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         await log.Produce(log_pb2.ProduceRequest(topic="orders-1", record=b"secret"))
         denied = await refusal(log.Produce(log_pb2.ProduceRequest(topic="bills", record=b"secret")))

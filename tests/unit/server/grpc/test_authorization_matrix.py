@@ -1,6 +1,6 @@
-"""Every call, by every kind of subject, on topics of theirs and of others: who gets through and who does not.
+"""The authorization matrix: every call, by every kind of subject, on their own topics and on others'.
 
-The table is written by hand, from what the page about authorization promises.  It knows nothing of the product's own table.
+The table follows the docs on authorization, and is independent of the product's own table.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ ACTIONS = {
 }
 
 
-def test_the_table_has_every_call_of_every_service() -> None:
+def test_table_covers_every_call() -> None:
     services = (LOG, CLUSTER, GROUPS, HEALTH, REFLECTION)
     methods = {method.name for service in services for method in service.methods}
     assert {row.method for row in ROWS} == methods == set(REQUESTS) - ABSENT
@@ -45,7 +45,7 @@ def test_the_table_has_every_call_of_every_service() -> None:
 
 
 @pytest.mark.parametrize("subject", SUBJECTS)
-def test_every_call_is_allowed_or_denied_as_the_table_says(subject: str) -> None:
+def test_every_call_follows_table(subject: str) -> None:
     async def run() -> None:
         async with asyncio.timeout(60), secured(POLICY) as server:
             for row in ROWS:
@@ -54,7 +54,7 @@ def test_every_call_is_allowed_or_denied_as_the_table_says(subject: str) -> None
                 where = f"{subject} {row.method} {row.topic}: {answer!r}"
                 if row.allowed[subject]:
                     assert not isinstance(answer, NotAuthorized), where
-                    # Others refuse for reasons of their own only where the topic is not there, or is there already.
+                    # An allowed call may fail only because the topic is missing or already exists.
                     is_odd = row.topic == "nowhere" or row.method == "CreateTopic"
                     assert is_odd or not isinstance(answer, DistlogError), where
                     assert answer is not None, where
@@ -69,7 +69,7 @@ def test_every_call_is_allowed_or_denied_as_the_table_says(subject: str) -> None
     asyncio.run(run())
 
 
-def test_who_is_denied_does_not_learn_whether_the_topic_exists() -> None:
+def test_denial_hides_whether_topic_exists() -> None:
     async def run() -> None:
         async with asyncio.timeout(60), secured(POLICY) as server:
             fill_anew(server)
@@ -85,7 +85,7 @@ def test_who_is_denied_does_not_learn_whether_the_topic_exists() -> None:
     asyncio.run(run())
 
 
-def test_a_list_has_only_the_groups_that_the_caller_may_describe() -> None:
+def test_list_shows_only_describable_groups() -> None:
     async def run() -> None:
         rules = (*POLICY, Permission("reader", "group:jo*", "consume"))
         async with asyncio.timeout(60), secured(rules) as server:
@@ -102,7 +102,7 @@ def test_a_list_has_only_the_groups_that_the_caller_may_describe() -> None:
     asyncio.run(run())
 
 
-def test_without_a_policy_everybody_may_do_everything() -> None:
+def test_no_policy_allows_everything() -> None:
     async def run() -> None:
         async with asyncio.timeout(60), secured() as server:
             for row in ROWS:
@@ -114,7 +114,7 @@ def test_without_a_policy_everybody_may_do_everything() -> None:
     asyncio.run(run())
 
 
-def test_parity_b12_a_subject_without_permission_may_neither_produce_nor_consume() -> None:
+def test_parity_b12_no_produce_or_consume_if_denied() -> None:
     async def run() -> None:
         async with asyncio.timeout(30), secured(POLICY) as server:
             fill_anew(server)
@@ -127,7 +127,7 @@ def test_parity_b12_a_subject_without_permission_may_neither_produce_nor_consume
 
 
 @pytest.mark.parametrize("rules", [(), POLICY], ids=["without a policy", "with one"])
-def test_parity_b13_health_says_serving_also_to_a_subject_without_permission(
+def test_parity_b13_health_needs_no_permission(
     rules: Sequence[Rule],
 ) -> None:
     async def run() -> None:

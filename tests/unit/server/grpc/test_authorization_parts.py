@@ -1,4 +1,4 @@
-"""Where the policy of a node comes from: never from two places, and that there is none is said where it matters."""
+"""A node's policy has only one source, and a missing policy is reported where that matters."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def authorized(
     settings: AuthorizationSettings,
     body: Callable[[Authorization, FakePolicy], None],
 ) -> None:
-    """Run `body`, which may not wait."""
+    """Run `body`, which must not await."""
 
     async def run() -> None:
         policy, worker = FakePolicy(), ThreadWorker("audit")
@@ -52,7 +52,7 @@ def with_file(tmp_path: Path) -> AuthorizationSettings:
     return AuthorizationSettings(policy_path=str(path))
 
 
-def test_a_node_with_a_file_in_a_cluster_with_a_policy_does_not_start(tmp_path: Path) -> None:
+def test_file_and_replicated_policy_fail_start(tmp_path: Path) -> None:
     def body(authorization: Authorization, policy: FakePolicy) -> None:
         policy.put(Policy((ROOT,)))
         with pytest.raises(ConfigurationInvalid, match="start without --acl-policy"):
@@ -61,7 +61,7 @@ def test_a_node_with_a_file_in_a_cluster_with_a_policy_does_not_start(tmp_path: 
     authorized(tmp_path, with_file(tmp_path), body)
 
 
-def test_a_policy_that_appears_beside_a_file_is_complained_of_and_changes_nothing(
+def test_later_replicated_policy_is_logged_not_used(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def body(authorization: Authorization, policy: FakePolicy) -> None:
@@ -75,7 +75,7 @@ def test_a_policy_that_appears_beside_a_file_is_complained_of_and_changes_nothin
 
 
 @pytest.mark.parametrize("is_reachable", [False, True])
-def test_a_node_that_others_reach_says_that_there_is_no_policy(
+def test_reachable_node_warns_of_missing_policy(
     tmp_path: Path, is_reachable: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def run() -> None:
@@ -102,7 +102,7 @@ def test_a_node_that_others_reach_says_that_there_is_no_policy(
 
 
 def certificate(*names: str, unit: str = "") -> bytes:
-    """Return a certificate for CN=first name and the others as hosts, in PEM."""
+    """Return a PEM certificate with the first name as CN and the others as hosts."""
     now = datetime.now(UTC)
     authority = Authority.new("ca", now, now + timedelta(days=1))
     hosts = [general_name(name) for name in names[1:]]
@@ -129,10 +129,10 @@ def of_distlog() -> bytes:
         ("", of_distlog(), False),
     ],
 )
-def test_a_node_is_known_by_its_certificate_where_that_names_it(
+def test_node_is_identified_by_certificate(
     tmp_path: Path, name: str, shown: bytes, is_node: bool
 ) -> None:
-    """As at the port for nodes: by a name of this kind, wherever it stands, and by no other one that looks like it."""
+    """As on the peer port, a name of this kind counts at any position, and similar names do not."""
 
     def body(authorization: Authorization, policy: FakePolicy) -> None:
         assert authorization.gate.is_node(shown, "n1") is is_node

@@ -1,4 +1,4 @@
-"""Status and DescribeTopic, and what reflection tells of the services."""
+"""Status, DescribeTopic, and the services' reflection."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.fake_replicated_log import TIMESTAMP_MS
 from tests.support.grpc_server import Serving, serve
 
 
-def test_status_shows_everything_that_the_node_knows() -> None:
+def test_status_shows_all_node_state() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x", b"y")
         server.fake.members = (
@@ -71,7 +71,7 @@ def test_status_shows_everything_that_the_node_knows() -> None:
             ],
             level=1,
         )
-        # A leader's own lag is 0 and known; the other one's is not known.
+        # The leader's own lag is known to be 0; the other member's is unknown.
         assert [member.HasField("lag") for member in response.members] == [True, False]
 
     serve(body)
@@ -85,7 +85,7 @@ def test_status_answers_without_a_leader() -> None:
     serve(body)
 
 
-def test_a_node_between_two_states_says_so_and_never_that_there_are_no_topics() -> None:
+def test_installing_node_never_reports_no_topics() -> None:
     async def body(server: Serving) -> None:
         server.fake.has_state = False
         status = await server.cluster.Status(log_pb2.StatusRequest())
@@ -97,7 +97,7 @@ def test_a_node_between_two_states_says_so_and_never_that_there_are_no_topics() 
     serve(body)
 
 
-def test_leadership_goes_to_the_node_that_is_named_or_to_any_other() -> None:
+def test_leadership_goes_to_named_or_any_node() -> None:
     async def body(server: Serving) -> None:
         request = log_pb2.TransferLeadershipRequest(node_id="n3")
         assert (await server.cluster.TransferLeadership(request)).leader_id == "n3"
@@ -108,7 +108,7 @@ def test_leadership_goes_to_the_node_that_is_named_or_to_any_other() -> None:
     serve(body)
 
 
-def test_the_members_are_said_without_a_leader_and_without_topics() -> None:
+def test_members_call_needs_no_leader() -> None:
     async def body(server: Serving) -> None:
         server.fake.members = (
             views.MemberStatus("n1", "h:1", True, True, 8, 0, peer_address="h:2"),
@@ -126,7 +126,7 @@ def test_the_members_are_said_without_a_leader_and_without_topics() -> None:
     serve(body)
 
 
-def test_what_discovery_sees_is_said_beside_the_members() -> None:
+def test_members_include_discovery_view() -> None:
     async def body(server: Serving) -> None:
         response = await server.cluster.Members(log_pb2.MembersRequest())
         assert not response.HasField("seen_age_s")
@@ -140,7 +140,7 @@ def test_what_discovery_sees_is_said_beside_the_members() -> None:
     serve(body)
 
 
-def test_what_is_planned_is_part_of_the_status_and_the_target_can_be_set() -> None:
+def test_status_shows_plan_and_target_can_be_set() -> None:
     async def body(server: Serving) -> None:
         server.fake.planned = (
             views.PlannedStep("remove", "n3", "it failed", "a node in its place"),
@@ -155,7 +155,7 @@ def test_what_is_planned_is_part_of_the_status_and_the_target_can_be_set() -> No
     serve(body)
 
 
-def test_only_the_node_that_is_meant_leaves() -> None:
+def test_only_addressed_node_leaves() -> None:
     async def body(server: Serving) -> None:
         with pytest.raises(grpc.aio.AioRpcError, match="this is n1, and n2 was named"):
             await server.cluster.Leave(log_pb2.LeaveRequest(node_id="n2"))
@@ -166,7 +166,7 @@ def test_only_the_node_that_is_meant_leaves() -> None:
     serve(body)
 
 
-def test_a_node_says_who_it_is_when_it_knows_that_and_whoever_asks_reads_the_same() -> None:
+def test_node_describes_itself_once_known() -> None:
     async def body(server: Serving) -> None:
         address = f"127.0.0.1:{server.port}"
         with pytest.raises(Unreachable, match="it does not say yet who it is"):
@@ -192,7 +192,7 @@ def test_members_are_added_and_removed_by_name() -> None:
     serve(body)
 
 
-def test_a_topic_is_described_with_proof() -> None:
+def test_describe_topic_is_linearizable() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x", b"y")
         server.fake.topics["default"].start_offset = 1
@@ -204,7 +204,7 @@ def test_a_topic_is_described_with_proof() -> None:
     serve(body)
 
 
-def test_reflection_lists_the_services_and_gives_the_whole_proto_file() -> None:
+def test_reflection_lists_services_and_proto_file() -> None:
     async def body(server: Serving) -> None:
         stub = reflection_pb2_grpc.ServerReflectionStub(server.channel)
         requests = [

@@ -1,4 +1,4 @@
-"""ConsumeBatch: whole batches as they are stored, from the one with the asked offset on, and then what comes."""
+"""ConsumeBatch sends whole stored batches, starting with the one that has the requested offset, and then new ones."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def read(stream: Any, count: int) -> list[tuple[int, list[bytes]]]:
     return found
 
 
-def test_batches_come_as_they_are_stored() -> None:
+def test_batches_arrive_as_stored() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"a", b"", b"ccc")
         record = log_pb2.Record(key=b"k", value=b"v").SerializeToString()
@@ -67,7 +67,7 @@ def test_the_first_batch_may_begin_before_the_offset() -> None:
     serve(body)
 
 
-def test_a_stream_goes_on_with_what_is_appended() -> None:
+def test_stream_continues_with_new_appends() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"0")
         stream = tail(server)
@@ -80,7 +80,7 @@ def test_a_stream_goes_on_with_what_is_appended() -> None:
     serve(body)
 
 
-def test_a_stream_from_the_end_of_an_empty_log_waits_for_the_first_batch() -> None:
+def test_stream_on_empty_log_waits() -> None:
     async def body(server: Serving) -> None:
         stream = tail(server)
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
@@ -90,7 +90,7 @@ def test_a_stream_from_the_end_of_an_empty_log_waits_for_the_first_batch() -> No
     serve(body)
 
 
-def test_what_was_produced_as_blocks_comes_back_as_the_same_bytes() -> None:
+def test_produced_blocks_return_as_same_bytes() -> None:
     async def body(server: Serving) -> None:
         records = [b"%d" % number for number in range(100)]
         requests = [log_pb2.ProduceRequest(record=record) for record in records]
@@ -101,10 +101,10 @@ def test_what_was_produced_as_blocks_comes_back_as_the_same_bytes() -> None:
     serve(body)
 
 
-# --- Where it may begin ---
+# --- Start offsets --------------------------------------------------------------------------------
 
 
-def test_a_stream_beyond_the_end_is_out_of_range_once_that_is_proven() -> None:
+def test_beyond_end_is_out_of_range_once_proven() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x")
         refused = await refusal(tail(server, 2).read())
@@ -131,7 +131,7 @@ def test_a_local_stream_beyond_the_end_waits() -> None:
     serve(body)
 
 
-def test_batches_that_are_present_need_no_leader() -> None:
+def test_local_batches_need_no_leader() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x")
         server.fake.silent = True
@@ -140,7 +140,7 @@ def test_batches_that_are_present_need_no_leader() -> None:
     serve(body)
 
 
-def test_a_stream_waits_for_the_offset_that_it_must_not_miss() -> None:
+def test_stream_waits_for_minimum_offset() -> None:
     async def body(server: Serving) -> None:
         stream = tail(server, 1, min_offset=1)
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
@@ -150,7 +150,7 @@ def test_a_stream_waits_for_the_offset_that_it_must_not_miss() -> None:
     serve(body)
 
 
-def test_that_wait_has_a_deadline() -> None:
+def test_wait_for_minimum_offset_has_deadline() -> None:
     async def body(server: Serving) -> None:
         refused = await refusal(tail(server, min_offset=1).read())
         assert isinstance(refused.error, errors.NoLeader)
@@ -177,7 +177,7 @@ def test_a_bad_request_is_refused(fields: dict[str, Any], error: type[errors.Dis
 # --- How it ends ---
 
 
-def test_a_stream_that_was_trimmed_away_is_out_of_range() -> None:
+def test_trimmed_stream_is_out_of_range() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x")
         stream = tail(server)
@@ -192,7 +192,7 @@ def test_a_stream_that_was_trimmed_away_is_out_of_range() -> None:
     serve(body)
 
 
-def test_a_stream_does_not_go_on_in_another_topic_of_the_same_name() -> None:
+def test_stream_ends_when_topic_is_recreated() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"old")
         stream = tail(server, 1)
@@ -204,7 +204,7 @@ def test_a_stream_does_not_go_on_in_another_topic_of_the_same_name() -> None:
     serve(body)
 
 
-def test_a_slow_reader_holds_no_more_than_one_read_in_memory() -> None:
+def test_slow_reader_holds_one_read_at_most() -> None:
     async def body(server: Serving) -> None:
         fill(server.fake)
         stream = tail(server)
@@ -218,7 +218,7 @@ def test_a_slow_reader_holds_no_more_than_one_read_in_memory() -> None:
     serve(body)
 
 
-def test_the_limit_of_tails_is_one_for_both_kinds() -> None:
+def test_both_kinds_of_tail_share_one_limit() -> None:
     async def body(server: Serving) -> None:
         first = tail(server)
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
@@ -234,7 +234,7 @@ def test_the_limit_of_tails_is_one_for_both_kinds() -> None:
     serve(body, ServerLimits(tail_count_max=1))
 
 
-def test_a_stop_ends_a_tail_with_where_else_to_go() -> None:
+def test_stop_ends_tail_with_shutting_down() -> None:
     async def body(server: Serving) -> None:
         stream = tail(server)
         await server.fake.until(lambda: len(server.fake.waiting) == 1)

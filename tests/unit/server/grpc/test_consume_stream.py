@@ -1,4 +1,4 @@
-"""ConsumeStream: what it sends, what it waits for, what it costs, and how it ends."""
+"""ConsumeStream: its records, its waits, its cost, and how it ends."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.server.grpc.consuming import RECORD, RECORD_COUNT, fill, read, s
 LOCAL = log_pb2.CONSISTENCY_LOCAL
 
 
-def test_parity_b10_a_consume_stream_yields_what_was_produced() -> None:
+def test_parity_b10_consume_stream_yields_records() -> None:
     async def body(server: Serving) -> None:
         requests = [log_pb2.ProduceRequest(record=record) for record in (b"first", b"second")]
         produced = [answer.offset async for answer in server.log.ProduceStream(iter(requests))]
@@ -30,7 +30,7 @@ def test_parity_b10_a_consume_stream_yields_what_was_produced() -> None:
     serve(body)
 
 
-def test_a_stream_goes_on_with_what_is_appended() -> None:
+def test_stream_continues_with_new_appends() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"0")
         stream = tail(server)
@@ -43,7 +43,7 @@ def test_a_stream_goes_on_with_what_is_appended() -> None:
     serve(body)
 
 
-def test_a_stream_from_the_end_of_an_empty_log_waits_for_the_first_record() -> None:
+def test_stream_on_empty_log_waits() -> None:
     async def body(server: Serving) -> None:
         stream = tail(server)
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
@@ -53,7 +53,7 @@ def test_a_stream_from_the_end_of_an_empty_log_waits_for_the_first_record() -> N
     serve(body)
 
 
-def test_batches_are_split_to_records_from_the_offset_asked_for() -> None:
+def test_batches_split_into_records_from_offset() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"a", b"", b"ccc")
         server.fake.append(b"d")
@@ -80,7 +80,7 @@ def test_a_stream_carries_keys_headers_and_times() -> None:
     serve(body)
 
 
-def test_a_stream_beyond_the_end_is_out_of_range_once_that_is_proven() -> None:
+def test_beyond_end_is_out_of_range_once_proven() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x")
         refused = await refusal(tail(server, 2).read())
@@ -107,7 +107,7 @@ def test_a_local_stream_beyond_the_end_waits() -> None:
     serve(body)
 
 
-def test_records_that_are_present_need_no_leader() -> None:
+def test_local_records_need_no_leader() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x")
         server.fake.silent = True
@@ -116,7 +116,7 @@ def test_records_that_are_present_need_no_leader() -> None:
     serve(body)
 
 
-def test_a_stream_that_was_trimmed_away_is_out_of_range() -> None:
+def test_trimmed_stream_is_out_of_range() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x")
         stream = tail(server)
@@ -131,7 +131,7 @@ def test_a_stream_that_was_trimmed_away_is_out_of_range() -> None:
     serve(body)
 
 
-def test_a_stream_does_not_go_on_in_another_topic_of_the_same_name() -> None:
+def test_stream_ends_when_topic_is_recreated() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"old")
         waiting, reading = tail(server, 1), tail(server)
@@ -147,7 +147,7 @@ def test_a_stream_does_not_go_on_in_another_topic_of_the_same_name() -> None:
     serve(body)
 
 
-def test_a_stream_whose_topic_is_replaced_while_it_writes_ends() -> None:
+def test_topic_replaced_during_send_ends_stream() -> None:
     async def body(server: Serving) -> None:
         fill(server.fake)
         stream = tail(server)
@@ -160,7 +160,7 @@ def test_a_stream_whose_topic_is_replaced_while_it_writes_ends() -> None:
     serve(body)
 
 
-def test_a_slow_reader_holds_no_more_than_one_read_in_memory() -> None:
+def test_slow_reader_holds_one_read_at_most() -> None:
     async def body(server: Serving) -> None:
         fill(server.fake)
         stream = tail(server)
@@ -168,7 +168,7 @@ def test_a_slow_reader_holds_no_more_than_one_read_in_memory() -> None:
         count = await settled(server, lambda: len(server.fake.read_sizes))
         assert sum(server.fake.read_sizes) < RECORD_COUNT * len(RECORD) / 2
         assert max(server.fake.read_sizes) <= READ_SIZE
-        # It goes on where it was as soon as somebody reads.
+        # The stream resumes as soon as the client reads.
         assert [offset for offset, _ in await read(stream, RECORD_COUNT - 1)] == list(
             range(1, RECORD_COUNT)
         )
@@ -177,7 +177,7 @@ def test_a_slow_reader_holds_no_more_than_one_read_in_memory() -> None:
     serve(body)
 
 
-def test_tails_are_limited_per_node_and_a_closed_one_makes_room() -> None:
+def test_tails_are_limited_per_node() -> None:
     async def body(server: Serving) -> None:
         first, second = tail(server), tail(server)
         await server.fake.until(lambda: len(server.fake.waiting) == 2)
@@ -197,7 +197,7 @@ def test_tails_are_limited_per_node_and_a_closed_one_makes_room() -> None:
 
 
 class CountingLoop(asyncio.SelectorEventLoop):
-    """An event loop that counts what it is asked to run."""
+    """An event loop that counts its scheduled callbacks."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -217,7 +217,7 @@ class CountingLoop(asyncio.SelectorEventLoop):
 
 
 def test_a_thousand_idle_tails_cost_no_cpu() -> None:
-    """While other calls are served, the tails ask nothing, wake nothing, and set no timer."""
+    """While other calls are served, the tails make no calls, wake no tasks and set no timers."""
     tail_count, call_count = 1000, 50
 
     async def callbacks_of_calls(server: Serving, loop: CountingLoop) -> int:
@@ -243,7 +243,7 @@ def test_a_thousand_idle_tails_cost_no_cpu() -> None:
             asked = server.fake.asked.copy()
             with_tails = await callbacks_of_calls(server, loop)
             assert server.fake.asked == asked
-            # Had each tail done anything at all, it would be a thousand more.
+            # Any work per tail would add a thousand callbacks.
             assert with_tails < without_tails + tail_count / 2
             server.fake.append(b"wake up")
             for stream in tails:

@@ -1,4 +1,4 @@
-"""The calls of consumer groups: members that share partitions, offsets, and what is refused."""
+"""The consumer group calls: sharing partitions, offsets, and errors."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def refused(call: Any) -> DistlogError | None:
     return (await refusal(call)).error
 
 
-def test_a_second_member_gets_the_partitions_that_the_first_one_lets_go_of() -> None:
+def test_second_member_gets_released_partitions() -> None:
     async def body(server: Serving) -> None:
         await create(server)
         first = await server.groups.AttendGroup(attendance("a"))
@@ -77,7 +77,7 @@ def test_a_second_member_gets_the_partitions_that_the_first_one_lets_go_of() -> 
     serve(body)
 
 
-def test_commits_are_kept_and_lag_is_what_lies_behind_them() -> None:
+def test_commits_are_stored_and_give_lag() -> None:
     async def body(server: Serving) -> None:
         await create(server)
         member = await server.groups.AttendGroup(attendance("a"))
@@ -112,7 +112,7 @@ def test_commits_are_kept_and_lag_is_what_lies_behind_them() -> None:
     serve(body)
 
 
-def test_a_group_that_begins_at_the_end_does_so_in_all_partitions_and_once() -> None:
+def test_start_at_end_commits_all_partitions_once() -> None:
     async def body(server: Serving) -> None:
         await create(server)
         member = await server.groups.AttendGroup(attendance("a"))
@@ -125,7 +125,7 @@ def test_a_group_that_begins_at_the_end_does_so_in_all_partitions_and_once() -> 
         )
         assert list((await server.groups.FetchOffsets(request)).offsets) == [offset(1, 3)]
         server.fake.append(b"four", topic="jobs:2")
-        # Later ones find what was committed, and no offset for a partition that is new.
+        # Later members find the committed offsets, and none for a new partition.
         add = log_pb2.AddPartitionsRequest(topic="jobs", partition_count=5)
         await server.cluster.AddPartitions(add)
         del request.partitions[:]
@@ -135,7 +135,7 @@ def test_a_group_that_begins_at_the_end_does_so_in_all_partitions_and_once() -> 
     serve(body)
 
 
-def test_a_group_goes_on_elsewhere_only_without_members() -> None:
+def test_reset_and_delete_need_empty_group() -> None:
     async def body(server: Serving) -> None:
         await create(server, 2)
         await server.groups.AttendGroup(attendance("a"))
@@ -179,7 +179,7 @@ def test_a_group_goes_on_elsewhere_only_without_members() -> None:
         ({"held": [log_pb2.TopicPartition()] * 10_001}, "at most 10000 exist"),
     ],
 )
-def test_a_wrong_attendance_is_refused_in_words(fields: dict[str, Any], expected: str) -> None:
+def test_invalid_heartbeat_is_refused(fields: dict[str, Any], expected: str) -> None:
     async def body(server: Serving) -> None:
         await create(server, 1)
         request = attendance("a")
@@ -194,7 +194,7 @@ def test_a_wrong_attendance_is_refused_in_words(fields: dict[str, Any], expected
     serve(body)
 
 
-def test_silent_members_are_taken_out_where_the_leader_is_seldom_heard() -> None:
+def test_silent_members_expire_with_slow_ticks() -> None:
     async def body(server: Serving) -> None:
         await create(server, 1)
         await server.groups.AttendGroup(attendance("a"))
@@ -207,7 +207,7 @@ def test_silent_members_are_taken_out_where_the_leader_is_seldom_heard() -> None
     serve(body)
 
 
-def test_members_that_wait_are_limited_and_told_when_the_leader_changes() -> None:
+def test_waiters_are_limited_and_see_leader_change() -> None:
     async def body(server: Serving) -> None:
         await create(server, 1)
         first = await server.groups.AttendGroup(attendance("a"))
@@ -216,7 +216,7 @@ def test_members_that_wait_are_limited_and_told_when_the_leader_changes() -> Non
             refusal(server.groups.AttendGroup(attendance("a", 2, **held)))
         )
         too_many = refusal(server.groups.AttendGroup(attendance("a", 3, **held)))
-        # Whichever comes second.
+        # The call that arrives second is refused.
         found = await too_many
         assert found.code in (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.INVALID_ARGUMENT)
         server.fake.is_leader = False
@@ -230,7 +230,7 @@ def test_members_that_wait_are_limited_and_told_when_the_leader_changes() -> Non
     ("peer", "host"),
     [("ipv4:10.0.0.7:4711", "/10.0.0.7"), ("ipv6:%5B::1%5D:4711", "/::1"), ("unix:", "/")],
 )
-def test_a_member_is_shown_with_the_address_that_it_calls_from(peer: str, host: str) -> None:
+def test_member_is_shown_with_its_address(peer: str, host: str) -> None:
     assert host_of(peer) == host
 
 

@@ -1,4 +1,4 @@
-"""grpc.health.v1: alive, ready, leader; never out of date."""
+"""grpc.health.v1 reports liveness, readiness and leadership, and is never stale."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_health_tells_alive_ready_and_leader_apart(
     is_leader: bool, has_leader: bool, expected: tuple[int, int, int]
 ) -> None:
     async def body(server: Serving) -> None:
-        # Nobody is told of the change: it is seen when asked.
+        # The change sends no notification; the next check must see it.
         server.fake.is_leader, server.fake.has_leader = is_leader, has_leader
         found = tuple([await state(server, service) for service in (ALIVE, READY, LEADER)])
         assert found == expected
@@ -85,7 +85,7 @@ def test_an_unknown_service_is_not_found() -> None:
     serve(body)
 
 
-def test_a_watcher_is_told_of_every_change() -> None:
+def test_watcher_gets_every_change() -> None:
     async def body(server: Serving) -> None:
         watch = health(server).Watch(health_pb2.HealthCheckRequest(service=LEADER))
         for is_leader in (True, False, True):
@@ -96,7 +96,7 @@ def test_a_watcher_is_told_of_every_change() -> None:
 
 
 class Sent:
-    """The part of a call's context that a watcher uses; what was sent waits here."""
+    """The part of a call's context that a watcher uses.  It queues the sent messages."""
 
     def __init__(self) -> None:
         self.states: asyncio.Queue[int] = asyncio.Queue()
@@ -105,7 +105,7 @@ class Sent:
         self.states.put_nowait(response.status)
 
 
-def test_a_watcher_notices_a_change_that_nobody_tells_of() -> None:
+def test_watcher_notices_unannounced_change() -> None:
     async def body() -> None:
         fake, sent = FakeReplicatedLog(), Sent()
         health = Health(fake, OpenStreams(1), watch_interval_s=0.001)
@@ -119,7 +119,7 @@ def test_a_watcher_notices_a_change_that_nobody_tells_of() -> None:
     asyncio.run(body())
 
 
-def test_a_stopping_node_is_alive_and_not_ready_and_its_watchers_are_ended() -> None:
+def test_stop_is_alive_unready_and_ends_watchers() -> None:
     async def body(server: Serving) -> None:
         watch = health(server).Watch(health_pb2.HealthCheckRequest(service=READY))
         assert (await watch.read()).status == SERVING

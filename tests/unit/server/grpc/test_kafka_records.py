@@ -1,4 +1,4 @@
-"""gRPC clients read what Kafka clients wrote, also those that know nothing of it."""
+"""gRPC clients read Kafka clients' records, even clients that predate Kafka batches."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def fill(fake: FakeReplicatedLog, codec: int = 0) -> None:
 
 
 def responses() -> list[log_pb2.ConsumeResponse]:
-    """What a reader of single records gets."""
+    """The responses that a reader of single records gets."""
     kafka = [
         log_pb2.ConsumeResponse(
             record=each.value or b"",
@@ -61,7 +61,7 @@ def test_records_are_read_one_by_one(codec: int) -> None:
     serve(body)
 
 
-def test_a_client_that_knows_kafka_batches_gets_them_as_they_are_stored() -> None:
+def test_new_client_gets_kafka_batches_as_stored() -> None:
     async def body(server: Serving) -> None:
         fill(server.fake, 4)
         request = log_pb2.ConsumeBatchRequest(offset=50, attributes_known=ATTRIBUTE_KAFKA)
@@ -89,7 +89,7 @@ async def read_converted(stream: Any, count: int) -> list[tuple[int, log_pb2.Rec
 
 
 @pytest.mark.parametrize("block_size_max", [1 << 20, 100])
-def test_a_client_that_does_not_know_them_gets_blocks(
+def test_old_client_gets_converted_blocks(
     monkeypatch: pytest.MonkeyPatch, block_size_max: int
 ) -> None:
     monkeypatch.setattr(consume, "BLOCK_SIZE_MAX", block_size_max)

@@ -1,4 +1,4 @@
-"""Binding the address, and stopping: nothing hangs, nothing is lost, everybody is told."""
+"""Binding the address, and stopping: no call hangs, no record is lost, and all clients are notified."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def listener(host: str, port: int = 0, *, insecure: bool = False) -> Listener:
     )
 
 
-def test_an_address_in_use_is_refused_with_the_flag_to_change() -> None:
+def test_address_in_use_error_names_flag() -> None:
     async def body(server: Serving) -> None:
         with pytest.raises(errors.AddressUnavailable) as caught:
             await listener("127.0.0.1", server.port).start()
@@ -38,13 +38,13 @@ def test_an_address_in_use_is_refused_with_the_flag_to_change() -> None:
             f"cannot listen on 127.0.0.1:{server.port}: it is in use, or it is not an address of this machine; "
             "stop what uses it, or choose another --listen"
         )
-        # The first one is not disturbed.
+        # The first listener is not affected.
         assert (await server.log.Produce(PRODUCE)).offset == 0
 
     serve(body)
 
 
-def test_one_of_several_nodes_that_start_at_the_same_time_gets_the_port() -> None:
+def test_one_of_concurrent_nodes_gets_port() -> None:
     async def body() -> None:
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
@@ -62,7 +62,7 @@ def test_one_of_several_nodes_that_start_at_the_same_time_gets_the_port() -> Non
     asyncio.run(body())
 
 
-def test_a_node_listens_where_a_claimed_address_cannot_be_shared(
+def test_node_listens_without_port_sharing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def claim(host: str, port: int) -> socket.socket:
@@ -80,14 +80,14 @@ def test_a_node_listens_where_a_claimed_address_cannot_be_shared(
     ("connection_count_max", "call_count_max", "expected"),
     [(10_000, 20_000, 8), (10_000, 5_000, 2), (4_000, 20_000, 4), (2, 20_000, 1), (2, 3, 1)],
 )
-def test_a_node_with_low_limits_has_fewer_grpc_servers(
+def test_low_limits_use_fewer_grpc_servers(
     connection_count_max: int, call_count_max: int, expected: int
 ) -> None:
     limits = ServerLimits(connection_count_max=connection_count_max, call_count_max=call_count_max)
     assert limits.server_count == expected
 
 
-def test_a_node_warns_when_one_of_its_grpc_servers_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_grpc_server_warns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("distlog.server.common.limits.SERVER_CONNECTION_COUNT_MIN", 1)
     monkeypatch.setattr("distlog.server.grpc.connections.POLL_INTERVAL_S", 0)
     logged: asyncio.Queue[logging.LogRecord] = asyncio.Queue()
@@ -95,7 +95,7 @@ def test_a_node_warns_when_one_of_its_grpc_servers_is_full(monkeypatch: pytest.M
     monkeypatch.setattr(logger, "handlers", [QueueHandler(logged)])
 
     async def body(server: Serving) -> None:
-        # The kernel chooses a server for each; the channel of the test has no connection yet.
+        # The kernel picks a server for each connection.  The test's own channel has not connected yet.
         _, writer = await asyncio.open_connection("127.0.0.1", server.port)
         assert "connections=1 limit=2" in (await logged.get()).getMessage()
         writer.close()
@@ -103,7 +103,7 @@ def test_a_node_warns_when_one_of_its_grpc_servers_is_full(monkeypatch: pytest.M
     serve(body, ServerLimits(connection_count_max=2))
 
 
-def test_a_port_can_be_used_again_after_a_stop() -> None:
+def test_port_is_reusable_after_stop() -> None:
     async def body(server: Serving) -> None:
         await server.listener.stop()
         again = listener("127.0.0.1", server.port)
@@ -114,7 +114,7 @@ def test_a_port_can_be_used_again_after_a_stop() -> None:
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "192.0.2.1", "node.example"])
-def test_an_address_beyond_loopback_must_be_meant(host: str) -> None:
+def test_non_loopback_address_needs_opt_in(host: str) -> None:
     async def body() -> None:
         with pytest.raises(errors.ConfigurationInvalid) as caught:
             await listener(host).start()
@@ -124,7 +124,7 @@ def test_an_address_beyond_loopback_must_be_meant(host: str) -> None:
     asyncio.run(body())
 
 
-def test_an_address_that_is_not_of_this_machine_is_unavailable_even_when_meant() -> None:
+def test_foreign_address_fails_despite_opt_in() -> None:
     async def body() -> None:
         with pytest.raises(errors.AddressUnavailable):
             await listener("192.0.2.1", insecure=True).start()
@@ -150,7 +150,7 @@ def test_only_loopback_addresses_are_loopback(host: str, expected: bool, address
     assert socket_address(host, 7) == address
 
 
-def test_a_stop_with_a_thousand_tails_takes_less_than_five_seconds() -> None:
+def test_stop_with_1000_tails_takes_under_5_s() -> None:
     async def body(server: Serving) -> None:
         channels = [server.open_channel() for _ in range(10)]
         tails = [
@@ -172,19 +172,19 @@ def test_a_stop_with_a_thousand_tails_takes_less_than_five_seconds() -> None:
     serve(body)
 
 
-def test_a_stop_cuts_a_write_that_does_not_end() -> None:
+def test_stop_cuts_hanging_write() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         writing = asyncio.ensure_future(refusal(server.log.Produce(PRODUCE)))
         await server.fake.until(lambda: len(server.fake.held) == 1)
         await server.listener.stop(timeout_s=0.05)
-        # From the transport, so the client takes the outcome as unknown.
+        # The error comes from the transport, so the client treats the outcome as unknown.
         assert (await writing).error is None
 
     serve(body)
 
 
-def test_new_calls_are_told_that_the_node_stops_while_old_ones_end() -> None:
+def test_stop_refuses_new_calls_while_draining() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         writing = asyncio.ensure_future(answer(server.log.Produce(PRODUCE)))
@@ -208,7 +208,7 @@ def test_new_calls_are_told_that_the_node_stops_while_old_ones_end() -> None:
     serve(body)
 
 
-def test_a_stop_does_not_wait_for_a_reader_that_does_not_read() -> None:
+def test_stop_does_not_wait_for_stalled_reader() -> None:
     async def body(server: Serving) -> None:
         fill(server.fake)
         stream = tail(server)
@@ -221,7 +221,7 @@ def test_a_stop_does_not_wait_for_a_reader_that_does_not_read() -> None:
     serve(body)
 
 
-def test_a_stop_does_not_wait_for_an_idle_produce_stream() -> None:
+def test_stop_does_not_wait_for_idle_stream() -> None:
     async def body(server: Serving) -> None:
         stream = server.log.ProduceStream()
         await stream.write(PRODUCE)
@@ -233,7 +233,7 @@ def test_a_stop_does_not_wait_for_an_idle_produce_stream() -> None:
     serve(body)
 
 
-def test_a_second_stop_and_a_stop_without_a_start_do_nothing() -> None:
+def test_redundant_stop_does_nothing() -> None:
     async def body(server: Serving) -> None:
         await server.listener.stop()
         await server.listener.stop()
@@ -246,7 +246,7 @@ async def answer(call: Any) -> Any:
     return await call
 
 
-def test_connections_beyond_the_limit_are_closed_and_those_within_it_served() -> None:
+def test_only_excess_connections_are_closed() -> None:
     async def body() -> None:
         limited = Listener(
             FakeReplicatedLog(),
@@ -261,12 +261,12 @@ def test_connections_beyond_the_limit_are_closed_and_those_within_it_served() ->
         connections = [await asyncio.open_connection("127.0.0.1", port) for _ in range(2)]
         try:
             for reader, _ in connections:
-                # A server of HTTP/2 speaks first.
+                # An HTTP/2 server sends first.
                 assert await reader.read(1)
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             assert await reader.read() == b""
             writer.close()
-            # One that goes makes room for another.
+            # Closing one connection makes room for another.
             connections.pop()[1].close()
             assert await served(port)
         finally:
@@ -278,7 +278,7 @@ def test_connections_beyond_the_limit_are_closed_and_those_within_it_served() ->
 
 
 async def served(port: int) -> bool:
-    """Tell whether a new connection is served within the time of a test."""
+    """Tell whether a new connection is served within the test's timeout."""
     async with asyncio.timeout(10):
         while True:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -288,7 +288,7 @@ async def served(port: int) -> bool:
                 return True
 
 
-def test_both_sides_say_that_a_node_has_as_many_connections_as_it_takes(
+def test_both_ends_report_connection_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("distlog.server.grpc.connections.POLL_INTERVAL_S", 0)

@@ -1,4 +1,4 @@
-"""Logins with a password over gRPC: the same users as for Kafka clients, remembered until they change."""
+"""Password logins over gRPC use the same users as Kafka clients, and are cached until the user changes."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Guarded:
 async def guarded(
     *, is_encrypted: bool = True, takes_open_passwords: bool = False
 ) -> AsyncIterator[Guarded]:
-    """Serve a log from which alice may read orders; clients show no certificate."""
+    """Serve a log from which alice may read orders.  Clients present no certificate."""
     fake, audit, worker = FakeReplicatedLog(), RecordedAudit(), ThreadWorker("passwords")
     fake.users.add("alice", PASSWORD)
     fake.policy.put(Policy(RULES))
@@ -103,7 +103,7 @@ def run(body: Callable[[Guarded], Awaitable[None]], **settings: Any) -> None:
     asyncio.run(main())
 
 
-def test_a_user_does_what_the_policy_says_and_is_checked_once() -> None:
+def test_user_follows_policy_and_is_checked_once() -> None:
     async def body(server: Guarded) -> None:
         async with server.client() as client:
             reads = (client.read(0, topic="orders") for _ in range(20))
@@ -117,7 +117,7 @@ def test_a_user_does_what_the_policy_says_and_is_checked_once() -> None:
     run(body)
 
 
-def test_who_changes_the_policy_by_password_keeps_the_right_to() -> None:
+def test_password_user_cannot_lock_itself_out() -> None:
     async def body(server: Guarded) -> None:
         server.fake.users.add("admin", PASSWORD)
         server.fake.users.add("second", PASSWORD)
@@ -130,7 +130,7 @@ def test_who_changes_the_policy_by_password_keeps_the_right_to() -> None:
 
 
 @pytest.mark.parametrize(("user", "password"), [("alice", "another"), ("bob", PASSWORD)])
-def test_who_has_no_password_is_told_so(user: str, password: str) -> None:
+def test_missing_password_is_reported(user: str, password: str) -> None:
     async def body(server: Guarded) -> None:
         async with server.client(password, user) as client:
             with pytest.raises(NotAuthenticated, match=r"wrong password.*in the audit log"):
@@ -142,7 +142,7 @@ def test_who_has_no_password_is_told_so(user: str, password: str) -> None:
     run(body)
 
 
-def test_a_stream_ends_when_its_user_gets_another_password() -> None:
+def test_password_change_ends_stream() -> None:
     async def body(server: Guarded) -> None:
         async with server.client() as client, client.consume("orders") as records:
             assert (await anext(records)).value == b"one"
@@ -155,7 +155,7 @@ def test_a_stream_ends_when_its_user_gets_another_password() -> None:
     run(body)
 
 
-def test_a_password_goes_over_an_open_connection_only_if_both_ends_say_so() -> None:
+def test_plaintext_password_needs_both_ends_opt_in() -> None:
     async def refused(server: Guarded) -> None:
         with pytest.raises(InvalidRequest, match="not encrypted"):
             server.client()
@@ -172,7 +172,7 @@ def test_a_password_goes_over_an_open_connection_only_if_both_ends_say_so() -> N
 
 
 @pytest.mark.parametrize("value", ["Basic", "Basic !", "Basic /w==", "Bearer x", "Basic YWxpY2U="])
-def test_what_is_no_login_lets_nobody_in(value: str) -> None:
+def test_malformed_login_is_refused(value: str) -> None:
     async def body(server: Guarded) -> None:
         assert server.credentials is not None
         async with grpc.aio.secure_channel(server.address, server.credentials) as channel:
@@ -188,7 +188,7 @@ def test_what_is_no_login_lets_nobody_in(value: str) -> None:
 @pytest.mark.parametrize(
     ("user", "column"), [("", "nobody"), ("keeper", "keeper"), ("root", "root")]
 )
-def test_every_call_is_allowed_or_denied_as_with_a_certificate(user: str, column: str) -> None:
+def test_password_has_same_rights_as_certificate(user: str, column: str) -> None:
     async def body(server: Guarded) -> None:
         port = int(server.address.rpartition(":")[2])
         table = Secured(server.fake, server.gate, server.audit, server.listener, port)
@@ -208,6 +208,6 @@ def test_every_call_is_allowed_or_denied_as_with_a_certificate(user: str, column
     run(body)
 
 
-def test_names_and_passwords_arrive_as_they_are() -> None:
+def test_names_and_passwords_arrive_unchanged() -> None:
     assert told_login(login_metadata("Jäne Doe", "a:b:")) == ("Jäne Doe", "a:b:")
     assert told_login([("authorization", "Basic ä")]) == ("", "")

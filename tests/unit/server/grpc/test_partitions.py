@@ -1,4 +1,4 @@
-"""Partitions: each is a log of its own, and an answer says which one it is about."""
+"""Each partition is its own log, and each response names its partition."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_each_partition_has_offsets_of_its_own() -> None:
     serve(body)
 
 
-def test_every_stream_says_which_partition_it_is_about() -> None:
+def test_every_stream_names_its_partition() -> None:
     async def body(server: Serving) -> None:
         await create(server)
         one, many = server.log.ProduceStream(), server.log.ProduceBatch()
@@ -75,7 +75,7 @@ def test_every_stream_says_which_partition_it_is_about() -> None:
     serve(body)
 
 
-def test_a_topic_with_one_partition_answers_as_before() -> None:
+def test_single_partition_responses_are_unchanged() -> None:
     async def body(server: Serving) -> None:
         stream = server.log.ProduceBatch()
         await stream.write(block(topic=""))
@@ -100,7 +100,7 @@ def test_partitions_are_added_and_counted() -> None:
     serve(body)
 
 
-def test_a_partition_that_is_not_there_is_named_as_the_caller_did() -> None:
+def test_missing_partition_is_named_as_requested() -> None:
     async def body(server: Serving) -> None:
         await create(server)
         expected = errors.PartitionNotFound("orders", 3).fields()
@@ -121,7 +121,7 @@ def test_a_partition_that_is_not_there_is_named_as_the_caller_did() -> None:
     serve(body)
 
 
-def test_nobody_reaches_a_partition_by_the_name_of_its_log() -> None:
+def test_log_name_does_not_address_partition() -> None:
     async def body(server: Serving) -> None:
         await create(server)
         for call in (
@@ -137,9 +137,7 @@ def test_nobody_reaches_a_partition_by_the_name_of_its_log() -> None:
 
 
 @pytest.mark.parametrize(("topic", "partition_count"), [("orders", 3), ("default", 1)])
-def test_a_partition_chosen_from_another_number_of_them_is_refused(
-    topic: str, partition_count: int
-) -> None:
+def test_stale_partition_count_is_refused(topic: str, partition_count: int) -> None:
     async def body(server: Serving) -> None:
         await create(server)
         right = produce(topic=topic, partition_count=partition_count)
@@ -157,7 +155,7 @@ def test_a_partition_chosen_from_another_number_of_them_is_refused(
     serve(body)
 
 
-def test_who_reads_all_partitions_is_told_how_many_there_are() -> None:
+def test_reader_of_all_partitions_gets_count() -> None:
     async def body(server: Serving) -> None:
         await create(server)
         server.fake.append(b"x", topic="orders")
@@ -166,7 +164,7 @@ def test_who_reads_all_partitions_is_told_how_many_there_are() -> None:
         assert await stream.read() == log_pb2.ConsumeBatchResponse(partition_count=3)
         assert (await stream.read()).frames
         await server.fake.add_partitions("orders", 4)
-        # While nothing is written, too.
+        # The count also arrives while nothing is written.
         assert await stream.read() == log_pb2.ConsumeBatchResponse(partition_count=4)
         server.fake.append(b"y", topic="orders")
         assert (await stream.read()).base_offset == 1
@@ -174,7 +172,7 @@ def test_who_reads_all_partitions_is_told_how_many_there_are() -> None:
     serve(body, ServerLimits(partitions_refresh_interval_s=0.01))
 
 
-def test_a_reader_of_a_topic_with_one_partition_is_told_nothing() -> None:
+def test_single_partition_reader_gets_no_count() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x")
         stream = server.log.ConsumeBatch(log_pb2.ConsumeBatchRequest(counts_partitions=True))

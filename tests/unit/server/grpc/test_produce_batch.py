@@ -1,4 +1,4 @@
-"""ProduceBatch: blocks are checked, written whole and answered in order; a refused one does not end the stream."""
+"""ProduceBatch: blocks are checked, written atomically and answered in order.  A refused block does not end the stream."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ def stored(server: Serving) -> list[list[bytes]]:
     return [list(batch.records()) for batch in server.fake.topics["default"].batches]
 
 
-# --- What is compressed ---
+# --- Compression ----------------------------------------------------------------------------------
 
 
-def test_a_compressed_block_is_stored_as_it_came_with_the_time_of_the_node() -> None:
+def test_compressed_block_is_stored_with_node_time() -> None:
     async def body(server: Serving) -> None:
         values = [b"a long value" * 10] * 50
         sent = packed(Block.from_records(values), "zstd")
@@ -60,7 +60,7 @@ def test_a_compressed_block_is_stored_as_it_came_with_the_time_of_the_node() -> 
     serve(body)
 
 
-def test_a_compressed_block_that_no_client_could_read_is_refused() -> None:
+def test_unreadable_compressed_block_is_refused() -> None:
     async def body(server: Serving) -> None:
         from_the_future = Block.from_kafka(kafka_batch([b"x"], server.fake.latest_ms() + 7_200_000))
         with_producer = Block.from_kafka(kafka_batch([b"x"], -1, producer=(7, 0, 0)))
@@ -127,10 +127,10 @@ def test_invalid_records_are_refused() -> None:
     serve(body, ServerLimits(record_size_max=1000))
 
 
-# --- What is written ---
+# --- Writing --------------------------------------------------------------------------------------
 
 
-def test_each_block_becomes_one_batch_with_the_offsets_of_its_answer() -> None:
+def test_each_block_becomes_one_batch() -> None:
     async def body(server: Serving) -> None:
         requests = [request(b"a", b"", b"ccc"), request(b"d"), request(b"e", b"f")]
         stream = server.log.ProduceBatch(iter(requests))
@@ -161,7 +161,7 @@ def test_a_block_is_stored_as_it_was_framed() -> None:
     serve(body)
 
 
-def test_a_record_that_is_none_in_a_block_that_promises_them_is_read_as_a_value() -> None:
+def test_malformed_record_is_read_as_plain_value() -> None:
     async def body(server: Serving) -> None:
         sent = request(b"\xff\xff", attributes=ATTRIBUTE_STRUCTURED)
         assert await answers(server.log.ProduceBatch(iter([sent]))) == [(0, 1)]
@@ -171,14 +171,14 @@ def test_a_record_that_is_none_in_a_block_that_promises_them_is_read_as_a_value(
     serve(body)
 
 
-def test_a_stream_without_requests_ends_well() -> None:
+def test_empty_stream_ends_normally() -> None:
     async def body(server: Serving) -> None:
         assert await answers(server.log.ProduceBatch(iter(()))) == []
 
     serve(body)
 
 
-def test_a_stream_carries_topics_and_the_stamps_of_producers() -> None:
+def test_stream_carries_topics_and_producer_stamps() -> None:
     async def body(server: Serving) -> None:
         stamp = {"producer_id": 9, "producer_epoch": 2}
         stream = server.log.ProduceBatch(
@@ -197,10 +197,10 @@ def test_a_stream_carries_topics_and_the_stamps_of_producers() -> None:
     serve(body)
 
 
-# --- Its limits ---
+# --- Limits ---------------------------------------------------------------------------------------
 
 
-def test_answers_come_in_the_order_of_the_requests() -> None:
+def test_responses_keep_request_order() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceBatch(iter([request(b"%d" % number) for number in range(3)]))
@@ -231,7 +231,7 @@ def test_at_most_16_blocks_are_in_flight() -> None:
     serve(body)
 
 
-def test_the_bytes_in_flight_are_limited_and_one_large_block_goes_alone() -> None:
+def test_in_flight_bytes_are_limited() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         records = [bytes(400), bytes(400), bytes(5000), bytes(10)]
@@ -246,7 +246,7 @@ def test_the_bytes_in_flight_are_limited_and_one_large_block_goes_alone() -> Non
     serve(body, ServerLimits(stream_in_flight_size_max=1000))
 
 
-def test_a_batch_may_have_as_many_bytes_as_its_limit_and_no_more() -> None:
+def test_batch_size_limit_is_exact() -> None:
     async def body(server: Serving) -> None:
         fits = request(bytes(84), bytes(100))
         larger = request(bytes(85), bytes(100))
@@ -268,9 +268,9 @@ def test_a_single_record_may_be_larger_than_a_batch() -> None:
     serve(body, ServerLimits(batch_size_max=200, record_size_max=300))
 
 
-def test_a_block_of_the_largest_batch_fits_into_a_message() -> None:
+def test_largest_batch_fits_into_a_message() -> None:
     async def body(server: Serving) -> None:
-        # Empty records: nothing else has so many lengths beside so few bytes.
+        # Empty records have the most length prefixes for their size.
         count = server_limits.batch_size_max // 8
         lengths = np.zeros(count, dtype="<u4")
         frames = bytes(8 * count)
@@ -283,7 +283,7 @@ def test_a_block_of_the_largest_batch_fits_into_a_message() -> None:
     serve(body, server_limits)
 
 
-# --- What is refused ---
+# --- Refusals -------------------------------------------------------------------------------------
 
 
 def damaged(block: bytes, position: int) -> bytes:
@@ -308,7 +308,7 @@ BAD_BLOCKS = {
 
 
 @pytest.mark.parametrize("block", BAD_BLOCKS.values(), ids=BAD_BLOCKS.keys())
-def test_a_damaged_block_is_refused_and_the_next_one_is_written(block: bytes) -> None:
+def test_damaged_block_fails_and_next_is_written(block: bytes) -> None:
     async def body(server: Serving) -> None:
         requests = [log_pb2.ProduceBatchRequest(block=block), request(b"next")]
         stream = server.log.ProduceBatch(iter(requests))
@@ -332,7 +332,7 @@ def test_a_damaged_block_is_refused_and_the_next_one_is_written(block: bytes) ->
     ],
     ids=["too large", "unknown topic", "long topic", "half a stamp"],
 )
-def test_a_refused_block_is_answered_and_the_stream_goes_on(
+def test_stream_continues_after_refused_block(
     bad: log_pb2.ProduceBatchRequest, error: type[errors.DistlogError]
 ) -> None:
     async def body(server: Serving) -> None:
@@ -352,7 +352,7 @@ def test_a_refused_block_is_answered_and_the_stream_goes_on(
     serve(body, ServerLimits(record_size_max=100))
 
 
-def test_garbage_on_a_stream_is_answered_in_words() -> None:
+def test_garbage_gets_error_response() -> None:
     async def body(server: Serving) -> None:
         call = server.channel.stream_stream("/log.v1.Log/ProduceBatch")
         stream = call(iter([b"\xff\xff\xff", b"\x0a\x01\xff", request(b"x").SerializeToString()]))
@@ -366,7 +366,7 @@ def test_garbage_on_a_stream_is_answered_in_words() -> None:
     serve(body)
 
 
-def test_a_refusal_says_what_a_status_would() -> None:
+def test_refusal_has_same_details_as_status() -> None:
     async def body(server: Serving) -> None:
         server.fake.failure = NOT_LEADER
         (response,) = [each async for each in server.log.ProduceBatch(iter([request(b"x")]))]
@@ -379,7 +379,7 @@ def test_a_refusal_says_what_a_status_would() -> None:
     serve(body)
 
 
-def test_a_refusal_waits_for_the_answers_before_it() -> None:
+def test_refusal_waits_for_earlier_responses() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceBatch()
@@ -398,7 +398,7 @@ def test_a_refusal_waits_for_the_answers_before_it() -> None:
     serve(body)
 
 
-def test_refusals_that_nobody_reads_are_in_flight_too() -> None:
+def test_unread_refusals_count_as_in_flight() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         bad = request(b"x", topic="typo")
@@ -407,7 +407,7 @@ def test_refusals_that_nobody_reads_are_in_flight_too() -> None:
         while server.fake.asked["propose_append"] < 16:
             await round_trips(server, 1)
         await round_trips(server)
-        # The first is not answered yet, so neither are those behind it.
+        # The first request has no response yet, so the later ones have none either.
         assert server.fake.asked["propose_append"] == 16
         server.fake.release()
         assert len([each async for each in stream]) == 101
@@ -415,7 +415,7 @@ def test_refusals_that_nobody_reads_are_in_flight_too() -> None:
     serve(body)
 
 
-def test_a_block_that_fails_later_is_answered_with_its_error() -> None:
+def test_late_failure_gets_error_response() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceBatch(iter([request(b"%d" % number) for number in range(3)]))
@@ -432,7 +432,7 @@ def test_a_block_that_fails_later_is_answered_with_its_error() -> None:
     serve(body)
 
 
-def test_each_answer_has_a_deadline() -> None:
+def test_each_response_has_a_deadline() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceBatch(iter([request(b"a"), request(b"b")]))
@@ -445,7 +445,7 @@ def test_each_answer_has_a_deadline() -> None:
 # --- How it ends ---
 
 
-def test_a_mistake_of_ours_ends_the_stream_with_an_incident(
+def test_bug_ends_stream_with_incident_id(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def body(server: Serving) -> None:
@@ -461,7 +461,7 @@ def test_a_mistake_of_ours_ends_the_stream_with_an_incident(
     assert len(caplog.records) == 2
 
 
-def test_a_client_that_leaves_stops_its_stream(caplog: pytest.LogCaptureFixture) -> None:
+def test_client_disconnect_stops_stream(caplog: pytest.LogCaptureFixture) -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceBatch()
@@ -480,7 +480,7 @@ def test_a_client_that_leaves_stops_its_stream(caplog: pytest.LogCaptureFixture)
     assert caplog.records == []
 
 
-def test_a_stop_ends_a_stream_after_the_answers_of_what_is_in_flight() -> None:
+def test_stop_answers_in_flight_blocks_first() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceBatch()

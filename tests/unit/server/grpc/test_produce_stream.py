@@ -25,17 +25,17 @@ def request(record: bytes, **fields: Any) -> log_pb2.ProduceRequest:
 
 
 async def answers(stream: Any) -> list[int]:
-    """Return the offsets of the remaining answers of a stream that ends well."""
+    """Return the offsets of the remaining responses.  The stream must end without error."""
     return [response.offset async for response in stream]
 
 
 async def round_trips(server: Serving, count: int = 10) -> None:
-    """Let the server do whatever it would do anyway: calls on the same connection pass through its loop."""
+    """Let the server run its pending work, by making calls on the same connection."""
     for _ in range(count):
         await server.log.GetServers(log_pb2.GetServersRequest())
 
 
-def test_parity_b10_a_produce_stream_yields_0_and_1_and_ends_well() -> None:
+def test_parity_b10_produce_stream_yields_0_and_1() -> None:
     async def body(server: Serving) -> None:
         stream = server.log.ProduceStream(iter([request(b"first"), request(b"second")]))
         assert await answers(stream) == [0, 1]
@@ -46,14 +46,14 @@ def test_parity_b10_a_produce_stream_yields_0_and_1_and_ends_well() -> None:
     serve(body)
 
 
-def test_a_stream_without_requests_ends_well() -> None:
+def test_empty_stream_ends_normally() -> None:
     async def body(server: Serving) -> None:
         assert await answers(server.log.ProduceStream(iter(()))) == []
 
     serve(body)
 
 
-def test_answers_come_in_the_order_of_the_requests() -> None:
+def test_responses_keep_request_order() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceStream(iter([request(b"a"), request(b"b"), request(b"c")]))
@@ -84,7 +84,7 @@ def test_at_most_16_requests_are_in_flight() -> None:
     serve(body)
 
 
-def test_the_bytes_in_flight_are_limited_and_one_large_request_goes_alone() -> None:
+def test_in_flight_bytes_are_limited() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         records = [bytes(400), bytes(400), bytes(5000), bytes(10)]
@@ -99,7 +99,7 @@ def test_the_bytes_in_flight_are_limited_and_one_large_request_goes_alone() -> N
     serve(body, ServerLimits(stream_in_flight_size_max=1000))
 
 
-def test_the_first_refused_request_ends_the_stream_after_all_earlier_answers() -> None:
+def test_refusal_ends_stream_after_earlier_responses() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceStream()
@@ -116,7 +116,7 @@ def test_the_first_refused_request_ends_the_stream_after_all_earlier_answers() -
         assert isinstance(refused.error, errors.NotLeader)
         assert refused.error.leader_address == "127.0.0.1:8410"
         assert [held.block.frames[8:] for held in server.fake.proposed] == [b"a", b"b"]
-        # Two were answered; the refusal is how the stream itself ended.
+        # Two requests got responses.  The refusal is the stream's own status.
         answered = server.listener.answered["log.v1.Log.ProduceStream"]
         assert (answered.codes["OK"], answered.durations.count) == (2, 2)
         ended = server.listener.calls.ended["log.v1.Log.ProduceStream"].codes
@@ -134,7 +134,7 @@ def test_the_first_refused_request_ends_the_stream_after_all_earlier_answers() -
     ],
     ids=["too large", "unknown topic", "half a stamp"],
 )
-def test_a_bad_request_ends_the_stream_and_nothing_later_is_written(
+def test_bad_request_ends_stream_and_later_writes(
     bad: log_pb2.ProduceRequest, error: type[errors.DistlogError]
 ) -> None:
     async def body(server: Serving) -> None:
@@ -146,7 +146,7 @@ def test_a_bad_request_ends_the_stream_and_nothing_later_is_written(
     serve(body, ServerLimits(record_size_max=100))
 
 
-def test_garbage_on_a_stream_ends_it_in_words() -> None:
+def test_garbage_ends_stream_with_clear_error() -> None:
     async def body(server: Serving) -> None:
         call = server.channel.stream_stream("/log.v1.Log/ProduceStream")
         refused = await refusal(call(iter([b"\xff\xff\xff"])).read())
@@ -155,7 +155,7 @@ def test_garbage_on_a_stream_ends_it_in_words() -> None:
     serve(body)
 
 
-def test_an_append_that_fails_later_ends_the_stream_with_its_error(
+def test_late_failure_ends_stream_with_its_error(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def body(server: Serving) -> None:
@@ -173,11 +173,11 @@ def test_an_append_that_fails_later_ends_the_stream_with_its_error(
 
     with caplog.at_level(logging.ERROR):
         serve(body)
-    # The error of the third was taken by nobody, and that is no mistake.
+    # Nothing retrieved the third request's error, and that must not be logged.
     assert caplog.records == []
 
 
-def test_each_answer_of_a_stream_has_a_deadline() -> None:
+def test_each_response_has_a_deadline() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceStream(iter([request(b"a")]))
@@ -187,7 +187,7 @@ def test_each_answer_of_a_stream_has_a_deadline() -> None:
     serve(body, ServerLimits(write_timeout_s=0.05))
 
 
-def test_a_client_that_leaves_stops_its_stream(caplog: pytest.LogCaptureFixture) -> None:
+def test_client_disconnect_stops_stream(caplog: pytest.LogCaptureFixture) -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceStream()
@@ -203,7 +203,7 @@ def test_a_client_that_leaves_stops_its_stream(caplog: pytest.LogCaptureFixture)
     assert caplog.records == []
 
 
-def test_a_client_that_leaves_at_once_stops_its_stream() -> None:
+def test_immediate_disconnect_stops_stream() -> None:
     async def body(server: Serving) -> None:
         stream = server.log.ProduceStream()
         await stream.write(request(b"x"))
@@ -215,7 +215,7 @@ def test_a_client_that_leaves_at_once_stops_its_stream() -> None:
     serve(body)
 
 
-def test_a_stream_carries_the_stamps_of_its_producer() -> None:
+def test_stream_carries_producer_stamps() -> None:
     async def body(server: Serving) -> None:
         stream = server.log.ProduceStream(
             iter(
@@ -233,14 +233,14 @@ def test_a_stream_carries_the_stamps_of_its_producer() -> None:
     serve(body)
 
 
-def test_a_stop_ends_a_stream_after_the_answers_of_what_is_in_flight() -> None:
+def test_stop_answers_in_flight_requests_first() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         stream = server.log.ProduceStream()
         await stream.write(request(b"in flight"))
         await server.fake.until(lambda: len(server.fake.held) == 1)
         stopping = asyncio.ensure_future(server.listener.stop(timeout_s=20))
-        # The stop has begun: nothing new is taken.
+        # The stop has begun, so new calls are refused.
         refused = await refusal(server.log.Produce(request(b"new")))
         assert isinstance(refused.error, errors.ShuttingDown)
         server.fake.release()

@@ -1,4 +1,4 @@
-"""Consumers that do not read: what they leave in memory is limited, and who reads is served all the same."""
+"""The read budget bounds the memory of stalled consumers, and active consumers are still served."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_readers_of_a_connection_wait_for_each_other() -> None:
     run(body)
 
 
-def test_all_readers_that_wait_get_room_when_there_is_some() -> None:
+def test_freed_budget_wakes_all_waiting_readers() -> None:
     async def body() -> None:
         unread = ReadBudget(LIMITS)
         with unread.reader("a") as first, unread.reader("a") as second, unread.reader("a") as third:
@@ -64,7 +64,7 @@ def test_all_readers_that_wait_get_room_when_there_is_some() -> None:
     run(body)
 
 
-def test_a_reader_that_wants_room_again_lets_those_go_first_that_wait() -> None:
+def test_returning_reader_queues_behind_waiters() -> None:
     async def body() -> None:
         unread = ReadBudget(LIMITS)
         with unread.reader("a") as fast, unread.reader("a") as second, unread.reader("a") as third:
@@ -87,7 +87,7 @@ def test_a_reader_that_wants_room_again_lets_those_go_first_that_wait() -> None:
     run(body)
 
 
-def test_a_connection_that_holds_nothing_gets_room_whatever_the_others_hold() -> None:
+def test_idle_connection_always_gets_budget() -> None:
     async def body() -> None:
         unread = ReadBudget(LIMITS)
         with unread.reader("a") as a, unread.reader("b") as b, unread.reader("c") as c:
@@ -99,7 +99,7 @@ def test_a_connection_that_holds_nothing_gets_room_whatever_the_others_hold() ->
     run(body)
 
 
-def test_a_second_reader_waits_while_all_connections_together_hold_too_much() -> None:
+def test_second_reader_waits_at_total_limit() -> None:
     async def body() -> None:
         unread = ReadBudget(LIMITS)
         with unread.reader("a") as a, unread.reader("b") as b, unread.reader("b") as second:
@@ -114,7 +114,7 @@ def test_a_second_reader_waits_while_all_connections_together_hold_too_much() ->
     run(body)
 
 
-def test_a_read_that_turns_out_larger_than_the_room_is_not_held() -> None:
+def test_read_larger_than_budget_is_not_held() -> None:
     async def body() -> None:
         unread = ReadBudget(LIMITS)
         with unread.reader("a") as first, unread.reader("a") as second:
@@ -128,7 +128,7 @@ def test_a_read_that_turns_out_larger_than_the_room_is_not_held() -> None:
     run(body)
 
 
-def test_who_waits_too_long_is_told_what_for() -> None:
+def test_wait_timeout_names_its_cause() -> None:
     async def body() -> None:
         limits = ServerLimits(connection_unread_size_max=100, unread_timeout_s=0)
         unread = ReadBudget(limits)
@@ -142,7 +142,7 @@ def test_who_waits_too_long_is_told_what_for() -> None:
     run(body)
 
 
-def test_tails_that_are_not_read_leave_room_for_those_of_other_connections() -> None:
+def test_stalled_tails_spare_other_connections() -> None:
     async def body(server: Serving) -> None:
         fill(server.fake)
         stuck = [tail(server)]
@@ -160,7 +160,7 @@ def test_tails_that_are_not_read_leave_room_for_those_of_other_connections() -> 
     serve(body, ServerLimits(connection_unread_size_max=READ_SIZE, unread_size_max=READ_SIZE))
 
 
-def test_a_tail_that_finds_no_room_for_long_ends_with_overloaded() -> None:
+def test_starved_tail_ends_with_overloaded() -> None:
     async def body(server: Serving) -> None:
         fill(server.fake)
         stuck = tail(server)
@@ -168,7 +168,7 @@ def test_a_tail_that_finds_no_room_for_long_ends_with_overloaded() -> None:
         await settled(server, lambda: len(server.fake.read_sizes))
         refused = await refusal(tail(server).read())
         assert isinstance(refused.error, errors.Overloaded)
-        # The one that has room goes on.
+        # The tail that holds the budget continues.
         assert len(await read(stuck, 20)) == 20
         stuck.cancel()
 

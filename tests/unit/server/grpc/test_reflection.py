@@ -1,4 +1,4 @@
-"""Reflection is a call like any other: it is refused in words, counted, and ended when the node stops."""
+"""Reflection is an ordinary call: bad requests get a clear error, calls are counted, and a stop ends them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PATH = "/{}/{}".format(*METHOD.rsplit(".", 1))
 QUESTION = reflection_pb2.ServerReflectionRequest(list_services="").SerializeToString()
 
 
-def test_bytes_that_are_no_question_are_refused_and_leave_nothing_in_the_log(
+def test_garbage_is_refused_without_logging(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def body(server: Serving) -> None:
@@ -31,7 +31,7 @@ def test_bytes_that_are_no_question_are_refused_and_leave_nothing_in_the_log(
     assert caplog.text == ""
 
 
-def test_a_stop_ends_it() -> None:
+def test_stop_ends_reflection_stream() -> None:
     async def body(server: Serving) -> None:
         call = server.channel.stream_stream(PATH)()
         await call.write(QUESTION)

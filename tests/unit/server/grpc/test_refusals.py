@@ -1,4 +1,4 @@
-"""A write that is refused at once: the caller is told only what this node can prove."""
+"""When a node refuses a write at once, it reports only errors that it can prove."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ELSEWHERE = errors.NotLeader(leader_id="n2", leader_address="10.0.0.2:8400")
 
 
 @pytest.mark.parametrize("successor", [None, ELSEWHERE], ids=["it leads", "another one leads"])
-def test_one_record_and_a_stream_of_records(successor: errors.DistlogError | None) -> None:
+def test_record_refusals_are_proven(successor: errors.DistlogError | None) -> None:
     async def body(server: Serving) -> None:
         server.fake.successor = successor
         request = log_pb2.ProduceRequest(record=b"x", topic="green")
@@ -33,7 +33,7 @@ def test_one_record_and_a_stream_of_records(successor: errors.DistlogError | Non
 
 
 @pytest.mark.parametrize("successor", [None, ELSEWHERE], ids=["it leads", "another one leads"])
-def test_a_block_is_answered_with_what_is_proven(successor: errors.DistlogError | None) -> None:
+def test_block_refusal_is_proven(successor: errors.DistlogError | None) -> None:
     async def body(server: Serving) -> None:
         server.fake.successor = successor
         stream = server.log.ProduceBatch()

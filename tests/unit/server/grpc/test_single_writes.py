@@ -1,4 +1,4 @@
-"""Large records of single calls are received only when the node has room for them, whoever sends them."""
+"""A node receives a unary call's large record only when its memory budget has room, whichever client sends it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LIMITS = ServerLimits(record_size_max=8 * MIB, writes_size_max=8 * MIB)
 
 
 @pytest.mark.parametrize("tells_size", [True, False])
-def test_a_large_record_waits_for_room_and_a_small_one_does_not(tells_size: bool) -> None:
+def test_only_large_record_waits_for_budget(tells_size: bool) -> None:
     async def body(server: Serving) -> None:
         fake, room = server.fake, server.listener.room
         fake.holding = True
@@ -38,7 +38,7 @@ def test_a_large_record_waits_for_room_and_a_small_one_does_not(tells_size: bool
     serve(body, LIMITS)
 
 
-def test_a_size_that_makes_no_sense_is_no_size() -> None:
+def test_invalid_declared_size_is_ignored() -> None:
     assert [told_size(size_metadata(size)) for size in (0, 5, 1 << 16, 1 << 20)] == [
         1 << 16,
         1 << 16,

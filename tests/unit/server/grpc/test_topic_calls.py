@@ -1,4 +1,4 @@
-"""The calls that look after topics, and OffsetForTime: what they ask the log for, and what they refuse themselves."""
+"""The topic calls and OffsetForTime: their requests to the log, and their own validation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.grpc_server import Serving, refusal, serve
 SHORT_S = 0.05
 
 
-def test_a_topic_is_created_with_what_is_named_and_the_defaults_for_the_rest() -> None:
+def test_create_uses_defaults_for_unset_fields() -> None:
     async def body(server: Serving) -> None:
         created = await server.cluster.CreateTopic(log_pb2.CreateTopicRequest(topic="a"))
         assert created.topic_id == 2
@@ -37,7 +37,7 @@ def test_a_topic_is_created_with_what_is_named_and_the_defaults_for_the_rest() -
     serve(body)
 
 
-def test_a_configuration_changes_only_what_is_set_also_to_zero() -> None:
+def test_configure_changes_only_set_fields() -> None:
     async def body(server: Serving) -> None:
         async def configure(**fields: Any) -> tuple[int, int]:
             request = log_pb2.ConfigureTopicRequest(**fields)
@@ -53,7 +53,7 @@ def test_a_configuration_changes_only_what_is_set_also_to_zero() -> None:
     serve(body)
 
 
-def test_topics_are_listed_with_proof_and_everything_about_them() -> None:
+def test_list_is_linearizable_and_complete() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x", b"y")
         request = log_pb2.CreateTopicRequest(topic="a", segment_size_max=4096, retention_age_ms=9)
@@ -73,7 +73,7 @@ def test_topics_are_listed_with_proof_and_everything_about_them() -> None:
     serve(body)
 
 
-def test_a_trim_answers_where_the_topic_begins() -> None:
+def test_trim_returns_start_offset() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x", b"y", b"z")
         for start_offset, expected in ((2, 2), (1, 2), (3, 3)):
@@ -87,7 +87,7 @@ def test_a_trim_answers_where_the_topic_begins() -> None:
     serve(body)
 
 
-def test_a_deletion_names_its_topic_and_may_name_its_id() -> None:
+def test_delete_takes_name_and_optional_id() -> None:
     async def body(server: Serving) -> None:
         await server.cluster.CreateTopic(log_pb2.CreateTopicRequest(topic="a"))
         other = await refusal(
@@ -110,7 +110,7 @@ def create(server: Serving, topic: str) -> Any:
 
 
 def calls_to(server: Serving, topic: str) -> list[Any]:
-    """Begin every call that needs a topic that is there."""
+    """Start every call that needs an existing topic."""
     return [
         server.cluster.ConfigureTopic(log_pb2.ConfigureTopicRequest(topic=topic)),
         server.cluster.TrimTopic(log_pb2.TrimTopicRequest(topic=topic)),
@@ -119,7 +119,7 @@ def calls_to(server: Serving, topic: str) -> list[Any]:
     ]
 
 
-def test_a_name_that_is_too_long_to_repeat_is_refused_by_all_of_them() -> None:
+def test_overlong_name_is_refused_by_every_call() -> None:
     async def body(server: Serving) -> None:
         name = "a" * 250
         for call in (create(server, name), *calls_to(server, name)):
@@ -131,7 +131,7 @@ def test_a_name_that_is_too_long_to_repeat_is_refused_by_all_of_them() -> None:
     serve(body)
 
 
-def test_a_topic_that_is_not_there_or_there_already_is_named() -> None:
+def test_missing_or_existing_topic_is_named() -> None:
     async def body(server: Serving) -> None:
         exists = await refusal(create(server, "default"))
         assert exists.code == grpc.StatusCode.ALREADY_EXISTS
@@ -143,7 +143,7 @@ def test_a_topic_that_is_not_there_or_there_already_is_named() -> None:
     serve(body)
 
 
-def test_a_change_that_no_majority_confirms_has_an_unknown_outcome() -> None:
+def test_unconfirmed_change_has_unknown_outcome() -> None:
     async def body(server: Serving) -> None:
         server.fake.silent = True
         for call in (create(server, "a"), *calls_to(server, "default")[:3]):
@@ -161,7 +161,7 @@ def at(timestamp_ms: int, **fields: Any) -> log_pb2.OffsetForTimeRequest:
     return log_pb2.OffsetForTimeRequest(timestamp_ms=timestamp_ms, **fields)
 
 
-def test_the_first_record_of_a_time_is_found_and_its_absence_is_told_apart() -> None:
+def test_time_lookup_finds_record_or_reports_none() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x", b"y")
         server.fake.append(b"z")
@@ -173,7 +173,7 @@ def test_the_first_record_of_a_time_is_found_and_its_absence_is_told_apart() -> 
     serve(body)
 
 
-def test_without_a_leader_what_is_there_is_found_and_nothing_is_called_absent() -> None:
+def test_time_lookup_without_leader_claims_no_miss() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"x")
         server.fake.silent = True

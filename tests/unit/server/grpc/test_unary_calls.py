@@ -1,4 +1,4 @@
-"""Produce, Consume, OpenProducer and GetServers: what they do, and what they say when they cannot."""
+"""Produce, Consume, OpenProducer and GetServers: their results and their errors."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def consume(offset: int = 0, **fields: Any) -> log_pb2.ConsumeRequest:
     return log_pb2.ConsumeRequest(offset=offset, **fields)
 
 
-def test_parity_b10_a_unary_round_trip_returns_the_offset_and_the_record() -> None:
+def test_parity_b10_unary_round_trip() -> None:
     async def body(server: Serving) -> None:
         assert (await server.log.Produce(produce(b"hello"))).offset == 0
         assert (await server.log.Produce(produce(b"world!!!"))).offset == 1
@@ -44,7 +44,7 @@ def test_parity_b10_a_unary_round_trip_returns_the_offset_and_the_record() -> No
     serve(body)
 
 
-def test_parity_b11_consuming_past_the_end_is_out_of_range_with_the_numbers() -> None:
+def test_parity_b11_past_end_is_out_of_range() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"hello")
         refused = await refusal(server.log.Consume(consume(1)))
@@ -106,7 +106,7 @@ def test_key_and_headers_come_back_beside_the_value(beside: dict[str, Any]) -> N
     serve(body)
 
 
-def test_any_record_of_a_batch_can_be_asked_for() -> None:
+def test_any_record_of_batch_can_be_read() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"before")
         server.fake.append(b"", b"a", b"", b"bcd", b"")
@@ -116,7 +116,7 @@ def test_any_record_of_a_batch_can_be_asked_for() -> None:
     serve(body)
 
 
-def test_an_empty_topic_is_the_default_one_and_others_are_found_by_name() -> None:
+def test_empty_topic_name_means_default() -> None:
     async def body(server: Serving) -> None:
         server.fake.topics["other"] = FakeTopic(2, "other")
         await server.log.Produce(produce(b"in default"))
@@ -142,7 +142,7 @@ def test_an_unknown_topic_is_not_found() -> None:
     serve(body)
 
 
-def test_a_topic_name_longer_than_a_trailer_is_refused_with_details() -> None:
+def test_name_longer_than_trailer_keeps_details() -> None:
     async def body(server: Serving) -> None:
         refused = await refusal(server.log.Consume(consume(0, topic="é" * 100_000)))
         assert refused.code == grpc.StatusCode.INVALID_ARGUMENT
@@ -153,7 +153,7 @@ def test_a_topic_name_longer_than_a_trailer_is_refused_with_details() -> None:
 
 
 @pytest.mark.parametrize("size_max", [1 * MIB, 16 * MIB], ids=["default", "configured"])
-def test_a_record_at_the_limit_is_taken_and_one_byte_more_is_refused(size_max: int) -> None:
+def test_record_size_limit_is_exact(size_max: int) -> None:
     async def body(server: Serving) -> None:
         assert (await server.log.Produce(produce(bytes(size_max)))).offset == 0
         assert (await server.log.Consume(consume(0))).record == bytes(size_max)
@@ -175,17 +175,17 @@ def test_key_and_headers_count_for_the_record_limit() -> None:
     serve(body, ServerLimits(record_size_max=100))
 
 
-def test_a_message_over_the_limit_is_refused_by_the_transport() -> None:
+def test_transport_refuses_oversized_message() -> None:
     async def body(server: Serving) -> None:
         refused = await refusal(server.log.Produce(produce(bytes(12 * MIB))))
         assert refused.code == grpc.StatusCode.RESOURCE_EXHAUSTED
-        # Without details a client takes the outcome of a write as unknown.
+        # Without details, a client treats the write's outcome as unknown.
         assert refused.error is None
 
     serve(body)
 
 
-def test_a_client_is_told_the_limit_of_a_record_also_where_the_transport_refuses_it() -> None:
+def test_client_learns_limit_if_transport_refuses() -> None:
     async def body(server: Serving) -> None:
         address = f"127.0.0.1:{server.port}"
         server.fake.members = (MemberStatus("n1", address, True, True, 8, 0),)
@@ -204,7 +204,7 @@ def test_a_client_is_told_the_limit_of_a_record_also_where_the_transport_refuses
     serve(body)
 
 
-def test_a_producer_stamp_makes_a_repeat_harmless() -> None:
+def test_producer_stamp_makes_retry_harmless() -> None:
     async def body(server: Serving) -> None:
         opened = await server.log.OpenProducer(log_pb2.OpenProducerRequest())
         again = await server.log.OpenProducer(
@@ -223,7 +223,7 @@ def test_a_producer_stamp_makes_a_repeat_harmless() -> None:
 
 
 @pytest.mark.parametrize("half", [{"sequence": 1}, {"producer_epoch": 1}])
-def test_half_of_a_producer_stamp_is_refused(half: dict[str, int]) -> None:
+def test_partial_producer_stamp_is_refused(half: dict[str, int]) -> None:
     async def body(server: Serving) -> None:
         refused = await refusal(server.log.Produce(produce(b"x", **half)))
         assert isinstance(refused.error, errors.InvalidRequest)
@@ -244,7 +244,7 @@ def test_half_of_a_producer_stamp_is_refused(half: dict[str, int]) -> None:
     ],
     ids=lambda error: error.reason,
 )
-def test_what_refuses_an_append_reaches_the_caller_with_its_fields(
+def test_append_error_reaches_caller_with_fields(
     error: errors.DistlogError,
 ) -> None:
     async def body(server: Serving) -> None:
@@ -258,14 +258,14 @@ def test_what_refuses_an_append_reaches_the_caller_with_its_fields(
     serve(body)
 
 
-def test_a_shorter_deadline_of_the_caller_ends_the_call_and_the_record_may_exist() -> None:
+def test_caller_deadline_ends_call_record_may_exist() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         writing = asyncio.ensure_future(refusal(server.log.Produce(produce(b"late"), timeout=1)))
         await server.fake.until(lambda: len(server.fake.held) == 1)
         assert (await writing).code == grpc.StatusCode.DEADLINE_EXCEEDED
         (held,) = server.fake.held
-        # The server is told too: it waits no longer.
+        # The server sees the deadline too, and stops waiting.
         await asyncio.wait([held.future], timeout=10)
         assert held.future.cancelled()
         server.fake.release()
@@ -274,7 +274,7 @@ def test_a_shorter_deadline_of_the_caller_ends_the_call_and_the_record_may_exist
     serve(body)
 
 
-def test_a_write_without_a_deadline_ends_with_an_unknown_outcome() -> None:
+def test_write_without_deadline_times_out_unknown() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         refused = await refusal(server.log.Produce(produce(b"x")))
@@ -285,7 +285,7 @@ def test_a_write_without_a_deadline_ends_with_an_unknown_outcome() -> None:
     serve(body, ServerLimits(write_timeout_s=SHORT_S))
 
 
-def test_a_read_that_nobody_can_prove_is_unavailable_and_never_out_of_range() -> None:
+def test_unproven_read_is_unavailable() -> None:
     async def body(server: Serving) -> None:
         server.fake.append(b"here")
         server.fake.silent = True
@@ -320,7 +320,7 @@ def test_an_unknown_consistency_is_refused() -> None:
 
 
 @pytest.mark.parametrize("min_offset", [0, 2])
-def test_a_read_waits_for_the_offset_that_it_must_not_miss(min_offset: int) -> None:
+def test_read_waits_for_minimum_offset(min_offset: int) -> None:
     async def body(server: Serving) -> None:
         reading = asyncio.ensure_future(
             server.log.Consume(
@@ -336,7 +336,7 @@ def test_a_read_waits_for_the_offset_that_it_must_not_miss(min_offset: int) -> N
     serve(body)
 
 
-def test_garbage_instead_of_a_request_is_refused_in_words() -> None:
+def test_garbage_request_gets_clear_error() -> None:
     async def body(server: Serving) -> None:
         call = server.channel.unary_unary("/log.v1.Log/Produce")
         refused = await refusal(call(b"\xff\xff\xff"))
@@ -353,13 +353,11 @@ def test_garbage_instead_of_a_request_is_refused_in_words() -> None:
     [RuntimeError("a secret detail"), errors.DiskFailed("/data", "read", "a secret detail")],
     ids=["bug", "not for callers"],
 )
-def test_a_mistake_of_ours_is_an_incident_that_the_log_explains(
-    failure: Exception, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_bug_becomes_logged_incident(failure: Exception, caplog: pytest.LogCaptureFixture) -> None:
     async def body(server: Serving) -> None:
         server.fake.failure = failure
         codes = server.listener.calls.ended["log.v1.Log.Produce"].codes
-        # It is there before, or a first one would be no increase to who asks now and then.
+        # The counters start at zero.  Otherwise a scraper would not see the first error as an increase.
         assert dict(codes) == {"INTERNAL": 0, "DATA_LOSS": 0}
         refused = await refusal(server.log.Produce(produce(b"x")))
         assert refused.code == grpc.StatusCode.INTERNAL
@@ -380,7 +378,7 @@ def test_a_mistake_of_ours_is_an_incident_that_the_log_explains(
     assert record.exc_info[1] is failure
 
 
-def test_get_servers_lists_the_members_with_the_leader_marked() -> None:
+def test_get_servers_lists_members_and_leader() -> None:
     async def body(server: Serving) -> None:
         server.fake.members = (
             MemberStatus("n1", "127.0.0.1:8400", True, True, 8, 0),
@@ -391,7 +389,7 @@ def test_get_servers_lists_the_members_with_the_leader_marked() -> None:
             log_pb2.Server(id="n1", rpc_addr="127.0.0.1:8400", is_leader=True, connected=True),
             log_pb2.Server(id="n2"),
         ]
-        # Every client asks often, and there may be ten thousand topics.
+        # Every client calls this often, and there may be ten thousand topics.
         assert server.fake.described_count == 0
         assert response.problem == ""
         server.fake.is_leader = server.fake.has_leader = False
@@ -401,7 +399,7 @@ def test_get_servers_lists_the_members_with_the_leader_marked() -> None:
     serve(body)
 
 
-def test_calls_at_the_same_time_are_limited_per_node() -> None:
+def test_concurrent_calls_are_limited_per_node() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         held: list[Awaitable[Any]] = [server.log.Produce(produce(b"x")) for _ in range(3)]
@@ -414,7 +412,7 @@ def test_calls_at_the_same_time_are_limited_per_node() -> None:
     serve(body, ServerLimits(call_count_max=3))
 
 
-def test_calls_at_the_same_time_are_limited_per_connection() -> None:
+def test_concurrent_calls_are_limited_per_connection() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         # The client learns the limit with the connection's settings.
@@ -423,7 +421,7 @@ def test_calls_at_the_same_time_are_limited_per_connection() -> None:
         await server.fake.until(lambda: len(server.fake.held) == 2)
         third = server.log.GetServers(log_pb2.GetServersRequest())
         async with server.open_channel() as other:
-            # A call that came after it on another connection is answered: the third was never sent.
+            # A later call on another connection is answered, so the third call was never sent.
             answer = other.unary_unary("/log.v1.Log/GetServers")
             await answer(b"")
             assert not third.done()
