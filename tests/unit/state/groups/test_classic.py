@@ -71,7 +71,7 @@ class Leader:
     ) -> list[SyncResponse]:
         answers: list[SyncResponse] = []
         given = joined.member_id, "", joined.generation, shares or {}
-        self.replica.sync(*given, self.now, answers.append)
+        self.group.sync(*given, self.now, answers.append)
         self.settle()
         return answers
 
@@ -160,6 +160,31 @@ def test_static_member_rejoins_without_rebalance() -> None:
     assert synced.assignment == b"share"
     told = leader.group.heartbeat(first.member_id, "one", 1, leader.now)
     assert told is GroupProblem.FENCED_INSTANCE_ID
+
+
+def test_static_group_leader_keeps_leading_under_its_new_id() -> None:
+    leader = Leader()
+    responses = leader.join(instance_id="one")
+    leader.wait(5)
+    (first,) = responses
+    leader.sync(first, {first.member_id: b"share"})
+    (again,) = leader.join(instance_id="one", can_skip_assignment=True)
+    assert again.member_id != first.member_id
+    assert leader.stored[-1].leader_id == again.member_id
+    # Only the leader gets the subscriptions, which it needs to notice new partitions.
+    assert again.members == [(again.member_id, "one", b"jobs")]
+    # Only the leader starts a rebalance by joining with an unchanged subscription.
+    (rebalanced,) = leader.join(again.member_id, "one")
+    assert (rebalanced.generation, rebalanced.leader_id) == (2, again.member_id)
+
+
+def test_member_that_is_removed_while_it_joins_gets_a_response() -> None:
+    leader = Leader()
+    first, _ = leader.formed(2)
+    waiting = leader.join(first.member_id)
+    assert waiting == []
+    assert leader.leave(first.member_id) is GroupProblem.NONE
+    assert waiting == [JoinResponse(GroupProblem.UNKNOWN_MEMBER_ID, first.member_id)]
 
 
 def test_new_leader_keeps_members() -> None:

@@ -128,6 +128,20 @@ def test_total_member_metadata_is_limited() -> None:
         assert isinstance(refusal, InvalidRequest) is is_refused
 
 
+def test_rebalance_cannot_create_a_group_with_an_invalid_name() -> None:
+    for name in ("work\ners", "w" * 256):
+        assert refusal(replica(), group(1, "a", name=name)) is InvalidRequest
+
+
+def test_rebalance_cannot_create_a_group_beyond_the_limit() -> None:
+    table = GroupTable(StoredLimits(group_count_max=1))
+    table.store(StoredGroup("workers", 1), 0)
+    refused = table.check_store(StoredGroup("others", 1))
+    assert isinstance(refused, InvalidRequest)
+    assert "at most 1 consumer groups" in str(refused)
+    assert table.check_store(StoredGroup("workers", 2)) is None
+
+
 def test_every_limit_error_names_its_limit() -> None:
     table = GroupTable(StoredLimits(group_count_max=1, offset_count_max=2, metadata_size_max=3))
     table.commit("workers", [CommittedOffset(1, 0, 5), CommittedOffset(1, 1, 5)], 0)
