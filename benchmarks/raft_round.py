@@ -34,6 +34,7 @@ from distlog.node.real import real_interfaces
 from distlog.node.serve import _tune_garbage_collector
 from distlog.node.settings import NodeSettings
 from distlog.records.block import Block
+from distlog.records.partitions import TopicPartition
 from distlog.storage.journal.durability import Durability
 
 RECORD = b"x" * 100
@@ -112,7 +113,7 @@ async def lead(
     block = Block.from_records([RECORD])
     for number in range(WARM_UP_ROUNDS + rounds):
         began_at = time.perf_counter()
-        await node.replicated_log.propose_append("", block)
+        await node.replicated_log.propose_append(TopicPartition("default", 0), block)
         proposed_at = time.perf_counter()
         await caller.call(RECORD)
         called_at = time.perf_counter()

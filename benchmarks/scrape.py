@@ -28,6 +28,7 @@ from distlog.node.node import Node
 from distlog.node.real import real_interfaces
 from distlog.node.settings import NodeSettings
 from distlog.records.block import Block
+from distlog.records.partitions import TopicPartition
 from distlog.server.grpc.listen import Listener
 from distlog.storage.segment_files import SegmentLimits
 
@@ -45,7 +46,9 @@ async def grow(log: ReplicatedLog, first: int, end: int) -> None:
     for begin in range(first, end, CREATED_AT_ONCE):
         names = [f"topic-{number}" for number in range(begin, min(begin + CREATED_AT_ONCE, end))]
         await asyncio.gather(*(log.create_topic(name, LIMITS) for name in names))
-        await asyncio.gather(*(log.propose_append(name, RECORD) for name in names))
+        await asyncio.gather(
+            *(log.propose_append(TopicPartition(name, 0), RECORD) for name in names)
+        )
 
 
 def looks(monitor: Monitor, count: int) -> Iterator[Step]:

@@ -19,7 +19,7 @@ from benchmarks.figures import Figure
 from distlog.base.disk import RealDisk
 from distlog.cluster.replica.checkpoints import SYNCS_PER_STEP
 from distlog.records.block import Block
-from distlog.state.topics import Topic, Topics
+from distlog.state.topics import Partition, Topics
 from distlog.storage.segment_files import SegmentLimits
 
 LIMITS = SegmentLimits()
@@ -67,9 +67,11 @@ def main(path: str, count: int, files: int) -> None:
     descriptors = 0
     appends = []
     for turn in range(2):
-        for number, topic in enumerate(topics.by_id.values()):
+        for number, partition in enumerate(topics.partitions.values()):
             index = (turn + 1) * count + number
-            appends.append(_timed(lambda topic=topic, index=index: _append(topics, topic, index)))
+            appends.append(
+                _timed(lambda partition=partition, index=index: _append(topics, partition, index))
+            )
             if topics.is_short_of_files and turn == 0:
                 # As a group does, which takes a checkpoint then.
                 descriptors = max(descriptors, len(os.listdir("/proc/self/fd")))
@@ -93,8 +95,8 @@ def main(path: str, count: int, files: int) -> None:
     unlink = topics.checkpointed(last, images)
     checkpointed = time.perf_counter() - begin
     unlink()
-    for topic in topics.by_id.values():
-        topic.log.discard()
+    for partition in topics.partitions.values():
+        partition.log.discard()
     begin = time.perf_counter()
     Topics(disk, path).restore(images)
     restore = time.perf_counter() - begin
@@ -119,8 +121,8 @@ def main(path: str, count: int, files: int) -> None:
     )
 
 
-def _append(topics: Topics, topic: Topic, index: int) -> None:
-    topics.append(topic, RECORD, timestamp_ms=1, raft_index=index, term=1)
+def _append(topics: Topics, partition: Partition, index: int) -> None:
+    topics.append(partition, RECORD, timestamp_ms=1, raft_index=index, term=1)
 
 
 def _checkpoint(topics: Topics, index: int) -> None:

@@ -5,24 +5,18 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, TypedDict
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import seconds, whole_number
 from distlog.errors import InvalidRequest
+from distlog.records.partitions import TopicPartition as TopicPartition
 
 # The interval of automatic commits.
 COMMIT_INTERVAL_S = 1.0
 SESSION_TIMEOUT_S = 10.0
 # Long enough for jobs that take minutes: if a partition moves during a job, another member repeats it.
 RELEASE_TIMEOUT_S = 300.0
-
-
-class TopicPartition(NamedTuple):
-    """A topic and the number of one of its partitions."""
-
-    topic: str
-    partition: int
 
 
 # Whether a callback of the consumer is running.  A commit in it must not include the record that the program is processing.

@@ -1,21 +1,30 @@
-"""Names of logs.  A topic has one log per partition.
+"""The name of a partition: a typed value inside a node, and a text in checkpoints and in the offline tools' output.
 
-Partition 0 of the topic `orders` is the log `orders`, and partition 3 is the log `orders:3`.  Topic names contain no colon, so a log name
-is unambiguous.  Requests have separate fields for topic and partition: check both, then join them here.
+As text, partition 0 of the topic `orders` is `orders`, and partition 3 is `orders:3`.  Topic names contain no colon, so the text is
+unambiguous.
 """
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 SEPARATOR = ":"
 
 
+class TopicPartition(NamedTuple):
+    """A topic and the number of one of its partitions."""
+
+    topic: str
+    partition: int
+
+
 def log_name(topic: str, partition: int) -> str:
-    """Return the name of the log of a partition.  `topic` may be "", the default topic."""
+    """Return the name of a partition as text."""
     assert partition >= 0, "partitions are numbered from 0"
     return f"{topic}{SEPARATOR}{partition}" if partition else topic
 
 
-def split_log_name(name: str) -> tuple[str, int]:
-    """Return the topic and the partition in a name from `log_name`."""
+def split_log_name(name: str) -> TopicPartition:
+    """Parse a text from `log_name`.  Raises ValueError if the partition is not a number."""
     topic, _, partition = name.partition(SEPARATOR)
-    return topic, int(partition or 0)
+    return TopicPartition(topic, int(partition or 0))

@@ -151,7 +151,7 @@ class ProducerStamp:
 class Append:
     """Append a block's records to the partition with this id."""
 
-    topic_id: int
+    partition_id: int
     block: Block
     producer: ProducerStamp | None = None
     # If set, the append succeeds only if its first record gets this offset.
@@ -201,7 +201,7 @@ class SetTopicSettings:
 class TrimTopic:
     """Drop the records of one partition below `start_offset`."""
 
-    topic_id: int
+    partition_id: int
     start_offset: int
 
 
@@ -342,11 +342,11 @@ def _encode_append(command: Append, parts: list[bytes | memoryview]) -> None:
     # The parts of the block go straight into the entry: `block.encode` would copy a large one once more.
     block, stamp = command.block, command.producer
     if stamp is None:
-        flags, head = 0, APPEND_HEAD.pack(command.topic_id)
+        flags, head = 0, APPEND_HEAD.pack(command.partition_id)
     else:
         flags = FLAG_PRODUCER
         head = STAMPED_APPEND_HEAD.pack(
-            command.topic_id, stamp.producer_id, stamp.sequence, stamp.epoch, stamp.is_kafka
+            command.partition_id, stamp.producer_id, stamp.sequence, stamp.epoch, stamp.is_kafka
         )
     if command.expected_offset is not None:
         flags |= FLAG_EXPECTED_OFFSET
@@ -365,8 +365,8 @@ def _encode_body(command: OtherCommand) -> tuple[int, int, bytes]:
             return SET_TOPIC_SETTINGS, 0, body
         case ChangePolicy(added, removed, may_open):
             return CHANGE_POLICY, FLAG_OPEN * may_open, encode_change(added, removed)
-        case TrimTopic(topic_id, start_offset):
-            return TRIM_TOPIC, 0, TRIM_TOPIC_BODY.pack(topic_id, start_offset)
+        case TrimTopic(partition_id, start_offset):
+            return TRIM_TOPIC, 0, TRIM_TOPIC_BODY.pack(partition_id, start_offset)
         case DeleteTopic(topic_id):
             return DELETE_TOPIC, 0, DELETE_TOPIC_BODY.pack(topic_id)
         case OpenProducer(producer_id, is_kafka):
@@ -473,14 +473,14 @@ def _decode_append(payload: bytes, start: int, end: int, flags: int) -> Append:
     if has_expected:
         (expected_offset,) = EXPECTED_OFFSET.unpack_from(payload, expected_start)
     if has_stamp:
-        topic_id, producer_id, sequence, epoch, kind = STAMPED_APPEND_HEAD.unpack_from(
+        partition_id, producer_id, sequence, epoch, kind = STAMPED_APPEND_HEAD.unpack_from(
             payload, start
         )
         if kind > 1:
             raise EntryUnknown(found=f"an append by a producer of kind {kind}")
         stamp = ProducerStamp(producer_id, epoch, sequence, is_kafka=bool(kind))
     else:
-        (topic_id,) = APPEND_HEAD.unpack_from(payload, start)
+        (partition_id,) = APPEND_HEAD.unpack_from(payload, start)
     try:
         block = Block.decode(memoryview(payload)[block_start:end], known=ATTRIBUTES_KNOWN)
     except InvalidRequest as error:
@@ -490,7 +490,7 @@ def _decode_append(payload: bytes, start: int, end: int, flags: int) -> Append:
                 found=f"block attributes {attributes:#x}, reserved {zero}"
             ) from error
         raise EntryCorrupt(position=block_start, problem=f"block: {error.problem}") from error
-    return Append(topic_id, block, stamp, expected_offset)
+    return Append(partition_id, block, stamp, expected_offset)
 
 
 def _decode_create(payload: bytes, start: int, end: int, flags: int) -> CreateTopic:

@@ -37,6 +37,7 @@ from distlog.records.block import (
     RECORD_COUNT_MAX,
     Block,
 )
+from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, RULE_COUNT_MAX, Policy, problem_of
 from distlog.state.access import UserTable
 from distlog.state.checkpoint import (
@@ -107,7 +108,7 @@ from distlog.state.settings import (
     check_range,
     decode_settings_rows,
 )
-from distlog.state.topics import Topic, Topics, synced_log
+from distlog.state.topics import Partition, Topic, Topics, synced_log
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
@@ -117,7 +118,6 @@ __all__ = [
     "ProducerOpened",
     "Result",
     "StateMachine",
-    "Topic",
     "TopicConfigured",
     "TopicCreated",
     "TopicDeleted",
@@ -145,7 +145,7 @@ BATCH_SIZE_MAX = 4 << 20
 class _Run:
     """Accepted appends of one entry to one partition that become one batch."""
 
-    topic: Topic
+    partition: Partition
     next_offset: int
     blocks: list[Block] = field(default_factory=list)
     size: int = 0
@@ -181,7 +181,7 @@ class StateMachine:
         self.last_applied_term = 0
         # Totals of the appends since this state was opened, including those replayed from the journal.
         self.appended_batch_count = self.appended_record_count = self.appended_size = 0
-        # For the entry being applied: its unwritten batches by topic id, and the number of partitions that it has created.
+        # For the entry being applied: its unwritten batches by partition id, and the number of partitions that it has created.
         self._runs: dict[int, _Run] = {}
         self._created_count = 0
 
@@ -212,10 +212,10 @@ class StateMachine:
             _require_all_entries(disk, topics_path, journal_first_index)
             topics.restore(())
             topics.create(FIRST_INDEX, DEFAULT_TOPIC, DEFAULT_LIMITS, FIRST_INDEX)
-            return cls(topics, ProducerTable(topics.by_id), KafkaProducerTable(), GroupTable())
+            return cls(topics, ProducerTable(topics.partitions), KafkaProducerTable(), GroupTable())
         topics.restore(image.topics, tell)
         others = [row for row in image.producer_rows if not is_kafka_row(row)]
-        producers = ProducerTable.restore(topics.by_id, others, image.now_ms)
+        producers = ProducerTable.restore(topics.partitions, others, image.now_ms)
         # `capture` puts the Kafka rows last.
         kafka_producers = KafkaProducerTable.restore(image.producer_rows[len(others) :])
         rows = [
@@ -250,30 +250,30 @@ class StateMachine:
     # --- Lookups ---------------------------------------------------------------------------------
 
     def topics(self) -> Collection[Topic]:
-        """Return partition 0 of every topic, in creation order.  Each lists its topic's other partitions."""
-        return [topic for topic in self._topics.by_id.values() if not topic.partition]
-
-    def partitions(self) -> Collection[Topic]:
-        """Return every partition of every topic, in the order of their creation."""
+        """Return every topic, in the order of their creation.  The collection is a live view."""
         return self._topics.by_id.values()
+
+    def partitions(self) -> Collection[Partition]:
+        """Return every partition of every topic, in the order of their creation.  The collection is a live view."""
+        return self._topics.partitions.values()
 
     @property
     def partitions_seen(self) -> tuple[int, int]:
         """A value that changes whenever the set of partitions changes."""
-        return len(self._topics.by_id), next(reversed(self._topics.by_id), 0)
+        return len(self._topics.partitions), next(reversed(self._topics.partitions), 0)
 
     def topic_by_id(self, topic_id: int) -> Topic | None:
-        """Return the partition with this id."""
         return self._topics.by_id.get(topic_id)
 
     def topic_by_name(self, name: str) -> Topic | None:
-        """Return the partition with this log name.  A plain topic name gives partition 0."""
         return self._topics.by_name.get(name)
 
-    def _whole_topic(self, topic_id: int) -> Topic | None:
-        """Return the topic with this id; None if the id is unknown or belongs to a partition above 0."""
-        topic = self._topics.by_id.get(topic_id)
-        return None if topic is None or topic.partition else topic
+    def partition_by_id(self, partition_id: int) -> Partition | None:
+        return self._topics.partitions.get(partition_id)
+
+    def partition_by_name(self, name: TopicPartition) -> Partition | None:
+        topic = self._topics.by_name.get(name.topic)
+        return None if topic is None else topic.partition_at(name.partition)
 
     # --- Check -----------------------------------------------------------------------------------
 
@@ -297,11 +297,11 @@ class StateMachine:
             case ConfigureTopic():
                 return self._check_configure(command)
             case SetTopicSettings(topic_id, change):
-                return change.check() if self._whole_topic(topic_id) else self._not_found(topic_id)
+                return change.check() if self.topic_by_id(topic_id) else self._not_found(topic_id)
             case ChangePolicy():
                 return check_change(self.policy, command)
-            case TrimTopic(topic_id, start_offset):
-                return self._check_trim(topic_id, start_offset)
+            case TrimTopic(partition_id, start_offset):
+                return self._check_trim(partition_id, start_offset)
             case DeleteTopic(topic_id):
                 return self._check_delete(topic_id)
             case RaiseLevel() | ExpireGroups():
@@ -324,8 +324,8 @@ class StateMachine:
     ) -> AppendResult | DistlogError | None:
         """Check an append, with the same results as `check`."""
         block = command.block
-        if command.topic_id not in self._topics.by_id:
-            return self._not_found(command.topic_id)
+        if command.partition_id not in self._topics.partitions:
+            return self._not_found(command.partition_id)
         if block.attributes & ~ATTRIBUTES_KNOWN:
             return InvalidRequest("attributes", f"unknown attributes {block.attributes:#x}")
         size_max = KAFKA_BATCH_SIZE_MAX if block.attributes & ATTRIBUTE_KAFKA else RECORD_SIZE_MAX
@@ -344,27 +344,31 @@ class StateMachine:
             return None
         # This follows the duplicate check, so that a retry gets its original result.  Offsets never decrease, so an expected offset that is
         # too low stays too low while the topic exists.  A higher one may still be reached; `_apply_append` decides that.
-        next_offset = self._next_offset(command.topic_id)
+        next_offset = self._next_offset(command.partition_id)
         if command.expected_offset < next_offset:
             return OffsetMismatch(command.expected_offset, next_offset)
         return None
 
-    def _next_offset(self, topic_id: int) -> int:
+    def _next_offset(self, partition_id: int) -> int:
         """Return the offset that the next append to a partition gets."""
-        run = self._runs.get(topic_id)
-        return self._topics.by_id[topic_id].log.next_offset if run is None else run.next_offset
+        run = self._runs.get(partition_id)
+        return (
+            self._topics.partitions[partition_id].log.next_offset
+            if run is None
+            else run.next_offset
+        )
 
     def _check_producer(
         self, stamp: ProducerStamp, command: Append, expected: int | None
     ) -> int | DistlogError | None:
         """Check the stamp in its producer table.  Return None to accept it, the original base offset for a duplicate, or an error."""
         if not stamp.is_kafka:
-            return self.producers.check(stamp, command.topic_id, expected)
+            return self.producers.check(stamp, command.partition_id, expected)
         if stamp.producer_id in self.producers:
             return ProducerUnknown(stamp.producer_id)
         return self.kafka_producers.check(
             stamp,
-            command.topic_id,
+            command.partition_id,
             command.block.record_count,
             now_ms=self.producers.now_ms,
             expected=expected,
@@ -396,7 +400,7 @@ class StateMachine:
 
     def _check_room(self, partition_count: int) -> DistlogError | None:
         """Return an error if `partition_count` more partitions would exceed the cluster's limit, else None."""
-        room = PARTITION_COUNT_MAX - len(self._topics.by_id)
+        room = PARTITION_COUNT_MAX - len(self._topics.partitions)
         if partition_count <= room:
             return None
         # The error must not be retriable: only deleting a topic makes room.
@@ -406,11 +410,11 @@ class StateMachine:
         )
         return InvalidRequest("partition_count", problem)
 
-    def _not_found(self, topic_id: int) -> TopicNotFound:
-        return TopicNotFound(self._topics.last_name(topic_id))
+    def _not_found(self, topic_or_partition_id: int) -> TopicNotFound:
+        return TopicNotFound(self._topics.last_name(topic_or_partition_id))
 
     def _check_add(self, command: AddPartitions) -> DistlogError | None:
-        topic = self._whole_topic(command.topic_id)
+        topic = self.topic_by_id(command.topic_id)
         if topic is None:
             return self._not_found(command.topic_id)
         if command.partition_count <= topic.partition_count:
@@ -421,23 +425,23 @@ class StateMachine:
         return self._check_room(command.partition_count - topic.partition_count)
 
     def _check_configure(self, command: ConfigureTopic) -> DistlogError | None:
-        if self._whole_topic(command.topic_id) is None:
+        if self.topic_by_id(command.topic_id) is None:
             return self._not_found(command.topic_id)
         if command.retention_size is None and command.retention_age_ms is None:
             return InvalidRequest("retention", "the request changes nothing: name a size or an age")
         return _check_retention(command.retention_size or 0, command.retention_age_ms or 0)
 
-    def _check_trim(self, topic_id: int, start_offset: int) -> DistlogError | None:
-        topic = self._topics.by_id.get(topic_id)
-        if topic is None:
-            return self._not_found(topic_id)
-        log = topic.log
+    def _check_trim(self, partition_id: int, start_offset: int) -> DistlogError | None:
+        partition = self._topics.partitions.get(partition_id)
+        if partition is None:
+            return self._not_found(partition_id)
+        log = partition.log
         if start_offset > log.next_offset:
             return OffsetOutOfRange(start_offset, log.start_offset, log.next_offset)
         return None
 
     def _check_delete(self, topic_id: int) -> DistlogError | None:
-        topic = self._whole_topic(topic_id)
+        topic = self.topic_by_id(topic_id)
         if topic is None:
             return self._not_found(topic_id)
         if topic.name == DEFAULT_TOPIC:
@@ -490,17 +494,17 @@ class StateMachine:
         if refused is not None:
             return refused
         if command.expected_offset is not None:
-            next_offset = self._next_offset(command.topic_id)
+            next_offset = self._next_offset(command.partition_id)
             if command.expected_offset != next_offset:
                 return OffsetMismatch(command.expected_offset, next_offset)
         block = command.block
-        run = self._runs.get(command.topic_id)
+        run = self._runs.get(command.partition_id)
         if run is not None and not _fits(run, block):
-            self._write_run(self._runs.pop(command.topic_id), timestamp_ms)
+            self._write_run(self._runs.pop(command.partition_id), timestamp_ms)
             run = None
         if run is None:
-            topic = self._topics.by_id[command.topic_id]
-            run = self._runs[command.topic_id] = _Run(topic, topic.log.next_offset)
+            partition = self._topics.partitions[command.partition_id]
+            run = self._runs[command.partition_id] = _Run(partition, partition.log.next_offset)
         base_offset, record_count = run.next_offset, block.record_count
         run.blocks.append(block)
         run.size += len(block.frames)
@@ -513,13 +517,13 @@ class StateMachine:
         if stamp.is_kafka:
             self.kafka_producers.record(
                 stamp,
-                command.topic_id,
+                command.partition_id,
                 command.block.record_count,
                 base_offset,
                 now_ms=self.producers.now_ms,
             )
         else:
-            self.producers.record(stamp, command.topic_id, base_offset)
+            self.producers.record(stamp, command.partition_id, base_offset)
 
     def _write_runs(self, timestamp_ms: int) -> None:
         if self._runs:
@@ -529,15 +533,15 @@ class StateMachine:
 
     def _write_run(self, run: _Run, timestamp_ms: int) -> None:
         block = run.blocks[0] if len(run.blocks) == 1 else Block.join(run.blocks)
-        next_offset = run.topic.log.next_offset
+        next_offset = run.partition.log.next_offset
         self._topics.append(
-            run.topic,
+            run.partition,
             block,
             timestamp_ms=timestamp_ms,
             raft_index=self.last_applied_index,
             term=self.last_applied_term,
         )
-        assert run.topic.log.next_offset == run.next_offset, "the log took what was promised"
+        assert run.partition.log.next_offset == run.next_offset, "the log took what was promised"
         self.appended_batch_count += 1
         self.appended_record_count += run.next_offset - next_offset
         self.appended_size += len(block.frames)
@@ -567,10 +571,10 @@ class StateMachine:
                 return TopicConfigured(configuration.retention)
             case ChangePolicy():
                 return self._apply_policy(command)
-            case TrimTopic(topic_id, start_offset):
-                topic = self._topics.by_id[topic_id]
-                self._topics.trim(topic, start_offset, self.last_applied_index)
-                return TopicTrimmed(topic.log.start_offset)
+            case TrimTopic(partition_id, start_offset):
+                partition = self._topics.partitions[partition_id]
+                self._topics.trim(partition, start_offset, self.last_applied_index)
+                return TopicTrimmed(partition.log.start_offset)
             case DeleteTopic(topic_id):
                 self._topics.delete(self._topics.by_id[topic_id], self.last_applied_index)
                 self.groups.topic_deleted(topic_id)
@@ -598,7 +602,7 @@ class StateMachine:
         match command:
             case CommitOffsets(group, _, _, offsets):
                 # An offset's topic may have been deleted since the commit was proposed.
-                known = [each for each in offsets if each.topic_id in self._topics.by_id]
+                known = [each for each in offsets if each.topic_id in self._topics.partitions]
                 self.groups.commit(group, known, now_ms)
                 return OffsetsCommitted()
             case StoreGroup(stored):
@@ -744,7 +748,7 @@ def _require_all_entries(disk: Disk, path: str, journal_first_index: int) -> Non
 
 def _fits(run: _Run, block: Block) -> bool:
     same = run.blocks[0].attributes == block.attributes
-    record_count = run.next_offset - run.topic.log.next_offset + block.record_count
+    record_count = run.next_offset - run.partition.log.next_offset + block.record_count
     return same and run.size + block.size <= BATCH_SIZE_MAX and record_count <= RECORD_COUNT_MAX
 
 

@@ -1,7 +1,7 @@
 """Deduplication for idempotent producers: a table of applied appends that makes retries safe.
 
 For every producer the table keeps the epoch, and a window for each partition written in that epoch.  A window holds the next sequence and
-the base offsets of the last 16 appends.  A topic id here identifies one partition.  The table is replicated state: it depends only on the
+the base offsets of the last 16 appends.  The table is replicated state: it depends only on the
 entries and their timestamps.
 
 Each producer is one immutable row of bytes, which the checkpoint stores unchanged (docs/change/formats.md).  So the event loop captures
@@ -35,7 +35,7 @@ EPOCH_MAX = (1 << 32) - 1
 # Opening a producer drops at most this many expired ones, so that no single entry costs milliseconds.
 EXPIRED_AT_ONCE_COUNT = 16
 
-# A row: head {producer_id, last_used_ms, epoch, topic_count}, the topic ids, then a window for each topic.
+# A row: head {producer_id, last_used_ms, epoch, partition_count}, the partition ids, then a window for each partition.
 HEAD = struct.Struct("<QqII")
 LAST_USED = struct.Struct("<q")
 U64 = struct.Struct("<Q")
@@ -61,15 +61,15 @@ LIMITS = ProducerLimits()
 
 
 class ProducerTable:
-    """All producers, the least recently used first.  `topics` has the ids of the topics that exist."""
+    """All producers, the least recently used first.  `partitions` has the ids of those that exist."""
 
-    def __init__(self, topics: Container[int], limits: ProducerLimits = LIMITS) -> None:
+    def __init__(self, partitions: Container[int], limits: ProducerLimits = LIMITS) -> None:
         assert limits.topic_count_max <= limits.window_count_max, "one producer must fit"
-        self._topics = topics
+        self._partitions = partitions
         self._limits = limits
         # producer_id -> row.  Invariant: the order is that of last use; a use takes the row out and puts it at the end.
         self._rows: dict[int, bytes] = {}
-        # Invariant: the sum of all rows' topic counts, <= window_count_max.
+        # Invariant: the sum of all rows' partition counts, <= window_count_max.
         self._window_count = 0
         # Replicated time: the highest timestamp of any entry applied.  Never decreases, whatever the leaders' clocks do.
         self.now_ms = 0
@@ -77,18 +77,18 @@ class ProducerTable:
     @classmethod
     def restore(
         cls,
-        topics: Container[int],
+        partitions: Container[int],
         rows: Iterable[bytes],
         now_ms: int,
         limits: ProducerLimits = LIMITS,
     ) -> ProducerTable:
         """Rebuild a table from the rows that `capture` returned at replicated time `now_ms`."""
-        table = cls(topics, limits)
+        table = cls(partitions, limits)
         table.now_ms = now_ms
         for row in rows:
-            producer_id, _, _, topic_count = HEAD.unpack_from(row)
+            producer_id, _, _, partition_count = HEAD.unpack_from(row)
             table._rows[producer_id] = row
-            table._window_count += topic_count
+            table._window_count += partition_count
         return table
 
     @property
@@ -109,7 +109,7 @@ class ProducerTable:
     # --- Check -----------------------------------------------------------------------------------
 
     def check(
-        self, stamp: ProducerStamp, topic_id: int, expected: int | None = None
+        self, stamp: ProducerStamp, partition_id: int, expected: int | None = None
     ) -> int | DistlogError | None:
         """Check an append's stamp.  Return None if it is next in sequence, the original base offset for a duplicate, or an error.
 
@@ -118,12 +118,12 @@ class ProducerTable:
         row = self._rows.get(stamp.producer_id)
         if row is None:
             return ProducerUnknown(stamp.producer_id)
-        _, last_used_ms, epoch, topic_count = HEAD.unpack_from(row)
+        _, last_used_ms, epoch, partition_count = HEAD.unpack_from(row)
         if stamp.epoch < epoch:
             return ProducerFenced(stamp.producer_id, epoch)
         if stamp.epoch > epoch or self.now_ms - last_used_ms > self._limits.idle_ms_max:
             return ProducerUnknown(stamp.producer_id)
-        position = _window_position(row, topic_id, topic_count)
+        position = _window_position(row, partition_id, partition_count)
         applied = U64.unpack_from(row, position)[0] if position else 0
         sequence = stamp.sequence
         if applied > sequence >= applied - WINDOW_SEQUENCE_COUNT:
@@ -133,13 +133,13 @@ class ProducerTable:
             return OutOfSequence(
                 stamp.producer_id, applied if expected is None else expected, sequence
             )
-        if not position and topic_count >= self._limits.topic_count_max:
-            return self._check_topic_count(row, topic_count)
+        if not position and partition_count >= self._limits.topic_count_max:
+            return self._check_partition_count(row, partition_count)
         return None
 
-    def _check_topic_count(self, row: bytes, topic_count: int) -> DistlogError | None:
+    def _check_partition_count(self, row: bytes, partition_count: int) -> DistlogError | None:
         limit = self._limits.topic_count_max
-        if sum(topic_id in self._topics for topic_id in _topic_ids(row, topic_count)) < limit:
+        if sum(each in self._partitions for each in _partition_ids(row, partition_count)) < limit:
             return None
         return Overloaded(queue="partitions of one producer", limit=limit)
 
@@ -163,13 +163,13 @@ class ProducerTable:
         """Advance replicated time to an entry's timestamp, if that is later."""
         self.now_ms = max(self.now_ms, timestamp_ms)
 
-    def record(self, stamp: ProducerStamp, topic_id: int, base_offset: int) -> None:
+    def record(self, stamp: ProducerStamp, partition_id: int, base_offset: int) -> None:
         """Record that the append with this stamp begins at `base_offset`.  `check` must have returned None for it."""
         row = self._rows.pop(stamp.producer_id)
-        _, _, _, topic_count = HEAD.unpack_from(row)
-        position = _window_position(row, topic_id, topic_count)
+        _, _, _, partition_count = HEAD.unpack_from(row)
+        position = _window_position(row, partition_id, partition_count)
         if not position:
-            row, position = self._add_window(row, topic_id, topic_count)
+            row, position = self._add_window(row, partition_id, partition_count)
         changed = bytearray(row)
         LAST_USED.pack_into(changed, LAST_USED_POSITION, self.now_ms)
         U64.pack_into(changed, position, stamp.sequence + 1)
@@ -178,22 +178,22 @@ class ProducerTable:
         if self._window_count > self._limits.window_count_max:
             self._drop_oldest()
 
-    def _add_window(self, row: bytes, topic_id: int, topic_count: int) -> tuple[bytes, int]:
-        """Return a row with an empty window for the topic, and the window's position.  Drops the windows of deleted topics."""
+    def _add_window(self, row: bytes, partition_id: int, partition_count: int) -> tuple[bytes, int]:
+        """Return a row with an empty window for the partition, and the window's position.  Drops the windows of deleted topics."""
         producer_id, last_used_ms, epoch, _ = HEAD.unpack_from(row)
-        windows_start = HEAD.size + U64.size * topic_count
-        topic_ids, windows = [], []
-        for place, kept in enumerate(_topic_ids(row, topic_count)):
-            if kept in self._topics:
+        windows_start = HEAD.size + U64.size * partition_count
+        partition_ids, windows = [], []
+        for place, kept in enumerate(_partition_ids(row, partition_count)):
+            if kept in self._partitions:
                 position = windows_start + WINDOW.size * place
-                topic_ids.append(kept)
+                partition_ids.append(kept)
                 windows.append(row[position : position + WINDOW.size])
-        topic_ids.append(topic_id)
+        partition_ids.append(partition_id)
         windows.append(bytes(WINDOW.size))
-        count = len(topic_ids)
-        self._window_count += count - topic_count
+        count = len(partition_ids)
+        self._window_count += count - partition_count
         head = HEAD.pack(producer_id, last_used_ms, epoch, count)
-        changed = b"".join((head, struct.pack(f"<{count}Q", *topic_ids), *windows))
+        changed = b"".join((head, struct.pack(f"<{count}Q", *partition_ids), *windows))
         return changed, len(changed) - WINDOW.size
 
     def open(self, producer_id: int, new_id: int) -> tuple[int, int]:
@@ -202,8 +202,8 @@ class ProducerTable:
         if producer_id == 0:
             producer_id = new_id
         else:
-            _, _, last_epoch, topic_count = HEAD.unpack_from(self._rows.pop(producer_id))
-            self._window_count -= topic_count
+            _, _, last_epoch, partition_count = HEAD.unpack_from(self._rows.pop(producer_id))
+            self._window_count -= partition_count
             epoch = last_epoch + 1
         self._rows[producer_id] = HEAD.pack(producer_id, self.now_ms, epoch, 0)
         self._drop_overdue()
@@ -242,26 +242,26 @@ class ProducerTable:
 
 def row_size(head: bytes | memoryview, position: int) -> int:
     """Return the size of the row that begins at `position`.  The buffer must contain the row's whole head."""
-    topic_count = int(HEAD.unpack_from(head, position)[3])
-    if topic_count == KAFKA_ROW_MARK:
+    partition_count = int(HEAD.unpack_from(head, position)[3])
+    if partition_count == KAFKA_ROW_MARK:
         return KAFKA_ROW_SIZE
-    return HEAD.size + (U64.size + WINDOW.size) * topic_count
+    return HEAD.size + (U64.size + WINDOW.size) * partition_count
 
 
-def _topic_ids(row: bytes, topic_count: int) -> tuple[int, ...]:
-    return struct.unpack_from(f"<{topic_count}Q", row, HEAD.size)
+def _partition_ids(row: bytes, partition_count: int) -> tuple[int, ...]:
+    return struct.unpack_from(f"<{partition_count}Q", row, HEAD.size)
 
 
-def _window_position(row: bytes, topic_id: int, topic_count: int) -> int:
-    """Return where the topic's window begins in the row; 0 if it has none."""
-    if topic_count == 1:
-        found = U64.unpack_from(row, HEAD.size)[0] == topic_id
+def _window_position(row: bytes, partition_id: int, partition_count: int) -> int:
+    """Return where the partition's window begins in the row; 0 if it has none."""
+    if partition_count == 1:
+        found = U64.unpack_from(row, HEAD.size)[0] == partition_id
         return HEAD.size + U64.size if found else 0
     try:
-        place = _topic_ids(row, topic_count).index(topic_id)
+        place = _partition_ids(row, partition_count).index(partition_id)
     except ValueError:
         return 0
-    return HEAD.size + U64.size * topic_count + WINDOW.size * place
+    return HEAD.size + U64.size * partition_count + WINDOW.size * place
 
 
 def _slot_position(window_position: int, sequence: int) -> int:

@@ -1,8 +1,8 @@
 """Topics, the logs of their partitions, and the lifetime of their files.
 
-Each log's directory is named after its id, in 20 digits.  Ids are never reused, so a topic that is recreated under an old name is a
-different topic.  Deleting or trimming a topic only hides its name or offsets.  The files are removed once a checkpoint that does not need
-them is durable.  Until then a crash would restore the older state, which needs them.
+Each log's directory is named after its partition's id, in 20 digits.  Ids are never reused, so a topic that is recreated under an old name
+is a different topic.  Deleting or trimming a topic only hides its name or offsets.  The files are removed once a checkpoint that does not
+need them is durable.  Until then a crash would restore the older state, which needs them.
 
 A partition above 0 gets its directory with its first append, so that one entry can create thousands of partitions.
 """
@@ -16,7 +16,7 @@ from functools import partial
 
 from distlog.base.disk import Disk
 from distlog.records.block import Block
-from distlog.records.partitions import log_name, split_log_name
+from distlog.records.partitions import TopicPartition, log_name, split_log_name
 from distlog.state.checkpoint import TopicImage
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -38,43 +38,42 @@ GIVING_BACK_MAX = 256
 
 @dataclass(slots=True, eq=False)
 class Topic:
-    """One partition of a topic.  Partition 0 also represents the whole topic, and lists the other partitions."""
+    """A named list of partitions, and the settings that apply to each of them."""
 
-    # The log's id: each partition has its own.
+    # In the stored formats, a topic shares its id with its partition 0.
     topic_id: int
-    # The log name (see `distlog.partitions`).
     name: str
     limits: SegmentLimits
-    log: Log
     retention: Retention = KEEP_ALL
     settings: TopicSettings = NO_SETTINGS
-    # The cached image for checkpoints; None if the partition has changed since the last capture.
-    image: TopicImage | None = None
-    # 0 to partition_count - 1.
-    partition: int = 0
-    # Partitions 1 and above, in order.  Only partition 0 has entries here.
-    others: list[Topic] = field(default_factory=list)
+    # Indexed by partition number.  There is at least one.
+    partitions: list[Partition] = field(default_factory=list)
 
     @property
     def configuration(self) -> TopicConfiguration:
-        """All settings.  They are the same for every partition of the topic."""
+        """All settings."""
         return TopicConfiguration(self.limits, self.retention, self.settings)
 
     @property
     def partition_count(self) -> int:
-        """The topic's number of partitions.  Valid only on partition 0."""
-        return 1 + len(self.others)
+        return len(self.partitions)
 
-    @property
-    def partitions(self) -> Sequence[Topic]:
-        """A new sequence of all partitions of the topic, in order.  Valid only on partition 0."""
-        return (self, *self.others)
+    def partition_at(self, number: int) -> Partition | None:
+        """Return the partition with this number; None if there is none."""
+        return self.partitions[number] if 0 <= number < len(self.partitions) else None
 
-    def partition_at(self, number: int) -> Topic | None:
-        """Return one partition of the topic in constant time; None if there is no such partition.  Valid only on partition 0."""
-        if not 0 <= number <= len(self.others):
-            return None
-        return self.others[number - 1] if number else self
+
+@dataclass(slots=True, eq=False)
+class Partition:
+    """One log of a topic."""
+
+    # Unique among the partitions of all topics.
+    partition_id: int
+    topic: Topic = field(repr=False)
+    name: TopicPartition
+    log: Log
+    # The cached image for checkpoints; None if the partition has changed since the last capture.
+    image: TopicImage | None = None
 
 
 class Topics:
@@ -86,15 +85,16 @@ class Topics:
         self._path = path
         # All logs share one cache, so that many topics do not exhaust the file descriptors.
         self._cache = SegmentCache.within(disk.open_max())
-        # Both hold every partition of every topic, in the order of their creation.
+        # All three are in the order of creation.
         self.by_id: dict[int, Topic] = {}
         self.by_name: dict[str, Topic] = {}
-        # Topic id -> raft index of the log's last change.  Invariant: every log not here is durable up to its mark.
+        self.partitions: dict[int, Partition] = {}
+        # Partition id -> raft index of the log's last change.  Invariant: every log not here is durable up to its mark.
         self._dirty: dict[int, int] = {}
         # Ids of the partitions that have grown or were deleted since `take_changed`.
         self._changed_ids: set[int] = set()
         # (raft index of the deletion, partition) for deleted partitions whose files crash recovery or a reader may still need.
-        self._deleted: list[tuple[int, Topic]] = []
+        self._deleted: list[tuple[int, Partition]] = []
         # True if the last `checkpointed` had to keep obsolete files because a reader held them.
         self.are_files_held = False
         # Raft index at which a log directory was last created, if the parent directory still needs a sync; otherwise 0.
@@ -115,7 +115,7 @@ class Topics:
             if LOG_NAME.fullmatch(name) and int(name) not in kept:
                 remove_log(self._disk, f"{self._path}/{name}")
         for number, image in enumerate(images):
-            tell(f"{number} of {len(images)} topics are opened")
+            tell(f"{number} of {len(images)} partitions are opened")
             path = self._log_path(image.topic_id)
             if image.has_files:
                 log = Log.open_at(self._disk, path, image.limits, image.mark, self._cache)
@@ -124,19 +124,10 @@ class Topics:
             self._restore(image, log)
 
     def _restore(self, image: TopicImage, log: Log) -> None:
-        name, partition = split_log_name(image.name)
-        topic = Topic(
-            image.topic_id,
-            image.name,
-            image.limits,
-            log,
-            image.retention,
-            image=image,
-            partition=partition,
-        )
-        if partition:
-            self.by_name[name].others.append(topic)
-        self._add(topic)
+        name, number = split_log_name(image.name)
+        if number == 0:
+            self._add_topic(Topic(image.topic_id, name, image.limits, image.retention))
+        self._add_partition(self.by_name[name], image.topic_id, log).image = image
 
     # --- Changes ---------------------------------------------------------------------------------
 
@@ -156,101 +147,96 @@ class Topics:
         path = self._log_path(topic_id)
         log = Log.create(self._disk, path, limits, self._cache, durable=False)
         self._created_at = raft_index
-        topic = Topic(topic_id, name, limits, log, retention, settings)
-        self._add(topic)
+        topic = Topic(topic_id, name, limits, retention, settings)
+        self._add_topic(topic)
+        self._add_partition(topic, topic_id, log)
         self._dirty[topic_id] = raft_index
         return topic
 
-    def add_partitions(self, topic: Topic, topic_ids: Sequence[int]) -> None:
+    def add_partitions(self, topic: Topic, partition_ids: Sequence[int]) -> None:
         """Add empty partitions with these new ids to a topic.  This creates no files."""
-        for topic_id in topic_ids:
-            partition = topic.partition_count
-            log = self._log_without_files(topic_id, topic.limits)
-            added = Topic(
-                topic_id,
-                log_name(topic.name, partition),
-                topic.limits,
-                log,
-                topic.retention,
-                topic.settings,
-                partition=partition,
-            )
-            topic.others.append(added)
-            self._add(added)
+        for partition_id in partition_ids:
+            log = self._log_without_files(partition_id, topic.limits)
+            self._add_partition(topic, partition_id, log)
 
-    def _log_without_files(self, topic_id: int, limits: SegmentLimits) -> Log:
-        return Log(self._disk, self._log_path(topic_id), limits, self._cache, ())
+    def _log_without_files(self, partition_id: int, limits: SegmentLimits) -> Log:
+        return Log(self._disk, self._log_path(partition_id), limits, self._cache, ())
 
     def append(
-        self, topic: Topic, block: Block, *, timestamp_ms: int, raft_index: int, term: int
+        self, partition: Partition, block: Block, *, timestamp_ms: int, raft_index: int, term: int
     ) -> None:
         """Append a block to a partition's log: see `Log.append`."""
-        if not topic.log.has_files:
+        if not partition.log.has_files:
             self._created_at = raft_index
-        topic.log.append(block, timestamp_ms=timestamp_ms, raft_index=raft_index, term=term)
-        self._changed_ids.add(topic.topic_id)
-        self._changed(topic, raft_index)
+        partition.log.append(block, timestamp_ms=timestamp_ms, raft_index=raft_index, term=term)
+        self._changed_ids.add(partition.partition_id)
+        self._changed(partition, raft_index)
 
-    def trim(self, topic: Topic, start_offset: int, raft_index: int) -> None:
+    def trim(self, partition: Partition, start_offset: int, raft_index: int) -> None:
         """Make the records of a partition before `start_offset` unreadable."""
-        if topic.log.next_offset:
-            topic.log.trim(start_offset)
-            self._changed(topic, raft_index)
+        if partition.log.next_offset:
+            partition.log.trim(start_offset)
+            self._changed(partition, raft_index)
 
-    def _changed(self, topic: Topic, raft_index: int) -> None:
-        topic.image = None
-        self._dirty[topic.topic_id] = raft_index
+    def _changed(self, partition: Partition, raft_index: int) -> None:
+        partition.image = None
+        self._dirty[partition.partition_id] = raft_index
 
     def restore_settings(self, settings: Mapping[int, TopicSettings]) -> None:
         """Restore the settings from a checkpoint, by topic id.  Raises ValueError if a topic does not exist."""
         for topic_id, each in settings.items():
             topic = self.by_id.get(topic_id)
-            if topic is None or topic.partition:
+            if topic is None:
                 raise ValueError(f"there is no topic {topic_id}")
-            for partition in topic.partitions:
-                partition.settings = each
+            topic.settings = each
 
     def settings_rows(self) -> list[bytes]:
         """Return the rows of the checkpoint's settings section, one for each topic that has `TopicSettings`."""
         return [
             encode_settings_row(topic.topic_id, topic.settings)
             for topic in self.by_id.values()
-            if topic.settings != NO_SETTINGS and not topic.partition
+            if topic.settings != NO_SETTINGS
         ]
 
     def configure(self, topic: Topic, configuration: TopicConfiguration) -> None:
         """Apply these settings to every partition of a topic."""
         limits, retention, settings = configuration
-        for each in topic.partitions:
-            if limits != each.limits:
-                each.log.limit(limits)
-            each.limits, each.retention, each.settings = limits, retention, settings
-            each.image = None
+        for partition in topic.partitions:
+            if limits != topic.limits:
+                partition.log.limit(limits)
+            partition.image = None
+        topic.limits, topic.retention, topic.settings = limits, retention, settings
 
     def delete(self, topic: Topic, raft_index: int) -> None:
         """Delete a topic with all its partitions; the files stay until `checkpointed`."""
-        for each in topic.partitions:
-            del self.by_id[each.topic_id], self.by_name[each.name]
-            self._dirty.pop(each.topic_id, None)
-            self._changed_ids.add(each.topic_id)
-            self._deleted.append((raft_index, each))
+        del self.by_id[topic.topic_id], self.by_name[topic.name]
+        for partition in topic.partitions:
+            del self.partitions[partition.partition_id]
+            self._dirty.pop(partition.partition_id, None)
+            self._changed_ids.add(partition.partition_id)
+            self._deleted.append((raft_index, partition))
 
     def take_changed(self) -> set[int]:
         """Return the ids of the partitions that have grown or were deleted since the last call."""
         changed, self._changed_ids = self._changed_ids, set()
         return changed
 
-    def last_name(self, topic_id: int) -> str:
-        """Return a deleted topic's name, or "id N" once its files are released.  Another topic may have the name by now."""
-        names = (topic.name for _, topic in self._deleted if topic.topic_id == topic_id)
-        return next(names, f"id {topic_id}")
+    def last_name(self, partition_id: int) -> str:
+        """Return the topic's name for a deleted partition, or "id N" once its files are released.  The name may be in use again."""
+        names = (each.name.topic for _, each in self._deleted if each.partition_id == partition_id)
+        return next(names, f"id {partition_id}")
 
-    def _add(self, topic: Topic) -> None:
-        self.by_id[topic.topic_id] = topic
-        self.by_name[topic.name] = topic
+    def _add_topic(self, topic: Topic) -> None:
+        self.by_id[topic.topic_id] = self.by_name[topic.name] = topic
 
-    def _log_path(self, topic_id: int) -> str:
-        return f"{self._path}/{topic_id:020d}"
+    def _add_partition(self, topic: Topic, partition_id: int, log: Log) -> Partition:
+        name = TopicPartition(topic.name, topic.partition_count)
+        partition = self.partitions[partition_id] = Partition(partition_id, topic, name, log)
+        topic.partitions.append(partition)
+        return partition
+
+    def _log_path(self, partition_id: int) -> str:
+        return f"{self._path}/{partition_id:020d}"
 
     def close_idle_files(self) -> None:
         """Close idle files when the process runs out of descriptors.  Any thread may call this."""
@@ -280,18 +266,22 @@ class Topics:
         This must be fast: it handles up to thousands of partitions in one step of the event loop.
         """
         self._cache.begin_checkpoint()
-        by_id = self.by_id
+        partitions = self.partitions
         syncs: list[Callable[[], Callable[[], None]]] = [
-            by_id[topic_id].log.begin_sync for topic_id in self._dirty
+            partitions[partition_id].log.begin_sync for partition_id in self._dirty
         ]
         if self._created_at:
             syncs.append(lambda: partial(self._disk.sync_directory, self._path))
         images: list[TopicImage] = []
-        for topic in by_id.values():
-            image = topic.image
+        for partition in partitions.values():
+            image = partition.image
             if image is None:
-                image = topic.image = TopicImage(
-                    topic.topic_id, topic.name, topic.limits, topic.log.mark(), topic.retention
+                image = partition.image = TopicImage(
+                    partition.partition_id,
+                    log_name(*partition.name),
+                    partition.topic.limits,
+                    partition.log.mark(),
+                    partition.topic.retention,
                 )
             images.append(image)
         return tuple(images), syncs
@@ -307,26 +297,26 @@ class Topics:
         for image in images:
             start_offset = image.mark.start_offset
             if start_offset > 0:
-                topic = self.by_id.get(image.topic_id)
-                if topic is not None and topic.log.has_trimmed(start_offset):
-                    unlinks.append(topic.log.begin_remove_trimmed(start_offset))
-                    self.are_files_held |= topic.log.has_trimmed(start_offset)
+                partition = self.partitions.get(image.topic_id)
+                if partition is not None and partition.log.has_trimmed(start_offset):
+                    unlinks.append(partition.log.begin_remove_trimmed(start_offset))
+                    self.are_files_held |= partition.log.has_trimmed(start_offset)
         self._dirty = {
-            topic_id: changed_at
-            for topic_id, changed_at in self._dirty.items()
+            partition_id: changed_at
+            for partition_id, changed_at in self._dirty.items()
             if changed_at > raft_index
         }
         if self._created_at <= raft_index:
             self._created_at = 0
-        kept: list[tuple[int, Topic]] = []
-        for deleted_at, topic in self._deleted:
+        kept: list[tuple[int, Partition]] = []
+        for deleted_at, partition in self._deleted:
             if deleted_at > raft_index:
-                kept.append((deleted_at, topic))
-            elif topic.log.discard():
-                if topic.log.has_files:
-                    unlinks.append(partial(remove_log, self._disk, topic.log.path))
+                kept.append((deleted_at, partition))
+            elif partition.log.discard():
+                if partition.log.has_files:
+                    unlinks.append(partial(remove_log, self._disk, partition.log.path))
             else:
-                kept.append((deleted_at, topic))
+                kept.append((deleted_at, partition))
                 self.are_files_held = True
         self._deleted = kept
 
@@ -338,12 +328,12 @@ class Topics:
 
     def close(self) -> None:
         """Close every log.  Entries after the last checkpoint are applied again at the next start."""
-        logs = [topic.log for topic in self.by_id.values()]
+        logs = [partition.log for partition in self.partitions.values()]
         logs.sort(key=lambda log: log.spare_size, reverse=True)
         for number, log in enumerate(logs):
             log.close(gives_back=number < GIVING_BACK_MAX)
-        for _, topic in self._deleted:
-            topic.log.discard()
+        for _, partition in self._deleted:
+            partition.log.discard()
 
 
 def synced_log(disk: Disk, path: str) -> str | None:

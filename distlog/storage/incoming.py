@@ -47,32 +47,32 @@ class Incoming:
         self._spare_size = spare_size
         self.topics_path = topics_path
 
-    def staged_path(self, topic_id: int) -> str:
+    def staged_path(self, partition_id: int) -> str:
         """Return the directory of a topic's complete staged segments."""
-        return f"{self.path}/topics/{topic_id:020d}"
+        return f"{self.path}/topics/{partition_id:020d}"
 
-    def part_path(self, topic_id: int) -> str:
-        return f"{self.path}/parts/{topic_id:020d}"
+    def part_path(self, partition_id: int) -> str:
+        return f"{self.path}/parts/{partition_id:020d}"
 
-    def own_path(self, topic_id: int) -> str:
+    def own_path(self, partition_id: int) -> str:
         """Return the directory of the node's own log of a topic."""
-        return f"{self.topics_path}/{topic_id:020d}"
+        return f"{self.topics_path}/{partition_id:020d}"
 
-    def has(self, topic_id: int, listing: SegmentListing) -> bool:
+    def has(self, partition_id: int, listing: SegmentListing) -> bool:
         """Tell whether a complete segment is staged."""
-        return has_segment(self.disk, self.staged_path(topic_id), listing, exact=True)
+        return has_segment(self.disk, self.staged_path(partition_id), listing, exact=True)
 
-    def lists(self, topic_id: int, listing: SegmentListing) -> bool:
+    def lists(self, partition_id: int, listing: SegmentListing) -> bool:
         """Tell whether the node's own log has a segment with this table, without checking the rest of it."""
-        return has_segment(self.disk, self.own_path(topic_id), listing, exact=False)
+        return has_segment(self.disk, self.own_path(partition_id), listing, exact=False)
 
-    def lives_on(self, topic_id: int, listing: SegmentListing) -> bool:
+    def lives_on(self, partition_id: int, listing: SegmentListing) -> bool:
         """Tell whether the node's own log has an undamaged segment.  Checks every byte."""
-        path = self.own_path(topic_id)
-        return self.lists(topic_id, listing) and not first_fault(self.disk, path, listing)
+        path = self.own_path(partition_id)
+        return self.lists(partition_id, listing) and not first_fault(self.disk, path, listing)
 
     def keep_only(self, wanted: dict[int, Collection[int]]) -> None:
-        """Remove all segments but those that a copy needs, given by topic id and base offset."""
+        """Remove all segments but those that a copy needs, given by partition id and base offset."""
         for kind in ("topics", "parts"):
             path = f"{self.path}/{kind}"
             for name in self.disk.list_directory(path) if self.disk.exists(path) else ():
@@ -86,7 +86,7 @@ class Incoming:
                     self.disk.remove(directory)
 
     def begin(
-        self, topic_id: int, listing: SegmentListing, table: bytes, takes_over: bool = True
+        self, partition_id: int, listing: SegmentListing, table: bytes, takes_over: bool = True
     ) -> SegmentPart:
         """Begin to copy a segment.
 
@@ -96,16 +96,16 @@ class Incoming:
         size = sum(listing.sizes) + self._spare_size
         if self.disk.free_space(self.topics_path) < size:
             raise StorageFull(path=self.path)
-        directory, base_offset = self.part_path(topic_id), listing.base_offset
+        directory, base_offset = self.part_path(partition_id), listing.base_offset
         self.disk.make_directory(directory)
-        part = SegmentPart(self, topic_id, listing)
+        part = SegmentPart(self, partition_id, listing)
         part.write_table(table)
         table_path = segment_path(directory, base_offset, TABLE)
         if not takes_over:
             part.take_over(Prefix(0, 0), directory)
             return part
         found: list[tuple[Prefix, str]] = []
-        for path in (directory, self.staged_path(topic_id), self.own_path(topic_id)):
+        for path in (directory, self.staged_path(partition_id), self.own_path(partition_id)):
             store_path = segment_path(path, base_offset, STORE)
             prefix = verified_prefix(
                 self.disk, table_path, base_offset, store_path, listing.batch_count
@@ -122,11 +122,11 @@ class Incoming:
             part.sync()
         finally:
             part.close()
-        fault = first_fault(self.disk, self.part_path(part.topic_id), part.listing)
+        fault = first_fault(self.disk, self.part_path(part.partition_id), part.listing)
         if fault is not None:
-            remove_segment(self.disk, self.part_path(part.topic_id), part.listing.base_offset)
+            remove_segment(self.disk, self.part_path(part.partition_id), part.listing.base_offset)
             raise CorruptBatch(fault.path, fault.position, fault.problem)
-        source, target = self.part_path(part.topic_id), self.staged_path(part.topic_id)
+        source, target = self.part_path(part.partition_id), self.staged_path(part.partition_id)
         self.disk.make_directory(target)
         # The names in `parts` need not be durable, since the data behind the new names is.
         for suffix in SUFFIXES:
@@ -138,15 +138,15 @@ class Incoming:
             self.disk.drop_cache(names[1])
         self.disk.sync_directory(target)
 
-    def take_place(self, topic_id: int, listing: SegmentListing) -> bool:
+    def take_place(self, partition_id: int, listing: SegmentListing) -> bool:
         """Replace a damaged segment of the node's own log with the staged copy.  Undamaged bytes are equal in both.
 
         Returns False if it is not staged any more.  Readers may open old and new files side by side, and a crash may leave any mix of
         them.
         """
-        if not self.has(topic_id, listing):
+        if not self.has(partition_id, listing):
             return False
-        source, target = self.staged_path(topic_id), self.own_path(topic_id)
+        source, target = self.staged_path(partition_id), self.own_path(partition_id)
         for suffix in SUFFIXES:
             names = [segment_path(path, listing.base_offset, suffix) for path in (source, target)]
             self.disk.rename(names[0], names[1])
@@ -170,9 +170,9 @@ class Incoming:
 class SegmentPart:
     """A segment that is being copied."""
 
-    def __init__(self, incoming: Incoming, topic_id: int, listing: SegmentListing) -> None:
+    def __init__(self, incoming: Incoming, partition_id: int, listing: SegmentListing) -> None:
         self._incoming = incoming
-        self.topic_id = topic_id
+        self.partition_id = partition_id
         self.listing = listing
         # The bytes that exist, in the order of SUFFIXES.
         self.sizes = [0, 0, 0]
@@ -186,7 +186,7 @@ class SegmentPart:
 
     def take_over(self, prefix: Prefix, path: str) -> None:
         """Begin with the first part of `path` that matches the table.  The index is checked with the whole segment."""
-        own = self._incoming.part_path(self.topic_id)
+        own = self._incoming.part_path(self.partition_id)
         wanted = Counts(prefix.store_size, prefix.row_count, 0).sizes
         for place, suffix in enumerate((STORE, INDEX)):
             file = self._file(suffix)
@@ -230,7 +230,7 @@ class SegmentPart:
         if file is None:
             disk, listing = self._incoming.disk, self.listing
             path = segment_path(
-                self._incoming.part_path(self.topic_id), listing.base_offset, suffix
+                self._incoming.part_path(self.partition_id), listing.base_offset, suffix
             )
             file = disk.open(path, create=not disk.exists(path))
             self._files[suffix] = file

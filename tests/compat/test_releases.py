@@ -131,7 +131,7 @@ def test_a_release_opens_at_its_checkpoint(release: Path) -> None:
             assert window.next_sequence == sequences[names[window.topic_id]]
     assert recovered.journal.last_index == holds(release)["last_index"]
     marks = {topic.topic_id: topic.mark for topic in image.topics}
-    logs = {topic.topic_id: topic.log.mark() for topic in recovered.state_machine.partitions()}
+    logs = {each.partition_id: each.log.mark() for each in recovered.state_machine.partitions()}
     assert logs == marks
     recovered.state_machine.close()
     recovered.journal.close()

@@ -34,6 +34,7 @@ from distlog.cluster.transport.limits import CONTROL, Channel, PeerLimits
 from distlog.errors import DistlogError
 from distlog.state.configuration import Configuration, encode_configuration_entry
 from distlog.storage.segment_files import SegmentLimits
+from tests.support.partitions import DEFAULT
 from tests.support.replica_nodes import NodeCluster, on_virtual_time
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_network import SimulatedHost
@@ -186,7 +187,7 @@ async def _use(cluster: NodeCluster) -> None:
         for follower in cluster.followers:
             # The topic does not exist, so the node asks the leader.
             with suppress(DistlogError):
-                await follower.log.read("", 10_000, size_max=1)
+                await follower.log.read(DEFAULT, 10_000, size_max=1)
             with suppress(DistlogError):
                 await follower.log.create_topic_by_leader(f"topic{number}-{follower.name}")
         await cluster.loop.pass_time(2)

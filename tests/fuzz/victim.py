@@ -221,8 +221,9 @@ class Victim:
             last_applied=applied,
             last_applied_payload=journal.entry(applied).payload,
             high_watermarks=tuple(
-                (topic.name, topic.start_offset, topic.high_watermark)
+                (topic.name, each.start_offset, each.high_watermark)
                 for topic in self.node.replicated_log.topics()
+                for each in topic.partitions
             ),
         )
 

@@ -16,6 +16,7 @@ from distlog.client.values import NewRecord
 from distlog.errors import DistlogError, OffsetOutOfRange, OutcomeUnknown
 from distlog.records.block import Block
 from tests.support.history import History
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_calls import SimulatedRouting
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import PowerCut
@@ -134,7 +135,7 @@ class Clients:
             try:
                 async with asyncio.timeout(ATTEMPT_S):
                     result = await machine.ask(
-                        lambda log: log.propose_append("", Block.from_records([record]))  # noqa: B023
+                        lambda log: log.propose_append(DEFAULT, Block.from_records([record]))  # noqa: B023
                     )
                 self._history.acknowledge(record, result.base_offset)
                 counts["acknowledged"] += 1
@@ -157,7 +158,7 @@ class Clients:
             try:
                 async with asyncio.timeout(ATTEMPT_S):
                     batches = await machine.ask(
-                        lambda log: log.read("", offset, size_max=1)  # noqa: B023
+                        lambda log: log.read(DEFAULT, offset, size_max=1)  # noqa: B023
                     )
             except OffsetOutOfRange as error:
                 history.failures.append(

@@ -22,8 +22,7 @@ from distlog.errors import (
     OutcomeUnknown,
     PartitionNotAssigned,
 )
-from distlog.records.partitions import log_name
-from distlog.state.groups.consumer_protocol import Partition
+from distlog.records.partitions import TopicPartition
 from distlog.state.groups.cooperative import HeartbeatRequest, HeartbeatResponse
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import PowerCut
@@ -43,17 +42,17 @@ class Progress:
         self._fail = cluster.watch.fail
         self.counts = cluster.counts
         # One past the last processed record, and the greatest acknowledged commit.
-        self.done: dict[Partition, int] = {}
-        self.committed: dict[Partition, int] = {}
+        self.done: dict[TopicPartition, int] = {}
+        self.committed: dict[TopicPartition, int] = {}
         # The reader of each partition in each generation.
-        self._readers: dict[tuple[int, Partition], str] = {}
+        self._readers: dict[tuple[int, TopicPartition], str] = {}
 
-    def begins(self, partition: Partition, offset: int, committed: int) -> None:
+    def begins(self, partition: TopicPartition, offset: int, committed: int) -> None:
         """A member resumes a partition.  `committed` is the commit that was acknowledged before it fetched its offset."""
         if offset < committed:
             self._fail(f"{partition} begins at {offset}, and {committed} was committed")
 
-    def processed(self, member: Member, partition: Partition, offset: int) -> None:
+    def processed(self, member: Member, partition: TopicPartition, offset: int) -> None:
         done = self.done.setdefault(partition, 0)
         if offset > done:
             self._fail(f"{partition} was skipped from {done} to {offset}")
@@ -74,8 +73,8 @@ class Member:
         self._random = Random(cluster.random.getrandbits(64))
         self._number = 0
         # Its assigned partitions, and its position in those that it holds.
-        self._assigned: frozenset[Partition] = frozenset()
-        self._positions: dict[Partition, int] = {}
+        self._assigned: frozenset[TopicPartition] = frozenset()
+        self._positions: dict[TopicPartition, int] = {}
         self._attending: asyncio.Future[None] | None = None
         # It paused for longer than its session, so the group may have evicted it.
         self._was_away = False
@@ -160,15 +159,14 @@ class Member:
         if partition not in self._positions and not await self._begin(partition):
             return
         offset = self._positions[partition]
-        log = log_name(*partition)
-        found = await self._ask(lambda each: _read(each, log, offset))
+        found = await self._ask(lambda each: _read(each, partition, offset))
         if found and partition in self._positions and partition in self._assigned:
             self._progress.processed(self, partition, offset)
             self._positions[partition] = offset + 1
         if self._random.random() < 0.2:
             await self._commit(set(self._positions))
 
-    async def _begin(self, partition: Partition) -> bool:
+    async def _begin(self, partition: TopicPartition) -> bool:
         committed = self._progress.committed.get(partition, 0)
         found = await self._ask(lambda log: log.groups.committed(GROUP, [partition]))
         if not isinstance(found, dict) or partition not in self._assigned:
@@ -178,7 +176,7 @@ class Member:
         self._positions[partition] = offset
         return True
 
-    async def _commit(self, partitions: set[Partition]) -> None:
+    async def _commit(self, partitions: set[TopicPartition]) -> None:
         for _ in range(10):
             positions = {
                 each: self._positions[each] for each in partitions if each in self._positions
@@ -213,7 +211,7 @@ async def _leave(log: ReplicatedLog, name: str) -> None:
     log.groups.leave_cooperative(GROUP, name)
 
 
-async def _read(log: ReplicatedLog, name: str, offset: int) -> bool:
+async def _read(log: ReplicatedLog, name: TopicPartition, offset: int) -> bool:
     """Tell whether there is a record."""
     try:
         return bool(await log.read(name, offset, size_max=1))

@@ -10,6 +10,7 @@ from distlog.errors import (
     OutcomeUnknown,
     ShuttingDown,
 )
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import block
 
@@ -38,7 +39,7 @@ class Load:
             try:
                 if log is None:
                     raise NoLeader("down", 0.0)
-                await log.propose_append("", block(record))
+                await log.propose_append(DEFAULT, block(record))
             except NotLeader as error:
                 self.refused.append(error)
                 at = names.index(error.leader_id)

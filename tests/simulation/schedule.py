@@ -25,6 +25,7 @@ from tests.simulation.clients import Clients
 from tests.simulation.faults import Faults
 from tests.simulation.topic_clients import TopicClient
 from tests.support.history import History
+from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.virtual_loop import VirtualLoop
@@ -200,10 +201,10 @@ async def whole_log(machine: Machine, name: str = "") -> list[StoredBatch]:
     log = machine.log
     assert log is not None
     batches: list[StoredBatch] = []
-    end = log.topic(name).high_watermark
+    end = log.extent(partition_named(name)).high_watermark
     while end and (not batches or batches[-1].next_offset < end):
         offset = batches[-1].next_offset if batches else 0
-        batches += map(_known, await log.read(name, offset, size_max=1 << 20))
+        batches += map(_known, await log.read(partition_named(name), offset, size_max=1 << 20))
     return batches
 
 

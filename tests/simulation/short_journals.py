@@ -10,6 +10,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogS
 from distlog.errors import Overloaded
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.schedule import file_differences, settled, whole_log
+from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led
 from tests.support.virtual_loop import VirtualLoop
@@ -54,7 +55,9 @@ async def append_many(log: ReplicatedLog, topic: str, count: int, size: int = 80
     for number in range(count):
         while True:
             try:
-                await log.propose_append(topic, block(b"%d " % number + bytes(size)))
+                await log.propose_append(
+                    partition_named(topic), block(b"%d " % number + bytes(size))
+                )
                 break
             except Overloaded:
                 # Such a small journal fills before a slow disk finishes a checkpoint.  Real clients would wait too.

@@ -14,6 +14,7 @@ from distlog.errors import ConfigurationInvalid
 from distlog.node.settings import DiscoverySettings
 from distlog.storage.data_directory import DataDirectory
 from tests.simulation.member_changes import voters
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import CLIENT_PORT
 from tests.support.stories import block, led, records_of, simulated
@@ -64,7 +65,7 @@ async def all_belong(cluster: SimulatedCluster) -> None:
 def test_three_identical_machines_form_cluster() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
-        await log.propose_append("", block(b"first"))
+        await log.propose_append(DEFAULT, block(b"first"))
         await all_belong(cluster)
         await cluster.wait_until(lambda: log.status().target == 3, "the target is written down")
         assert voters(cluster) == ["n1", "n2", "n3"]
@@ -100,7 +101,7 @@ def test_any_starts_and_crashes_form_one_cluster(seed: int) -> None:
             await start(cluster, machine)
         await all_belong(cluster)
         log = await led(cluster)
-        await log.propose_append("", block(b"first"))
+        await log.propose_append(DEFAULT, block(b"first"))
         configuration = cluster.configuration()
         assert configuration is not None
         assert (len(configuration.voters), configuration.target) == (3, 3)
@@ -212,7 +213,7 @@ def test_waiting_machines_report_missing_count(
         log = cluster.machines["n1"].log
         assert log is not None
         with pytest.raises(Exception, match="3 nodes, of which it knows n1, n2"):
-            log.propose_append("", block(b"too early"))
+            log.propose_append(DEFAULT, block(b"too early"))
 
     unstarted(story, 1, ("n1", "n2", "n3"))
     told = [each.getMessage() for each in caplog.records]

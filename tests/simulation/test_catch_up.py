@@ -21,6 +21,7 @@ from tests.simulation.short_journals import (
     left_behind,
     simulated,
 )
+from tests.support.partitions import DEFAULT, partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led
 
@@ -42,7 +43,7 @@ def test_snapshot_has_all_partitions_no_empty_files() -> None:
         away = followers(cluster)[0]
         # Every member must support partitions before any are created.
         await log.create_topic("orders", LIMITS, partition_count=2)
-        await log.propose_append("orders:1", block(b"known before"))
+        await log.propose_append(partition_named("orders:1"), block(b"known before"))
         await settled(cluster)
         await away.stop()
         await log.add_partitions("orders", 50)
@@ -76,12 +77,12 @@ def progress_of(machine: Machine) -> Progress | None:
 
 
 async def caught_up(cluster: SimulatedCluster, log: ReplicatedLog, away: Machine) -> None:
-    end = log.topic("events").high_watermark
+    end = log.extent(partition_named("events")).high_watermark
 
     def is_level() -> bool:
         if away.log is None or not away.log.status().topics:
             return False
-        marks = {topic.name: topic.high_watermark for topic in away.log.topics()}
+        marks = {topic.name: topic.partitions[0].high_watermark for topic in away.log.topics()}
         return marks.get("events", 0) >= end
 
     assert await cluster.wait_until(is_level, "it has caught up"), cluster.failures
@@ -163,7 +164,7 @@ def test_receiver_serves_reads_and_shows_progress() -> None:
         await away.start()
         await wait_for_copy(cluster, away)
         assert away.log is not None
-        batches = await away.log.read("", 0, size_max=100)
+        batches = await away.log.read(DEFAULT, 0, size_max=100)
         assert batches[0].base_offset == 0
         copy = away.log.status().copy
         assert copy is not None
@@ -184,7 +185,7 @@ def test_missed_topic_changes_are_transferred() -> None:
         log, away = await left_behind(cluster)
         await log.delete_topic("gone")
         await append_many(log, "trimmed", 20)
-        await log.trim_topic("trimmed", 15)
+        await log.trim_topic(partition_named("trimmed"), 15)
         await log.create_topic("new", LIMITS)
         await append_many(log, "new", 40)
         await away.start()

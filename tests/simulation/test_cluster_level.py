@@ -19,6 +19,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.load import Load
 from tests.simulation.member_changes import upgrade
 from tests.support.kafka_batches import kafka_batch
+from tests.support.partitions import DEFAULT, partition_named
 from tests.support.released import RELEASES
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import (
@@ -98,15 +99,15 @@ def test_level_rises_after_last_node_is_upgraded() -> None:
             await upgrade(cluster, name)
             leader = await led_by_new(cluster)
             with pytest.raises(UpgradeNeeded, match="n3") as refused:
-                await log_of(leader).propose_append("", new_block())
+                await log_of(leader).propose_append(DEFAULT, new_block())
             assert refused.value.nodes == old
         await upgrade(cluster, "n3")
         assert [level_of(machine) for machine in cluster.machines.values()] == [1, 1, 1]
         await everybody_is_there(cluster)
-        await (await led(cluster)).propose_append("", new_block())
+        await (await led(cluster)).propose_append(DEFAULT, new_block())
         await load.stop(working)
         log = await led(cluster)
-        await settled(cluster, log.topic("").high_watermark)
+        await settled(cluster, log.extent(DEFAULT).high_watermark)
         assert [level_of(machine) for machine in cluster.machines.values()] == [2, 2, 2]
         assert len(load.acknowledged) > 50
         kept = [record for record in await records_of(log) if record.startswith(b"r")]
@@ -152,7 +153,7 @@ def test_partitions_need_full_upgrade() -> None:
         log = await led(cluster)
         await log.add_partitions("orders", 3)
         for name in ("orders", "orders:1", "orders:2"):
-            await log.propose_append(name, block(name.encode()))
+            await log.propose_append(partition_named(name), block(name.encode()))
         for machine in cluster.machines.values():
             await log_of(machine).confirm()
             for name in ("orders", "orders:1", "orders:2"):
@@ -170,7 +171,7 @@ def test_nodes_of_level_3_are_replaced_under_load_and_both_versions_lead() -> No
         leader = await led_by_new(cluster)
         await everybody_is_there(cluster)
         await log_of(leader).create_topic("orders", SegmentLimits(), partition_count=3)
-        await log_of(leader).propose_append("orders:2", new_block())
+        await log_of(leader).propose_append(partition_named("orders:2"), new_block())
         await log_of(leader).policy.change(
             (Permission("*", "*", "*"), Permission("*", "group:g", "consume")), ()
         )
@@ -182,12 +183,12 @@ def test_nodes_of_level_3_are_replaced_under_load_and_both_versions_lead() -> No
             await upgrade(cluster, name)
             await asyncio.sleep(0.5)
         await load.stop(working)
-        await settled(cluster, (await led(cluster)).topic("").high_watermark)
+        await settled(cluster, (await led(cluster)).extent(DEFAULT).high_watermark)
         assert len(load.acknowledged) > 50
         for log in map(log_of, cluster.machines.values()):
             kept = [record for record in await records_of(log) if record not in load.unknown]
             assert kept == load.acknowledged
-            assert log.topic("orders:2").high_watermark == 1
+            assert log.extent(partition_named("orders:2")).high_watermark == 1
 
     simulated(story, released=THREE, version="0.2.0")
 
@@ -196,14 +197,14 @@ def test_nodes_of_level_3_are_replaced_under_load_and_both_versions_lead() -> No
 def test_cluster_without_new_features_downgrades(version) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
-        await log.propose_append("", block(b"first"))
+        await log.propose_append(DEFAULT, block(b"first"))
         for machine in cluster.machines.values():
             await machine.stop()
             machine.release = RELEASES[version]
             await machine.start()
             await led(cluster)
         log = await led(cluster)
-        await log.propose_append("", block(b"second"))
+        await log.propose_append(DEFAULT, block(b"second"))
         assert await records_of(log) == [b"first", b"second"]
 
     simulated(story)
@@ -214,9 +215,9 @@ def test_level_rises_before_command_that_needs_it() -> None:
         log = await led(cluster)
         leader = cluster.leader()
         assert leader is not None
-        waiting = [log.propose_append("", block(b"%d" % number)) for number in range(100)]
-        waiting += [log.propose_append("", new_block()) for _ in range(3)]
-        waiting += [log.propose_append("", block(b"%d" % number)) for number in range(100)]
+        waiting = [log.propose_append(DEFAULT, block(b"%d" % number)) for number in range(100)]
+        waiting += [log.propose_append(DEFAULT, new_block()) for _ in range(3)]
+        waiting += [log.propose_append(DEFAULT, block(b"%d" % number)) for number in range(100)]
         await asyncio.gather(*waiting)
         found = list(commands_of(leader.replica))
         raised = [place for place, each in enumerate(found) if isinstance(each, RaiseLevel)]
@@ -236,7 +237,7 @@ def test_level_rises_before_command_that_needs_it() -> None:
 def test_level_survives_checkpoint_and_restart() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
-        await log.propose_append("", new_block())
+        await log.propose_append(DEFAULT, new_block())
         for machine in cluster.machines.values():
             await machine.stop()
             image = read_checkpoint(machine.disk, CHECKPOINT)
@@ -259,12 +260,12 @@ def test_absent_member_blocks_level_raise() -> None:
             "it is missed",
         )
         with pytest.raises(UpgradeNeeded) as refused:
-            await log.propose_append("", new_block())
+            await log.propose_append(DEFAULT, new_block())
         assert refused.value.nodes == f"{away.name} (not connected)"
-        await log.propose_append("", block(b"what needs nothing new is taken"))
+        await log.propose_append(DEFAULT, block(b"what needs nothing new is taken"))
         await away.start()
         await everybody_is_there(cluster)
-        await log.propose_append("", new_block())
+        await log.propose_append(DEFAULT, new_block())
 
     simulated(story)
 
@@ -276,14 +277,14 @@ def test_isolated_leader_does_not_raise_level() -> None:
         assert old is not None
         for other in followers(cluster):
             cluster.network.block(old.name, other.name)
-        lost = log.propose_append("", new_block(b"lost"))
+        lost = log.propose_append(DEFAULT, new_block(b"lost"))
         assert await cluster.wait_until(lambda: cluster.leader() not in (None, old), "another one")
         cluster.network.heal()
         with pytest.raises(OutcomeUnknown):
             await lost
         assert await cluster.wait_until(lambda: not log.is_leader, "it follows")
         assert old.replica.level.reached == 1
-        await (await led(cluster)).propose_append("", new_block(b"again"))
+        await (await led(cluster)).propose_append(DEFAULT, new_block(b"again"))
         await settled(cluster, 1)
         assert [level_of(machine) for machine in cluster.machines.values()] == [2, 2, 2]
 
@@ -303,7 +304,7 @@ def test_deposed_leader_does_not_demand_upgrade() -> None:
         assert await cluster.wait_until(
             lambda: not old.replica.raft.replicas.reachable or not log.is_leader, "it is alone"
         )
-        asked = asyncio.ensure_future(old.ask(lambda log: log.propose_append("", new_block())))
+        asked = asyncio.ensure_future(old.ask(lambda log: log.propose_append(DEFAULT, new_block())))
         assert await cluster.wait_until(lambda: cluster.leader() not in (None, old), "another one")
         cluster.network.heal()
         with pytest.raises(Exception) as refused:  # noqa: PT011
@@ -315,7 +316,7 @@ def test_deposed_leader_does_not_demand_upgrade() -> None:
 
 def test_an_old_node_cannot_join_above_level_1(caplog: pytest.LogCaptureFixture) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await (await led(cluster)).propose_append("", new_block())
+        await (await led(cluster)).propose_append(DEFAULT, new_block())
         machine = cluster.machines["n4"]
         machine.way = "join"
         await machine.start()
@@ -342,7 +343,7 @@ def test_downgraded_member_is_refused_then_returns(
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         machine = followers(cluster)[0]
-        await log.propose_append("", new_block(b"before"))
+        await log.propose_append(DEFAULT, new_block(b"before"))
         # It dies before it has a checkpoint of level 2, with which it would not even start.
         machine.crash()
         image = read_checkpoint(machine.disk, CHECKPOINT)
@@ -354,7 +355,7 @@ def test_downgraded_member_is_refused_then_returns(
         await machine.stop()
         machine.release = None
         await machine.start()
-        await (await led(cluster)).propose_append("", block(b"after"))
+        await (await led(cluster)).propose_append(DEFAULT, block(b"after"))
         await settled(cluster, 2)
 
     simulated(story)
@@ -370,7 +371,7 @@ def test_old_joiner_and_raise_exclude_each_other() -> None:
         joining = asyncio.ensure_future(machine.start())
         await asyncio.sleep(moment_s)
         try:
-            await log.propose_append("", new_block())
+            await log.propose_append(DEFAULT, new_block())
             has_risen = True
         except UpgradeNeeded:
             has_risen = False
@@ -403,7 +404,7 @@ def test_pending_member_counts_before_its_entry() -> None:
         replica.membership.step()
         assert "n4" not in replica.configuration.members
         with pytest.raises(UpgradeNeeded, match="n4"):
-            log.propose_append("", new_block())
+            log.propose_append(DEFAULT, new_block())
 
     simulated(story)
 
@@ -416,7 +417,7 @@ def test_queued_old_joiner_is_refused_after_raise() -> None:
         membership = leader.replica.membership
         membership.ask("n4", "d4", Addresses("n4:8401", "n4:8400"), 1)
         membership.ask("n5", "d5", Addresses("n5:8401", "n5:8400"), 2)
-        raised = log.propose_append("", new_block())
+        raised = log.propose_append(DEFAULT, new_block())
         leader.replica.level.proposed(2)
         membership.step()
         await raised

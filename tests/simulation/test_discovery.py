@@ -14,6 +14,7 @@ from distlog.cluster.transport.limits import Channel
 from distlog.node.settings import DiscoverySettings
 from tests.simulation.load import Load
 from tests.simulation.member_changes import GROWING, SPARES, join, remove, voters
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import CLIENT_PORT
 from tests.support.stories import block, led, log_of, simulated
@@ -128,7 +129,7 @@ def test_cluster_works_without_any_gossip() -> None:
         await remove(cluster, next(name for name in cluster.names if name != leader.name))
         leader.crash()
         log = await led(cluster)
-        await log.propose_append("", block(b"after"))
+        await log.propose_append(DEFAULT, block(b"after"))
 
     simulated(story, spares=SPARES)
 
@@ -144,7 +145,7 @@ def test_flapping_node_stays_a_member() -> None:
             flapping.kill()
             await asyncio.sleep(1.0 + number)
             await flapping.start()
-            await log.propose_append("", block(b"x"))
+            await log.propose_append(DEFAULT, block(b"x"))
             await asyncio.sleep(1.0)
         await all_see(cluster, *cluster.names)
         assert log.status().term == term
@@ -172,7 +173,7 @@ def test_node_with_taken_id_is_not_in_view(
             members = each.node.discovery.members()
             assert members[original.name].description.peer_address == f"{original.name}:8401"
             assert set(statuses(each).values()) == {ALIVE}
-        await log.propose_append("", block(b"x"))
+        await log.propose_append(DEFAULT, block(b"x"))
 
     simulated(story)
     told = [each.getMessage() for each in caplog.records if each.levelname == "ERROR"]
@@ -323,13 +324,13 @@ def test_moved_cluster_is_found_by_dns() -> None:
         log = await led(cluster)
         for name in ("n2", "n3"):
             await join(cluster, name)
-        await log.propose_append("", block(b"kept"))
+        await log.propose_append(DEFAULT, block(b"kept"))
         for name in ("n1", "n2", "n3"):
             cluster.machines[name].kill()
         for name in ("n1", "n2", "n3"):
             await moved(cluster, name, f"{name}-elsewhere")
         log = await led(cluster)
-        await log.propose_append("", block(b"more"))
-        assert log.topic("").high_watermark == 2
+        await log.propose_append(DEFAULT, block(b"more"))
+        assert log.extent(DEFAULT).high_watermark == 2
 
     simulated(story, discovery=BY_NAME, **GROWING)

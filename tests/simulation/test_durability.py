@@ -16,6 +16,7 @@ from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.sync import FLUSH_INTERVAL_S
 from tests.simulation.campaign import describe
 from tests.simulation.schedule import Run, simulate
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import (
     THREE,
@@ -123,7 +124,7 @@ async def append(cluster: SimulatedCluster, *records: bytes) -> None:
     """Append records one by one, each acknowledged."""
     for record in records:
         log = await led(cluster)
-        await log.propose_append("", block(record))
+        await log.propose_append(DEFAULT, block(record))
 
 
 async def until_synced(cluster: SimulatedCluster) -> None:
@@ -219,7 +220,7 @@ def test_diverging_node_stops_and_later_follows() -> None:
 
         assert await cluster.wait_until(is_succeeded, "another leader")
         (successor,) = [each for each in others if each.log is not None and each.log.is_leader]
-        await log_of(successor).propose_append("", block(b"instead"))
+        await log_of(successor).propose_append(DEFAULT, block(b"instead"))
         assert leader.node is not None
         failed = leader.node.failed
         cluster.network.heal()
@@ -243,7 +244,7 @@ async def an_acknowledgement_of_what_is_lost(cluster: SimulatedCluster) -> None:
     victim, other, *rest = followers(cluster)
     apart = [[each.name] for each in (other, *rest)]
     cluster.network.partition([leader.name, victim.name], *apart)
-    late = log_of(leader).propose_append("", block(b"late"))
+    late = log_of(leader).propose_append(DEFAULT, block(b"late"))
     raft = leader.replica.raft
     index = raft.commit_index + 1
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from distlog.errors import DescriptorsExhausted, DiskFailed, DistlogError
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led, log_of, records_of, settled, simulated
 
@@ -72,7 +73,7 @@ class Load:
             return
         try:
             async with asyncio.timeout(2):
-                await log_of(leader).propose_append("", block(record))
+                await log_of(leader).propose_append(DEFAULT, block(record))
         except (DistlogError, TimeoutError):
             self._doubtful.append(record)
             await asyncio.sleep(0.05)
@@ -90,7 +91,7 @@ class Load:
         """Stop, and check that every log has each acknowledged record once, and otherwise only uncertain ones."""
         self._is_ending = True
         await self._task
-        await settled(self._cluster, (await led(self._cluster)).topic("").high_watermark)
+        await settled(self._cluster, (await led(self._cluster)).extent(DEFAULT).high_watermark)
         machines = self._cluster.machines.values()
         found, *others = [await records_of(log_of(machine)) for machine in machines]
         assert all(other == found for other in others)

@@ -17,11 +17,11 @@ from distlog.errors import (
     Overloaded,
     RecordTooLarge,
 )
+from distlog.records.partitions import TopicPartition
 from distlog.state.commands import CreateTopic, DeleteOffsets
 from distlog.state.groups.classic import GroupProblem, JoinRequest
-from distlog.state.groups.consumer_protocol import Partition
-from distlog.state.topics import Topic
 from distlog.storage.segment_files import SegmentLimits
+from tests.support.partitions import DEFAULT, partition_named
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import block, led, simulated
 
@@ -72,18 +72,13 @@ def test_oversized_commits_are_refused_or_split() -> None:
         answers = await asyncio.gather(*(groups.commit("workers", [full] * 250) for _ in range(12)))
         assert answers == [[None] * 250] * 12
         assert (await groups.committed("workers"))[
-            Partition("default", 0)
+            TopicPartition("default", 0)
         ].metadata == full.metadata
 
     simulated(story)
 
 
-def test_many_large_commits_at_once_all_succeed_in_small_entries(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    # This list takes linear time, so a commit that builds it for each offset is quadratic.
-    monkeypatch.delattr(Topic, "partitions")
-
+def test_many_large_commits_at_once_all_succeed_in_small_entries() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("wide", SegmentLimits(), partition_count=4000)
@@ -113,10 +108,10 @@ def test_commits_with_much_metadata_wait_instead_of_filling_the_queue() -> None:
 def test_repeated_partitions_count_once_and_the_last_offset_wins() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
-        await log.propose_append("", block(b"x"))
+        await log.propose_append(DEFAULT, block(b"x"))
         offsets = [NewOffset("default", 0, 1)] * 50_000 + [NewOffset("default", 0, 0)]
         assert await log.groups.commit("workers", offsets) == [None] * len(offsets)
-        assert (await log.groups.committed("workers"))[Partition("default", 0)].offset == 0
+        assert (await log.groups.committed("workers"))[TopicPartition("default", 0)].offset == 0
         assert log.proposals.sizes.total < 1000
 
     simulated(story, names=("n1",))
@@ -138,11 +133,11 @@ def test_commands_that_fit_no_entry_are_refused() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         with pytest.raises(RecordTooLarge):
-            await log.propose_append("", block(bytes(9 << 20)))
+            await log.propose_append(DEFAULT, block(bytes(9 << 20)))
         for command in (DeleteOffsets(LONG), CreateTopic("x" * (9 << 20), SegmentLimits())):
             with pytest.raises(InvalidRequest):
                 log.proposals.submit(command)
-        assert (await log.propose_append("", block(b"next"))).base_offset == 0
+        assert (await log.propose_append(DEFAULT, block(b"next"))).base_offset == 0
 
     simulated(story, names=("n1",))
 
@@ -154,7 +149,9 @@ def test_appends_that_share_entries_succeed_as_they_would_alone() -> None:
         await log.create_topic("small", SegmentLimits(4096, 16))
         blocks = [block(bytes(size)) for size in (1, 500_000, 1, 7 << 20, 600_000, 0, 600_000)]
         blocks += [block(*[b""] * 20_000)] * 6
-        results = await asyncio.gather(*(log.propose_append("small", each) for each in blocks))
+        results = await asyncio.gather(
+            *(log.propose_append(partition_named("small"), each) for each in blocks)
+        )
         ends = list(accumulate(each.record_count for each in blocks))
         assert [each.base_offset for each in results] == [0, *ends[:-1]]
 

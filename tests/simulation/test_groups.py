@@ -11,21 +11,21 @@ import pytest
 from distlog.cluster.replica import group_coordinator
 from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.errors import DistlogError, GroupMemberUnknown, GroupNotEmpty, NoLeader, NotLeader
-from distlog.records.partitions import log_name
+from distlog.records.partitions import TopicPartition
 from distlog.state.groups.classic import ClassicGroup, GroupProblem, JoinRequest, JoinResponse
-from distlog.state.groups.consumer_protocol import Partition
 from distlog.state.groups.cooperative import CooperativeGroup, HeartbeatRequest, HeartbeatResponse
 from distlog.state.groups.stored import GroupTable, StoredGroup
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation import group_members
 from tests.simulation.faults import Faults
 from tests.simulation.group_members import GROUP, TOPIC, Member, Progress
+from tests.support.partitions import DEFAULT, partition_named
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import block, led, simulated
 from tests.support.virtual_loop import VirtualLoop
 
 
-def attendance(generation: int, number: int, held: frozenset[Partition]) -> HeartbeatRequest:
+def attendance(generation: int, number: int, held: frozenset[TopicPartition]) -> HeartbeatRequest:
     return HeartbeatRequest("a", number, generation, "test", "/::1", 5.0, 5.0, ("jobs",), held)
 
 
@@ -38,7 +38,7 @@ def test_a_new_leader_knows_members_and_offsets() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("jobs", SegmentLimits(4096, 16), partition_count=2)
-        await log.propose_append("jobs", block(b"0", b"1", b"2"))
+        await log.propose_append(partition_named("jobs"), block(b"0", b"1", b"2"))
         first = await log.groups.member_heartbeat("workers", attendance(0, 1, frozenset()))
         assert len(first.partitions) == 2
         offsets = [NewOffset("jobs", 0, 2)]
@@ -67,7 +67,7 @@ def test_a_new_leader_knows_members_and_offsets() -> None:
             "workers", attendance(first.generation, 3, first.partitions)
         )
         assert again == first
-        assert (await log.groups.committed("workers"))[Partition("jobs", 0)].offset == 2
+        assert (await log.groups.committed("workers"))[TopicPartition("jobs", 0)].offset == 2
         assert [group.name for group in log.groups.list()] == ["readers", "workers"]
 
     simulated(story)
@@ -120,7 +120,7 @@ def test_leave_takes_effect_once_stored() -> None:
 def test_concurrent_commits_share_entries() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
-        await log.propose_append("", block(*[b"x"] * 100))
+        await log.propose_append(DEFAULT, block(*[b"x"] * 100))
         before = log.status().last_index
         commits = (
             log.groups.commit(f"group {number}", [NewOffset("default", 0, number)])
@@ -241,7 +241,7 @@ def test_only_empty_group_changes_protocol() -> None:
         assert joined.generation > first.generation
         with pytest.raises(DistlogError, match="speak Kafka's protocol"):
             await groups.member_heartbeat("workers", attendance(0, 2, frozenset()))
-        assert (await groups.committed("workers"))[Partition("jobs", 0)].offset == 0
+        assert (await groups.committed("workers"))[TopicPartition("jobs", 0)].offset == 0
 
     simulated(story)
 
@@ -272,7 +272,7 @@ async def _work(cluster: SimulatedCluster) -> None:
     await log.create_topic(TOPIC, SegmentLimits(4096, 16), partition_count=4)
     progress = Progress(cluster)
     for partition in range(4):
-        await log.propose_append(log_name(TOPIC, partition), block(*[b"job"] * 200))
+        await log.propose_append(TopicPartition(TOPIC, partition), block(*[b"job"] * 200))
     members = [Member(cluster, f"m{number}", progress) for number in range(3)]
     faults = Faults(cluster)
     for number in range(3, 6):

@@ -17,6 +17,7 @@ from distlog.errors import (
 )
 from tests.simulation.load import Load
 from tests.support.missing_rules import without
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import THREE, block, followers, led, log_of, records_of, simulated
 
@@ -67,7 +68,7 @@ def test_returning_node_changes_no_term() -> None:
         with unchanged(cluster):
             cut_off_and_back(cluster, away.name)
             await asyncio.sleep(AWAY_S)
-            await log_of(leader).propose_append("", block(b"meanwhile"))
+            await log_of(leader).propose_append(DEFAULT, block(b"meanwhile"))
             cluster.network.heal()
             await asyncio.sleep(AWAY_S)
             assert await records_of(log_of(away)) == [b"meanwhile"]
@@ -175,7 +176,7 @@ def test_isolated_leader_steps_down_and_is_replaced(way: str) -> None:
         # If it still hears the other nodes, it may know the new leader by now.
         refusals = (NoLeader, NotLeader) if way == "is not heard" else NoLeader
         with pytest.raises(refusals):
-            log_of(deposed).propose_append("", block(b"x"))
+            log_of(deposed).propose_append(DEFAULT, block(b"x"))
         replaced = await cluster.wait_until(
             lambda: any(log_of(other).is_leader for other in others), "another one leads", 5.0
         )
@@ -268,7 +269,7 @@ def test_waiting_appends_fail_naming_new_leader() -> None:
         target = followers(cluster)[0].name
         transfer = asyncio.ensure_future(log_of(leader).transfer_leadership(target))
         await asyncio.sleep(0)
-        waiting: asyncio.Future[Any] = log_of(leader).propose_append("", block(b"waits"))
+        waiting: asyncio.Future[Any] = log_of(leader).propose_append(DEFAULT, block(b"waits"))
         with pytest.raises(NotLeader) as refusal:
             await waiting
         assert refusal.value.leader_id == target
@@ -284,6 +285,6 @@ def test_single_node_cannot_transfer() -> None:
         with pytest.raises(LeadershipNotTransferred, match="no other voter"):
             await log.transfer_leadership()
         assert await log.transfer_leadership("n1") == "n1"
-        assert (await log.propose_append("", block(b"x"))).base_offset == 0
+        assert (await log.propose_append(DEFAULT, block(b"x"))).base_offset == 0
 
     simulated(story, names=("n1",), rules=complete_rules)

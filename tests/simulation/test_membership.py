@@ -9,6 +9,7 @@ import pytest
 from distlog.errors import MemberNotFound, MembershipChangeRefused
 from tests.simulation.load import Load
 from tests.simulation.member_changes import GROWING, SPARES, join, remove, voters
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, led, log_of, records_of, simulated
 
@@ -39,7 +40,7 @@ def test_grows_to_five_and_shrinks_under_load() -> None:
 def test_fixed_set_gains_and_loses_a_node() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
-        await log.propose_append("", block(b"before"))
+        await log.propose_append(DEFAULT, block(b"before"))
         await join(cluster, "n4")
         gone = next(
             name for name in cluster.names if cluster.machines[name] is not cluster.leader()
@@ -47,7 +48,7 @@ def test_fixed_set_gains_and_loses_a_node() -> None:
         cluster.machines[gone].crash()
         await remove(cluster, gone)
         assert gone not in voters(cluster)
-        await (await led(cluster)).propose_append("", block(b"after"))
+        await (await led(cluster)).propose_append(DEFAULT, block(b"after"))
         for machine in cluster.members():
             machine.crash()
         for machine in cluster.members():
@@ -131,10 +132,10 @@ def test_restored_old_backup_does_not_vote(caplog: pytest.LogCaptureFixture) -> 
         leader = cluster.leader()
         others = [machine for machine in cluster.machines.values() if machine is not leader]
         victim, other = others
-        await log.propose_append("", block(b"old"))
+        await log.propose_append(DEFAULT, block(b"old"))
         backup = victim.disk.kill()
         for number in range(50):
-            await log.propose_append("", block(b"new-%d" % number))
+            await log.propose_append(DEFAULT, block(b"new-%d" % number))
         await asyncio.sleep(1.0)
         victim.crash()
         victim.disk = backup
@@ -165,7 +166,7 @@ def test_cloned_directory_is_detected(
         await copy.start()
         await asyncio.sleep(5.0)
         term = log.status().term
-        await log.propose_append("", block(b"x"))
+        await log.propose_append(DEFAULT, block(b"x"))
         await asyncio.sleep(5.0)
         assert log.status().term == term
 

@@ -21,6 +21,7 @@ from distlog.storage.data_directory import DataDirectory
 from tests.simulation.member_changes import join, remove
 from tests.simulation.short_journals import LIMITS, SETTINGS, append_many, copies_of, simulated
 from tests.support.damage import READING, files_of
+from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.stories import followers, led, log_of, records_of
@@ -236,7 +237,7 @@ def test_sole_survivor_recovers_with_all_its_data() -> None:
             checkpoint_path=directory.checkpoint_path,
             topics_path=directory.topics_path,
         )
-        topic = recovered.state_machine.topic_by_name("events")
+        topic = recovered.state_machine.partition_by_name(partition_named("events"))
         assert topic is not None
         found: list[bytes] = []
         while len(found) < len(records):
@@ -266,7 +267,7 @@ def test_sole_survivor_reports_loss_and_keeps_rest() -> None:
             checkpoint_path=directory.checkpoint_path,
             topics_path=directory.topics_path,
         )
-        topic = recovered.state_machine.topic_by_name("events")
+        topic = recovered.state_machine.partition_by_name(partition_named("events"))
         assert topic is not None
         for offset, record in enumerate(records):
             if offset in (4, 5):

@@ -11,6 +11,7 @@ import pytest
 from distlog.errors import DistlogError, MembershipChangeRefused, NoLeader, OutcomeUnknown
 from tests.simulation.load import Load
 from tests.simulation.member_changes import voters
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led, records_of, simulated
 
@@ -146,7 +147,7 @@ def test_minority_acknowledges_and_removes_nothing() -> None:
         assert leader is not None
         minority = {leader.name, next(name for name in five if name != leader.name)}
         cluster.network.partition(minority, set(five) - minority)
-        lost = old.propose_append("", block(b"of the minority"))
+        lost = old.propose_append(DEFAULT, block(b"of the minority"))
         majority = [each for name, each in cluster.machines.items() if name not in minority]
 
         def leads() -> bool:
@@ -159,7 +160,7 @@ def test_minority_acknowledges_and_removes_nothing() -> None:
         assert voters(cluster) == list(five)
         cluster.network.heal()
         again = await led(cluster)
-        await again.propose_append("", block(b"of all"))
+        await again.propose_append(DEFAULT, block(b"of all"))
         assert b"of the minority" not in await records_of(again)
 
     simulated(story, names=five, dead_after_s=10.0, is_fixed=False)
@@ -336,7 +337,7 @@ class Trickle:
                 record = b"r%d" % number
                 try:
                     async with asyncio.timeout(5.0):
-                        await machine.log.propose_append("", block(record))
+                        await machine.log.propose_append(DEFAULT, block(record))
                 except (DistlogError, TimeoutError):
                     pass
                 else:

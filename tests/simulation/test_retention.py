@@ -25,6 +25,7 @@ from distlog.storage.segment_files import SUFFIXES, SegmentLimits
 from tests.simulation.clients import UNANSWERED
 from tests.simulation.faults import Faults
 from tests.simulation.schedule import settled
+from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.virtual_loop import VirtualLoop
 
@@ -68,7 +69,9 @@ def logs_of(cluster: SimulatedCluster) -> list[ReplicatedLog]:
 
 async def append_many(log: ReplicatedLog, topic: str, count: int, size: int = 1000) -> None:
     for number in range(count):
-        await log.propose_append(topic, Block.from_records([b"%d " % number + bytes(size)]))
+        await log.propose_append(
+            partition_named(topic), Block.from_records([b"%d " % number + bytes(size)])
+        )
 
 
 def files_of(machine: Machine, topic_id: int) -> dict[str, bytes]:
@@ -90,7 +93,10 @@ def test_size_retention_leaves_identical_files() -> None:
         await append_many(log, "events", 100)
         # Each segment holds four records: three segments hold 12, and the active one is not full.
         assert await cluster.wait_until(
-            lambda: all(each.topic("events").start_offset == 88 for each in logs_of(cluster)),
+            lambda: all(
+                each.extent(partition_named("events")).start_offset == 88
+                for each in logs_of(cluster)
+            ),
             "all nodes trim",
         )
         assert KEPT_SIZE <= log.topic("events").size < KEPT_SIZE + LIMITS.store_size_max
@@ -107,7 +113,7 @@ def test_size_retention_leaves_identical_files() -> None:
         await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
         for each in logs_of(cluster):
             await each.confirmed_topic("events")
-            assert each.topic("events").start_offset == 88
+            assert each.extent(partition_named("events")).start_offset == 88
             assert each.topic("events").retention == Retention(size=KEPT_SIZE)
 
     simulated(story)
@@ -120,14 +126,18 @@ def test_age_retention_applies_and_can_change() -> None:
         for _ in range(5):
             await append_many(log, "events", 4)
             await asyncio.sleep(2)
-        assert log.topic("events").start_offset == 0
-        await cluster.wait_until(lambda: log.topic("events").start_offset == 4, "the first go", 4)
+        assert log.extent(partition_named("events")).start_offset == 0
+        await cluster.wait_until(
+            lambda: log.extent(partition_named("events")).start_offset == 4, "the first go", 4
+        )
         configured = await log.configure_topic("events", retention_size=None, retention_age_ms=0)
         assert configured.retention == Retention()
         await asyncio.sleep(60)
-        assert log.topic("events").start_offset == 4
+        assert log.extent(partition_named("events")).start_offset == 4
         await log.configure_topic("events", retention_size=None, retention_age_ms=1)
-        await cluster.wait_until(lambda: log.topic("events").start_offset == 20, "the rest go", 3)
+        await cluster.wait_until(
+            lambda: log.extent(partition_named("events")).start_offset == 20, "the rest go", 3
+        )
 
     simulated(story)
 
@@ -148,12 +158,19 @@ def test_overtaken_readers_get_start_offset() -> None:
         log = leader_of(cluster)
         await log.create_topic("events", LIMITS, Retention(size=1))
         await append_many(log, "events", 10)
-        (first,) = await log.read("events", 0, size_max=1)
+        (first,) = await log.read(partition_named("events"), 0, size_max=1)
         assert first.base_offset == 0
-        await cluster.wait_until(lambda: log.topic("events").start_offset == 8, "a trim")
+        await cluster.wait_until(
+            lambda: log.extent(partition_named("events")).start_offset == 8, "a trim"
+        )
         for consistency in Consistency:
             with pytest.raises(OffsetOutOfRange) as refusal:
-                await log.read("events", first.next_offset, size_max=1, consistency=consistency)
+                await log.read(
+                    partition_named("events"),
+                    first.next_offset,
+                    size_max=1,
+                    consistency=consistency,
+                )
             assert (refusal.value.start_offset, refusal.value.high_watermark) == (8, 10)
 
     simulated(story)
@@ -183,14 +200,14 @@ def test_time_lookup_needs_proof_only_on_miss() -> None:
         times = []
         for number in range(20):
             await append_many(log, "events", 1)
-            times.append(log.topic("events").last_timestamp_ms)
+            times.append(log.topic("events").partitions[0].last_timestamp_ms)
             await asyncio.sleep(0.1)
             assert times[number] > times[number - 1] or not number
         for each in logs_of(cluster):
             for number, time_ms in enumerate(times):
-                found = await each.offset_for_time("events", time_ms)
+                found = await each.offset_for_time(partition_named("events"), time_ms)
                 assert found == OffsetAtTime(number, True, time_ms)
-            after = await each.offset_for_time("events", times[-1] + 1)
+            after = await each.offset_for_time(partition_named("events"), times[-1] + 1)
             assert after == OffsetAtTime(20, False)
         machine = next(each for each in cluster.machines.values() if log_of(each) is not log)
         others = [name for name in cluster.names if name != machine.name]
@@ -198,13 +215,13 @@ def test_time_lookup_needs_proof_only_on_miss() -> None:
         await append_many(log, "events", 1)
         cut_off = log_of(machine)
         # The node's own records are final, but it cannot prove that there are no more.
-        found = await cut_off.offset_for_time("events", times[7])
+        found = await cut_off.offset_for_time(partition_named("events"), times[7])
         assert found == OffsetAtTime(7, True, times[7])
         with pytest.raises((NoLeader, TimeoutError)):
             async with asyncio.timeout(5):
-                await cut_off.offset_for_time("events", times[-1] + 1)
+                await cut_off.offset_for_time(partition_named("events"), times[-1] + 1)
         local = await cut_off.offset_for_time(
-            "events", times[-1] + 1, consistency=Consistency.LOCAL
+            partition_named("events"), times[-1] + 1, consistency=Consistency.LOCAL
         )
         assert local == OffsetAtTime(20, False)
         cluster.network.heal()
@@ -263,14 +280,16 @@ def test_removing_records_frees_full_disks(names: tuple[str, ...], action: str) 
         with pytest.raises((StorageFull, NotLeader, NoLeader)):
             await append_many(log, "other", 1)
         if action == "trim":
-            await log.trim_topic("events", log.topic("events").high_watermark)
+            await log.trim_topic(
+                partition_named("events"), log.extent(partition_named("events")).high_watermark
+            )
         elif action == "delete":
             await log.delete_topic("events")
         else:
             await asyncio.sleep(100)
         await goes_on(cluster, "other")
         if action != "delete":
-            assert leader_of(cluster).topic("events").start_offset > 0
+            assert leader_of(cluster).extent(partition_named("events")).start_offset > 0
 
     simulated(story, names=names)
 
@@ -301,7 +320,7 @@ class Load:
             try:
                 async with asyncio.timeout(ATTEMPT_S):
                     result = await machine.ask(
-                        lambda log: log.propose_append("events", block)  # noqa: B023
+                        lambda log: log.propose_append(partition_named("events"), block)  # noqa: B023
                     )
             except UNANSWERED:
                 continue
@@ -317,7 +336,7 @@ class Load:
             try:
                 async with asyncio.timeout(ATTEMPT_S):
                     batches = await machine.ask(
-                        lambda log: log.read("events", offset, size_max=4096)  # noqa: B023
+                        lambda log: log.read(partition_named("events"), offset, size_max=4096)  # noqa: B023
                     )
             except OffsetOutOfRange as error:
                 if error.start_offset > offset:
@@ -374,12 +393,12 @@ async def run_schedule(seed: int) -> SimulatedCluster:
     described = [log.topic("events") for log in logs_of(cluster)]
     if len(set(described)) != 1:
         cluster.failures.append(f"the nodes describe the topic differently: {described}")
-    topic = described[0]
-    cluster.counts["trimmed"] = topic.start_offset
-    if topic.start_offset and not KEPT_SIZE <= topic.size < KEPT_SIZE + 2 * LIMITS.store_size_max:
-        cluster.failures.append(f"{topic.size} bytes are kept")
+    (first,) = described[0].partitions
+    cluster.counts["trimmed"] = first.start_offset
+    if first.start_offset and not KEPT_SIZE <= first.size < KEPT_SIZE + 2 * LIMITS.store_size_max:
+        cluster.failures.append(f"{first.size} bytes are kept")
     for machine in cluster.machines.values():
-        await check_log(load, machine, topic.start_offset, topic.high_watermark)
+        await check_log(load, machine, first.start_offset, first.high_watermark)
     for machine in cluster.machines.values():
         await machine.stop()
     files = [files_of(machine, topic_id) for machine in cluster.machines.values()]
@@ -393,7 +412,9 @@ async def check_log(load: Load, machine: Machine, start: int, end: int) -> None:
     """Read the whole topic from one machine, and check that it has every retained acknowledged record."""
     found: list[bytes] = []
     while start + len(found) < end:
-        for batch in await log_of(machine).read("events", start + len(found), size_max=1 << 20):
+        for batch in await log_of(machine).read(
+            partition_named("events"), start + len(found), size_max=1 << 20
+        ):
             found += list(batch.records())[start + len(found) - batch.base_offset :]
     load.check(start, found, machine.name)
     if max(load.acknowledged) >= end:

@@ -13,6 +13,7 @@ from distlog.errors import CorruptBatch
 from distlog.storage.segment_files import SUFFIXES
 from tests.simulation.short_journals import LIMITS, append_many
 from tests.simulation.short_journals import simulated as simulated_with_copies
+from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import followers, led, log_of, records_of
 
@@ -80,9 +81,11 @@ def test_damage_found_by_read_is_repaired_at_once() -> None:
         log, topic_id, (victim, _) = await with_events(cluster, 20)
         rot(victim, topic_id, 4, ".log", 50)
         with pytest.raises(CorruptBatch):
-            await log_of(victim).read("events", 4, size_max=1)
+            await log_of(victim).read(partition_named("events"), 4, size_max=1)
         # The undamaged records stay readable meanwhile.
-        assert (await log_of(victim).read("events", 5, size_max=1))[0].base_offset == 5
+        assert (await log_of(victim).read(partition_named("events"), 5, size_max=1))[
+            0
+        ].base_offset == 5
         assert await cluster.wait_until(
             lambda: scrub_of(victim).repaired_count == 1, "it is replaced", 5.0
         )
@@ -138,7 +141,7 @@ def test_peer_loss_only_delays_repair() -> None:
 
 def lost_of(machine: Machine) -> int:
     """Return how many segments of a node are set aside."""
-    logs = [topic.log for topic in machine.replica.state_machine.topics()]
+    logs = [each.log for each in machine.replica.state_machine.partitions()]
     return sum(bool(segment.problem) for log in logs for segment in log.describe())
 
 
@@ -160,9 +163,11 @@ def test_lost_segments_are_reported_and_restored() -> None:
         assert await cluster.wait_until(lambda: len(scrub_of(victim).damaged) == 3, "it is said")
         for offset in (4, 6, 13):
             with pytest.raises(CorruptBatch):
-                await log_of(victim).read("events", offset, size_max=1)
+                await log_of(victim).read(partition_named("events"), offset, size_max=1)
         # Meanwhile the other records are readable, and the node takes part in the cluster.
-        assert (await log_of(victim).read("events", 8, size_max=1))[0].base_offset == 8
+        assert (await log_of(victim).read(partition_named("events"), 8, size_max=1))[
+            0
+        ].base_offset == 8
         leading = cluster.leader()
         assert leading is not None
         await append_many(log_of(leading), "events", 5)
@@ -198,7 +203,7 @@ def test_node_with_lost_segments_can_lead_safely() -> None:
         log = log_of(victim)
         assert await cluster.wait_until(lambda: log.is_leader, "it leads")
         await append_many(log, "events", 10)
-        await log.trim_topic("events", 7)
+        await log.trim_topic(partition_named("events"), 7)
         assert await cluster.wait_until(
             lambda: scrub_of(victim).repaired_count >= 1 and not scrub_of(victim).damaged,
             "what is kept is replaced",
@@ -240,7 +245,9 @@ def test_sole_node_continues_without_lost_segments() -> None:
         assert await cluster.wait_until(
             lambda: files.scrub.counters["repairs_failed"] == 9, "it has tried", 40.0
         )
-        found = await log_of(victim).read("events", 8, size_max=1, consistency=Consistency.LOCAL)
+        found = await log_of(victim).read(
+            partition_named("events"), 8, size_max=1, consistency=Consistency.LOCAL
+        )
         assert found[0].base_offset == 8
         for machine in others:
             await machine.start()

@@ -12,6 +12,7 @@ from distlog.state.commands import CommitOffsets, ProducerStamp
 from distlog.state.groups.stored import CommittedOffset
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
+from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import THREE, block, followers, led, log_of, simulated
 
@@ -33,7 +34,7 @@ async def prepared(cluster: SimulatedCluster) -> Machine:
     """Create a topic that keeps a day and has one record.  Return the leader."""
     log = await led(cluster)
     await log.create_topic("events", SegmentLimits(), Retention(age_ms=DAY_MS))
-    await log.propose_append("events", block(b"first"))
+    await log.propose_append(partition_named("events"), block(b"first"))
     await asyncio.sleep(0.1)
     leader = cluster.leader()
     assert leader is not None
@@ -43,15 +44,15 @@ async def prepared(cluster: SimulatedCluster) -> Machine:
 async def stamp_error_ms(cluster: SimulatedCluster, topic: str = "events") -> int:
     """Append a record.  Return how far its timestamp is ahead of the simulation's time, rounded to hours."""
     log = await led(cluster)
-    await log.propose_append(topic, block(b"next"))
+    await log.propose_append(partition_named(topic), block(b"next"))
     now_ms = 1_700_000_000_000 + cluster.loop.time() * 1000
-    return round((log.topic(topic).last_timestamp_ms - now_ms) / HOUR_MS) * HOUR_MS
+    return round((log.topic(topic).partitions[0].last_timestamp_ms - now_ms) / HOUR_MS) * HOUR_MS
 
 
 async def start_offset(log: ReplicatedLog) -> int:
     """Return the start of the topic after a few rounds of retention."""
     await asyncio.sleep(2)
-    return log.topic("events").start_offset
+    return log.extent(partition_named("events")).start_offset
 
 
 async def restart(machine: Machine, clock_error_ms: int) -> None:
@@ -106,7 +107,9 @@ def test_jump_expires_no_producer_and_no_offsets() -> None:
         # A change of the members is an entry with a timestamp, too.
         await log.set_target(3)
         stamp = ProducerStamp(opened.producer_id, opened.epoch, 0)
-        assert (await log.propose_append("events", block(b"kept"), stamp)).base_offset == 1
+        assert (
+            await log.propose_append(partition_named("events"), block(b"kept"), stamp)
+        ).base_offset == 1
         assert len(group.state_machine.groups) == 2
 
     simulated(story)
@@ -120,9 +123,9 @@ def test_distrust_pauses_retention_by_age_but_not_by_size() -> None:
         leader.clock.wall_start_ms += YEAR_MS
         await log.configure_topic("events", retention_size=None, retention_age_ms=100)
         for _ in range(3):
-            await log.propose_append("sized", block(bytes(3000)))
+            await log.propose_append(partition_named("sized"), block(bytes(3000)))
         assert await start_offset(log) == 0
-        assert log.topic("sized").start_offset == 2
+        assert log.extent(partition_named("sized")).start_offset == 2
         leader.clock.wall_start_ms -= YEAR_MS
         assert await start_offset(log) == 1
 

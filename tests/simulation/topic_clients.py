@@ -8,7 +8,7 @@ from random import Random
 
 from distlog.errors import DistlogError, InvalidRequest, TopicExists, TopicNotFound
 from distlog.records.block import Block
-from distlog.records.partitions import log_name
+from distlog.records.partitions import TopicPartition, log_name
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.clients import ATTEMPT_S, UNANSWERED
 from tests.support.simulated_cluster import Machine, SimulatedCluster
@@ -21,9 +21,9 @@ PARTITION_COUNT_MAX = 6
 
 @dataclass(slots=True)
 class KnownPartition:
-    """One log."""
+    """One partition."""
 
-    name: str
+    name: TopicPartition
     # Offset -> acknowledged record.
     acknowledged: dict[int, bytes] = field(default_factory=dict)
     # The highest start offset of an acknowledged trim, and of any requested trim.
@@ -128,7 +128,10 @@ class TopicClient:
     async def _append(self, machine: Machine, topic: KnownTopic, known: KnownPartition) -> None:
         name = known.name
         self._number += 1
-        record = b"%s-%d-" % (name.encode(), self._number) + b"." * self._random.randrange(900)
+        record = b"%s-%d-" % (
+            log_name(*name).encode(),
+            self._number,
+        ) + b"." * self._random.randrange(900)
         try:
             result = await machine.ask(
                 lambda log: log.propose_append(name, Block.from_records([record]))
@@ -163,7 +166,7 @@ class TopicClient:
                     f"topics: {known.name} has {topic.partition_count} partitions on {machine.name}"
                 )
                 continue
-            starts = [topic.start_offset, *(each.start_offset for each in topic.partitions)]
+            starts = [each.start_offset for each in topic.partitions]
             for partition, start_offset in zip(known.partitions, starts, strict=False):
                 problems += await _check_partition(machine, partition, start_offset)
         return problems
@@ -171,7 +174,7 @@ class TopicClient:
 
 def _extend(known: KnownTopic, partition_count: int) -> None:
     for partition in range(len(known.partitions), partition_count):
-        known.partitions.append(KnownPartition(log_name(known.name, partition)))
+        known.partitions.append(KnownPartition(TopicPartition(known.name, partition)))
 
 
 async def _check_partition(machine: Machine, known: KnownPartition, start_offset: int) -> list[str]:

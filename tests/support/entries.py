@@ -53,19 +53,19 @@ TIMESTAMPS = st.integers(-(1 << 63), (1 << 63) - 1)
 
 def append(
     *records: bytes,
-    topic_id: int = 1,
+    partition_id: int = 1,
     attributes: int = 0,
     stamp: ProducerStamp | None = None,
     expected: int | None = None,
 ) -> Append:
     """Return an append of these records."""
-    return Append(topic_id, Block.from_records(records, attributes), stamp, expected)
+    return Append(partition_id, Block.from_records(records, attributes), stamp, expected)
 
 
 def comparable(value: Any) -> Any:
     """Return a value that is equal for equal commands, because blocks and errors compare by identity."""
     if isinstance(value, Append):
-        return (value.topic_id, value.block.encode(), value.producer, value.expected_offset)
+        return (value.partition_id, value.block.encode(), value.producer, value.expected_offset)
     if isinstance(value, TopicNotFound):
         # A node knows the name of a deleted topic only until it restarts, and its id afterwards.
         return type(value)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.errors import DistlogError
+from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
     Command,
     CommitOffsets,
@@ -66,7 +67,12 @@ class FakeState:
 
     def topic_by_name(self, name: str) -> KnownTopic | None:
         found = self._topics().get(name)
-        return None if found is None else KnownTopic(found)
+        # The fake log lists a partition above 0 under a name with a colon.
+        return None if found is None or ":" in name else KnownTopic(found)
+
+    def partition_by_name(self, name: TopicPartition) -> KnownTopic | None:
+        topic = self.topic_by_name(name.topic)
+        return None if topic is None else topic.partition_at(name.partition)
 
     def topic_by_id(self, topic_id: int) -> KnownTopic | None:
         for topic in self._topics().values():

@@ -14,6 +14,7 @@ from typing import Any
 
 from distlog.base.runtime import SystemClock
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
+from distlog.cluster.replica.replicated_log import not_found
 from distlog.cluster.replica.stalls import NO_STALLS
 from distlog.cluster.replica.status import (
     KEEP_ALL,
@@ -47,7 +48,7 @@ from distlog.errors import (
 )
 from distlog.records.block import ATTRIBUTE_KAFKA, Block
 from distlog.records.kafka import records_of
-from distlog.records.partitions import log_name, split_log_name
+from distlog.records.partitions import TopicPartition, log_name, split_log_name
 from distlog.security.policy import NO_POLICY, Policy, Rule
 from distlog.state.commands import ChangePolicy, ProducerStamp
 from distlog.state.machine import check_change
@@ -96,22 +97,17 @@ class FakeTopic:
         return TopicDescription(
             self.topic_id,
             self.name,
-            self.start_offset,
-            self.high_watermark,
-            self.last_timestamp_ms,
-            self.size + sum(each.size for each in self.partitions),
             self.limits,
             self.retention,
             tuple(
                 PartitionDescription(
                     number,
-                    each.topic_id,
                     each.start_offset,
                     each.high_watermark,
                     each.last_timestamp_ms,
                     each.size,
                 )
-                for number, each in enumerate(self.partitions, 1)
+                for number, each in enumerate((self, *self.partitions))
             ),
             self.settings,
         )
@@ -227,7 +223,7 @@ class FakeReplicatedLog:
 
     def propose_append(
         self,
-        topic: str,
+        partition: TopicPartition,
         block: Block,
         producer: ProducerStamp | None = None,
         expected_offset: int | None = None,
@@ -235,10 +231,12 @@ class FakeReplicatedLog:
         self._ask("propose_append")
         if self.refusing is not None:
             raise self.refusing
-        next_offset = self._find(topic).high_watermark
+        next_offset = self._partition(partition).high_watermark
         if expected_offset not in (None, next_offset):
             raise OffsetMismatch(expected_offset, next_offset)
-        held = Held(topic or "default", block, producer, asyncio.get_running_loop().create_future())
+        held = Held(
+            log_name(*partition), block, producer, asyncio.get_running_loop().create_future()
+        )
         self.proposed.append(held)
         self.held.append(held)
         if not self.holding:
@@ -249,11 +247,11 @@ class FakeReplicatedLog:
     def propose_append_for(
         self,
         waiter: Callable[[Any], None],
-        topic: str,
+        partition: TopicPartition,
         block: Block,
         producer: ProducerStamp | None = None,
     ) -> None:
-        future = self.propose_append(topic, block, producer)
+        future = self.propose_append(partition, block, producer)
         future.add_done_callback(lambda done: waiter(done.exception() or done.result()))
 
     def wall_ms(self) -> int:
@@ -273,12 +271,12 @@ class FakeReplicatedLog:
         self.producers[producer_id] = self.producers.get(producer_id, -1) + 1
         return ProducerOpened(producer_id, self.producers[producer_id])
 
-    def extent(self, log: str) -> LogExtent:
-        found = self._find(log)
+    def extent(self, partition: TopicPartition) -> LogExtent:
+        found = self._partition(partition)
         return LogExtent(found.start_offset, found.high_watermark, found.topic_id)
 
-    async def epoch_end(self, log: str, leader_epoch: int) -> tuple[int, int]:
-        found = self._find(log)
+    async def epoch_end(self, partition: TopicPartition, leader_epoch: int) -> tuple[int, int]:
+        found = self._partition(partition)
         kept = [batch for batch in found.batches if batch.next_offset > found.start_offset]
         earlier = [batch for batch in kept if batch.term <= leader_epoch]
         if not earlier:
@@ -378,8 +376,8 @@ class FakeReplicatedLog:
         topic.retention = Retention(size, age_ms)
         return TopicConfigured(topic.retention)
 
-    def record_size_max(self, log: str) -> int:
-        found = self.topics.get(split_log_name(log or "default")[0])
+    def record_size_max(self, name: str) -> int:
+        found = self.topics.get(name or "default")
         return 0 if found is None else found.settings.record_size_max
 
     def configuration(self, topic: str) -> TopicConfiguration:
@@ -399,10 +397,10 @@ class FakeReplicatedLog:
     async def change_settings_by_leader(self, name: str, change: SettingsChange) -> None:
         await self.change_settings(name, change)
 
-    async def trim_topic(self, name: str, start_offset: int) -> TopicTrimmed:
+    async def trim_topic(self, partition: TopicPartition, start_offset: int) -> TopicTrimmed:
         self._ask("trim_topic")
         await self._prove()
-        topic = self._find(name)
+        topic = self._partition(partition)
         if start_offset > topic.high_watermark:
             raise OffsetOutOfRange(start_offset, topic.start_offset, topic.high_watermark)
         topic.start_offset = max(topic.start_offset, start_offset)
@@ -419,13 +417,13 @@ class FakeReplicatedLog:
 
     async def offset_for_time(
         self,
-        topic: str,
+        partition: TopicPartition,
         timestamp_ms: int,
         *,
         consistency: Consistency = Consistency.LINEARIZABLE,
     ) -> OffsetAtTime:
         self._ask("offset_for_time")
-        found = self._find(topic)
+        found = self._partition(partition)
         for batch in found.batches:
             if batch.timestamp_ms >= timestamp_ms:
                 return OffsetAtTime(max(found.start_offset, batch.base_offset), True)
@@ -433,9 +431,9 @@ class FakeReplicatedLog:
             await self._prove()
         return OffsetAtTime(found.high_watermark, False)
 
-    async def latest_record(self, log: str) -> OffsetAtTime:
+    async def latest_record(self, partition: TopicPartition) -> OffsetAtTime:
         self._ask("latest_record")
-        found = self._find(log)
+        found = self._partition(partition)
         latest = OffsetAtTime(found.high_watermark, False)
         for batch in found.batches:
             times = [batch.timestamp_ms] * batch.record_count
@@ -448,14 +446,14 @@ class FakeReplicatedLog:
 
     async def read(
         self,
-        topic: str,
+        partition: TopicPartition,
         offset: int,
         *,
         size_max: int,
         consistency: Consistency = Consistency.LINEARIZABLE,
     ) -> Sequence[StoredBatch]:
         self._ask("read")
-        found = self._find(topic)
+        found = self._partition(partition)
         if offset >= found.high_watermark and consistency is Consistency.LINEARIZABLE:
             await self._prove()
         if not found.start_offset <= offset < found.high_watermark:
@@ -476,13 +474,15 @@ class FakeReplicatedLog:
         self.read_sizes.append(size)
         return batches
 
-    async def wait_for(self, topic: str, offset: int) -> None:
+    async def wait_for(self, partition: TopicPartition, offset: int) -> None:
         self._ask("wait_for")
-        await self._wait({self._find(topic).name: offset})
+        await self._wait({self._partition(partition).name: offset})
 
-    async def wait_for_any(self, offsets: Mapping[str, int]) -> None:
+    async def wait_for_any(self, offsets: Mapping[TopicPartition, int]) -> None:
         self._ask("wait_for_any")
-        await self._wait({self._find(name).name: offset for name, offset in offsets.items()})
+        await self._wait(
+            {self._partition(partition).name: offset for partition, offset in offsets.items()}
+        )
 
     async def _wait(self, offsets: dict[str, int]) -> None:
         if any(self.topics[name].high_watermark > offset for name, offset in offsets.items()):
@@ -634,9 +634,15 @@ class FakeReplicatedLog:
             raise NoLeader(problem="an election is under way", retry_delay_s=0.2)
 
     def _find(self, name: str) -> FakeTopic:
-        found = self.topics.get(name if name and name[0] != ":" else f"default{name}")
+        found = self.topics.get(name or "default")
         if found is None:
             raise TopicNotFound(topic=name)
+        return found
+
+    def _partition(self, name: TopicPartition) -> FakeTopic:
+        found = self.topics.get(log_name(*name)) if name.partition >= 0 else None
+        if found is None:
+            raise not_found(name)
         return found
 
     def _wake(self) -> None:

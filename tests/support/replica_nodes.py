@@ -18,6 +18,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogS
 from distlog.node.node import Node
 from distlog.node.settings import NodeInterfaces, NodeSettings
 from distlog.records.block import Block
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.virtual_loop import VirtualClock, VirtualLoop
@@ -157,7 +158,7 @@ class NodeCluster:
         """Append records of these sizes, all at the same moment."""
         log = self.leader.log
         blocks = [Block.from_records([bytes([65 + size % 26]) * size]) for size in sizes]
-        await asyncio.gather(*[log.propose_append("", block) for block in blocks])
+        await asyncio.gather(*[log.propose_append(DEFAULT, block) for block in blocks])
 
     async def stop(self) -> None:
         for place in self.places.values():

@@ -21,6 +21,7 @@ from distlog.server.common.gate import Gate
 from distlog.server.grpc.listen import Listener
 from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.grpc_server import CHANNEL_OPTIONS, INCIDENT_BYTES, calls_are_over
+from tests.support.partitions import partition_named
 
 NOW = datetime.now(UTC)
 END = NOW + timedelta(days=1)
@@ -74,7 +75,7 @@ class Secured:
         """Make a topic with one record."""
         describe = self.fake.topics["default"]
         self.fake.topics[topic] = type(describe)(len(self.fake.topics) + 1, topic)
-        self.fake.propose_append(topic, Block.from_records([b"x"]))
+        self.fake.propose_append(partition_named(topic), Block.from_records([b"x"]))
 
 
 @asynccontextmanager

@@ -16,6 +16,7 @@ from distlog.errors import DiskFailed, DistlogError, OutcomeUnknown, StorageFull
 from distlog.node.node import Node
 from distlog.node.settings import MemberIdentity, NodeInterfaces, NodeSettings
 from tests.support.released import Release
+from tests.support.released_log import ReleasedLog
 from tests.support.simulated_calls import SimulatedServer
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_process import Process
@@ -94,7 +95,7 @@ class Machine:
 
     @property
     def log(self) -> ReplicatedLog | None:
-        return self.node.replicated_log if self.node is not None else None
+        return self._log if self.node is not None else None
 
     @property
     def replica(self) -> Any:
@@ -158,6 +159,7 @@ class Machine:
         try:
             node = make_node(settings, ports, rules=rules)
             self.node = node
+            self._log: Any = ReleasedLog(node.replicated_log) if release else node.replicated_log
             self._watch(node, incarnation)
             await node.start(self.address)
             self._server = make_server(node.replicated_log, random)
@@ -263,7 +265,9 @@ class Machine:
             attached += 1
             cluster.counts["copied states"] += attached > 1
             cluster.watch.begin(self, replica)
-            logs = [topic.log for topic in replica.state_machine.topics()]
+            state = replica.state_machine
+            # In 0.1.0, a topic is one log.
+            logs = [each.log for each in getattr(state, "partitions", state.topics)()]
             if any(log.has_set_aside for log in logs) and not self.is_disk_damaged:
                 cluster.watch.fail(f"{self.name} lacks a segment that a checkpoint has promised")
 

@@ -16,7 +16,9 @@ from distlog.state.commands import Command, encode_entry
 from distlog.state.configuration import Configuration
 from distlog.state.machine import StateMachine
 from distlog.state.results import Result
+from distlog.state.topics import Partition
 from distlog.storage.journal.journal import JournalEntry
+from tests.support.partitions import partition_named
 from tests.support.simulated_disk import SimulatedDisk
 
 TOPICS = "groups/0/topics"
@@ -71,14 +73,19 @@ class Replica:
         """Return the state as a checkpoint would keep it."""
         return b"".join(encode_checkpoint(self.capture()))
 
+    def partition(self, name: str = "default") -> Partition:
+        """Return a partition that exists, such as "orders" or "orders:3"."""
+        found = self.machine.partition_by_name(partition_named(name))
+        assert found is not None, f"there is no partition {name}"
+        return found
+
     def records(self, name: str = "default") -> list[bytes]:
-        """Return every retained record of a topic."""
-        topic = self.machine.topic_by_name(name)
-        assert topic is not None
+        """Return every retained record of a partition."""
+        log = self.partition(name).log
         found: list[bytes] = []
-        offset = topic.log.start_offset
-        while offset < topic.log.next_offset:
-            for batch in topic.log.read(offset, 1 << 20):
+        offset = log.start_offset
+        while offset < log.next_offset:
+            for batch in log.read(offset, 1 << 20):
                 found += list(batch.records())[max(0, offset - batch.base_offset) :]
                 offset = batch.next_offset
         return found

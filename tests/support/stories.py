@@ -8,6 +8,7 @@ from typing import Any
 
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.records.block import Block
+from tests.support.partitions import DEFAULT, partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.virtual_loop import VirtualLoop
 
@@ -57,10 +58,10 @@ def block(*records: bytes) -> Block:
 
 
 async def records_of(log: ReplicatedLog, topic: str = "", start: int = 0) -> list[bytes]:
-    end = log.topic(topic).high_watermark
+    end = log.extent(partition_named(topic)).high_watermark
     records: list[bytes] = []
     while start + len(records) < end:
-        for batch in await log.read(topic, start + len(records), size_max=1 << 20):
+        for batch in await log.read(partition_named(topic), start + len(records), size_max=1 << 20):
             skip = start + len(records) - batch.base_offset
             records += list(batch.records())[skip:]
     return records
@@ -71,6 +72,6 @@ async def settled(cluster: SimulatedCluster, end: int) -> None:
 
     def applied() -> bool:
         logs = [machine.log for machine in cluster.machines.values() if machine.log is not None]
-        return all(log.topic("").high_watermark >= end for log in logs)
+        return all(log.extent(DEFAULT).high_watermark >= end for log in logs)
 
     assert await cluster.wait_until(applied, f"all have {end} records")

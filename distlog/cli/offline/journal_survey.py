@@ -192,6 +192,8 @@ def entry_of(payload: bytes) -> Entry:
 # --- The operations -------------------------------------------------------------------------------
 
 
+# The output names fields as the stored format does.
+FIELD_NAMES = {"partition_id": "topic_id"}
 KINDS = {
     OperationKind.ENTRY: "entry",
     OperationKind.TRUNCATE_FROM: "truncate_from",
@@ -248,7 +250,7 @@ def command_json(command: Command) -> dict[str, Any]:
         elif dataclasses.is_dataclass(value) and not isinstance(value, type):
             fields[each.name] = dataclasses.asdict(value)
         else:
-            fields[each.name] = value
+            fields[FIELD_NAMES.get(each.name, each.name)] = value
     return fields
 
 
@@ -296,7 +298,9 @@ def _command_text(command: Command) -> str:
             f"epoch {stamp.epoch} sequence {stamp.sequence}"
         )
         records = count_text(command.block.record_count, "record")
-        return f"append {records} to topic {command.topic_id}, {size_text(command.block.size)}{by}"
+        return (
+            f"append {records} to topic {command.partition_id}, {size_text(command.block.size)}{by}"
+        )
     if isinstance(command, ChangePolicy):
         changes = (("added", command.added), ("removed", command.removed))
         rules = [f"{what} {', '.join(rule.row)}" for what, each in changes for rule in each]
@@ -305,7 +309,7 @@ def _command_text(command: Command) -> str:
         return f"set user ({command.user.name})"
     values = [(each, getattr(command, each.name)) for each in dataclasses.fields(command)]
     parts = [
-        f"{each.name} {value}"
+        f"{FIELD_NAMES.get(each.name, each.name)} {value}"
         for each, value in values
         if value != each.default and not dataclasses.is_dataclass(value)
     ]

@@ -37,7 +37,7 @@ from distlog.errors import (
     PartitionNotFound,
     TopicNotFound,
 )
-from distlog.records.partitions import SEPARATOR
+from distlog.records.partitions import TopicPartition
 from distlog.state.commands import Command, CommitOffsets, DeleteOffsets, StoreGroup
 from distlog.state.groups.classic import (
     ClassicGroup,
@@ -50,7 +50,6 @@ from distlog.state.groups.classic import (
 )
 from distlog.state.groups.consumer_protocol import (
     PROTOCOL_TYPE,
-    Partition,
     decode_assignments,
     decode_subscription,
 )
@@ -72,7 +71,6 @@ from distlog.state.groups.stored import (
     is_group_name,
 )
 from distlog.state.machine import StateMachine
-from distlog.state.topics import Topic
 
 logger = logging.getLogger("distlog.consensus.group_coordinator")
 
@@ -424,7 +422,7 @@ class GroupCoordinator:
                 if problem := group.check_commit(member_id, instance_id, generation, now):
                     raise MemberRefused(problem)
             else:
-                partitions = (Partition(each.topic, each.partition) for each in offsets)
+                partitions = (TopicPartition(each.topic, each.partition) for each in offsets)
                 refused = [
                     group.check_commit(member_id, generation, each, now) for each in partitions
                 ]
@@ -438,23 +436,23 @@ class GroupCoordinator:
         return [None if isinstance(each, CommittedOffset) else each for each in found], committed
 
     async def committed(
-        self, name: str, partitions: Sequence[Partition] | None = None
-    ) -> dict[Partition, CommittedOffset]:
+        self, name: str, partitions: Sequence[TopicPartition] | None = None
+    ) -> dict[TopicPartition, CommittedOffset]:
         """Return a group's committed offsets for `partitions`, or for all partitions if it is None.  Raises as `join` does."""
         self._lead()
         await self._learn()
         state = self._known_state
-        found: dict[Partition, CommittedOffset] = {}
+        found: dict[TopicPartition, CommittedOffset] = {}
         if partitions is None:
             for committed in state.groups.offsets_of(name):
                 topic = state.topic_by_id(committed.topic_id)
                 if topic is not None:
-                    found[Partition(topic.name, committed.partition)] = committed
+                    found[TopicPartition(topic.name, committed.partition)] = committed
             return found
         for partition in partitions:
             topic = state.topic_by_name(partition.topic)
             if topic is not None:
-                offset = state.groups.offset_of(name, topic.topic_id, partition.number)
+                offset = state.groups.offset_of(name, topic.topic_id, partition.partition)
                 if offset is not None:
                     found[partition] = offset
         return found
@@ -474,7 +472,7 @@ class GroupCoordinator:
             known = {offset.topic_id for offset in state.groups.offsets_of(name)}
             ends: list[CommittedOffset] = []
             for each in topics:
-                topic = None if SEPARATOR in each else state.topic_by_name(each)
+                topic = state.topic_by_name(each)
                 if topic is None:
                     raise TopicNotFound(each)
                 if topic.topic_id not in known:
@@ -511,7 +509,7 @@ class GroupCoordinator:
         await self._settled(lambda: DeleteOffsets(name))
 
     async def delete_offsets(
-        self, name: str, partitions: Sequence[Partition]
+        self, name: str, partitions: Sequence[TopicPartition]
     ) -> list[DistlogError | None]:
         """Delete a group's committed offsets for some partitions.  Return an error or None for each, in order.
 
@@ -525,14 +523,14 @@ class GroupCoordinator:
         for partition in partitions:
             topic = self._known_state.topic_by_name(partition.topic)
             refusal: DistlogError | None = None
-            if topic is None or SEPARATOR in partition.topic:
+            if topic is None:
                 refusal = TopicNotFound(partition.topic)
-            elif not 0 <= partition.number < topic.partition_count:
-                refusal = PartitionNotFound(partition.topic, partition.number)
+            elif not 0 <= partition.partition < topic.partition_count:
+                refusal = PartitionNotFound(partition.topic, partition.partition)
             elif partition.topic in read:
                 refusal = InvalidRequest("topic", f"members of the group read {partition.topic!r}")
             else:
-                found.append((topic.topic_id, partition.number))
+                found.append((topic.topic_id, partition.partition))
             refusals.append(refusal)
         if found:
             await self._settled(lambda: DeleteOffsets(name, tuple(dict.fromkeys(found))))
@@ -542,7 +540,7 @@ class GroupCoordinator:
         """Validate an offset, and return either the value to store or the error."""
         state = self._known_state
         topic = state.topic_by_name(new.topic)
-        if topic is None or SEPARATOR in new.topic:
+        if topic is None:
             return TopicNotFound(new.topic)
         partition = topic.partition_at(new.partition)
         if partition is None:
@@ -632,11 +630,11 @@ class GroupCoordinator:
         owned = (partition for each in self.assignments(view) for partition in each)
         return progress_of(self._known_state, view.name, owned)
 
-    def assignments(self, view: GroupView) -> Sequence[Sequence[Partition]]:
+    def assignments(self, view: GroupView) -> Sequence[Sequence[TopicPartition]]:
         """Return the partitions of each member, in order.  Leave out those that do not exist: a faulty client may assign anything."""
         state = self._known_state
         return [
-            [each for each in dict.fromkeys(partitions) if _find_partition(state, each)]
+            [each for each in dict.fromkeys(partitions) if state.partition_by_name(each)]
             for partitions in decode_assignments(member.assignment for member in view.members)
         ]
 
@@ -752,7 +750,7 @@ class GroupCoordinator:
                 running.abandon(NoLeader("an internal error in the group", RETRY_DELAY_S))
 
     def _partition_count(self, topic: str) -> int:
-        found = None if SEPARATOR in topic else self._known_state.topic_by_name(topic)
+        found = self._known_state.topic_by_name(topic)
         return 0 if found is None else found.partition_count
 
     def _topic_id(self, topic: str) -> int:
@@ -944,15 +942,15 @@ class PartitionProgress(NamedTuple):
 
 
 def progress_of(
-    state: StateMachine, group: str, owned: Iterable[Partition] = ()
+    state: StateMachine, group: str, owned: Iterable[TopicPartition] = ()
 ) -> list[PartitionProgress]:
     """Return a group's progress in each partition that has a committed offset or is in `owned`, sorted by topic and number."""
-    found: dict[Partition, PartitionProgress] = {}
+    found: dict[TopicPartition, PartitionProgress] = {}
     for committed in state.groups.offsets_of(group):
         topic = state.topic_by_id(committed.topic_id)
         if topic is not None and (read := topic.partition_at(committed.partition)):
             log = read.log
-            found[Partition(topic.name, committed.partition)] = PartitionProgress(
+            found[TopicPartition(topic.name, committed.partition)] = PartitionProgress(
                 topic.name,
                 committed.partition,
                 committed.offset,
@@ -961,13 +959,7 @@ def progress_of(
                 committed.metadata,
             )
     for partition in owned:
-        if partition not in found and (read := _find_partition(state, partition)):
+        if partition not in found and (read := state.partition_by_name(partition)):
             ends = read.log.start_offset, read.log.next_offset
             found[partition] = PartitionProgress(*partition, None, *ends)
     return [found[partition] for partition in sorted(found)]
-
-
-def _find_partition(state: StateMachine, partition: Partition) -> Topic | None:
-    """Return the partition that a client has named; None if it does not exist."""
-    topic = None if SEPARATOR in partition.topic else state.topic_by_name(partition.topic)
-    return None if topic is None else topic.partition_at(partition.number)

@@ -50,6 +50,7 @@ from distlog.errors import (
     UpgradeNeeded,
     UserNotFound,
 )
+from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
     COMMAND_COUNT_MAX,
     ENTRY_HEADER,
@@ -280,10 +281,10 @@ class Proposals:
             self._refuse_waiting(lambda _command: self._space.refusal())
         return entries
 
-    def _makes_files(self, topic_id: int) -> bool:
+    def _makes_files(self, partition_id: int) -> bool:
         """Tell whether an append would create the files of this partition, judging by this node's applied state."""
-        topic = self._state_machine.topic_by_id(topic_id)
-        return topic is not None and not topic.log.has_files
+        partition = self._state_machine.partition_by_id(partition_id)
+        return partition is not None and not partition.log.has_files
 
     def _needs_level(self) -> bool:
         """Tell whether the cluster level must be raised before the waiting commands are proposed.
@@ -449,32 +450,32 @@ def _end_of_entry(
 ) -> tuple[int, int]:
     """Return the end index and the size of the entry that starts with `waiting[first]`.
 
-    makes_files(topic_id): whether an append to this partition creates its files, which costs as much as creating a topic.
+    makes_files(partition_id): whether an append to this partition creates its files, which costs as much as creating a topic.
     """
     size = ENTRY_HEADER.size
     if first + 1 == len(waiting):
         return first + 1, size + waiting[first].size
-    topic_ids: set[int] = set()
-    # Topic id -> the attributes of its current batch.  An append starts a new batch if its attributes differ, or after a non-append.
+    partition_ids: set[int] = set()
+    # Partition id -> the attributes of its current batch.  An append starts a new batch if its attributes differ, or after a non-append.
     attributes: dict[int, int] = {}
     batch_count = created_count = 0
     for position in range(first, len(waiting)):
         command = waiting[position].command
         if isinstance(command, Append):
-            topic_id, found = command.topic_id, command.block.attributes
-            if topic_id not in topic_ids:
-                topic_ids.add(topic_id)
-                created_count += makes_files(topic_id)
-            if attributes.get(topic_id) != found:
+            partition_id, found = command.partition_id, command.block.attributes
+            if partition_id not in partition_ids:
+                partition_ids.add(partition_id)
+                created_count += makes_files(partition_id)
+            if attributes.get(partition_id) != found:
                 batch_count += 1
-                attributes[topic_id] = found
+                attributes[partition_id] = found
         else:
             attributes.clear()
             created_count += isinstance(command, CreateTopic)
         if position > first and (
             size + waiting[position].size > ENTRY_SIZE_TARGET
             or batch_count + created_count > ENTRY_TOPIC_COUNT_MAX
-            or batch_count - len(topic_ids) > ENTRY_SPLIT_COUNT_MAX
+            or batch_count - len(partition_ids) > ENTRY_SPLIT_COUNT_MAX
             or created_count > ENTRY_CREATED_COUNT_MAX
         ):
             return position, size
@@ -513,7 +514,7 @@ STALE_IF_DEPOSED = (
     GroupNotFound,
     UserNotFound,
 )
-# (producer id, epoch, topic id)
+# (producer id, epoch, partition id)
 WindowKey = tuple[int, int, int]
 
 
@@ -541,7 +542,7 @@ class Admission(Generic[Pending]):
             )
             return refused or proposal
         stamp = command.producer
-        key = (stamp.producer_id, stamp.epoch, command.topic_id)
+        key = (stamp.producer_id, stamp.epoch, command.partition_id)
         window = self._windows.get(key)
         if window is None:
             refused = self._state_machine.check(command)
@@ -567,7 +568,7 @@ class Admission(Generic[Pending]):
         if not isinstance(command, Append) or command.producer is None:
             return False
         stamp = command.producer
-        window = self._windows.get((stamp.producer_id, stamp.epoch, command.topic_id))
+        window = self._windows.get((stamp.producer_id, stamp.epoch, command.partition_id))
         if window is None:
             return isinstance(self._state_machine.check_append(command), AppendResult)
         in_flight = window.find(stamp, command.block.record_count)
@@ -581,7 +582,7 @@ class Admission(Generic[Pending]):
         if not isinstance(command, Append) or command.producer is None:
             return
         stamp = command.producer
-        key = (stamp.producer_id, stamp.epoch, command.topic_id)
+        key = (stamp.producer_id, stamp.epoch, command.partition_id)
         window = self._windows[key]
         del window.proposals[stamp.sequence]
         if not window.proposals:
@@ -665,15 +666,17 @@ class RefusedBatches:
     """Remembers the transient refusals of Kafka producers' batches, until the producers retry them."""
 
     def __init__(self) -> None:
-        # By producer id, epoch and log.
-        self._refused: dict[tuple[int, int, str], _Refused] = {}
+        # By producer id, epoch and partition.
+        self._refused: dict[tuple[int, int, TopicPartition], _Refused] = {}
 
     def __len__(self) -> int:
         return len(self._refused)
 
-    def answer(self, stamp: ProducerStamp, log: str, error: DistlogError) -> DistlogError:
+    def answer(
+        self, stamp: ProducerStamp, partition: TopicPartition, error: DistlogError
+    ) -> DistlogError:
         """Return the error to give the client for an append that was refused immediately with `error`."""
-        key = (stamp.producer_id, stamp.epoch, log)
+        key = (stamp.producer_id, stamp.epoch, partition)
         if isinstance(error, PASSING):
             self._refused.pop(key, None)
             self._refused[key] = _Refused(_copy(error), BATCH_COUNT - 1)
@@ -689,10 +692,10 @@ class RefusedBatches:
             del self._refused[key]
         return _copy(refused.error)
 
-    def accepted(self, stamp: ProducerStamp, log: str) -> None:
+    def accepted(self, stamp: ProducerStamp, partition: TopicPartition) -> None:
         """Forget the refusal after an accepted append: the missing batch has arrived."""
         if self._refused:
-            self._refused.pop((stamp.producer_id, stamp.epoch, log), None)
+            self._refused.pop((stamp.producer_id, stamp.epoch, partition), None)
 
 
 def _copy(error: DistlogError) -> DistlogError:

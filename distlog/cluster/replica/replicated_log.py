@@ -45,11 +45,12 @@ from distlog.errors import (
     NotLeader,
     OffsetOutOfRange,
     Overloaded,
+    PartitionNotFound,
     ShuttingDown,
     TopicNotFound,
 )
 from distlog.records.block import Block
-from distlog.records.partitions import SEPARATOR
+from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
     AddPartitions,
     Append,
@@ -82,7 +83,7 @@ from distlog.state.settings import (
     TopicConfiguration,
     TopicSettings,
 )
-from distlog.state.topics import Topic
+from distlog.state.topics import Partition, Topic
 from distlog.storage.journal.durability import Durability
 from distlog.storage.log import StoredBatch
 from distlog.storage.retention import KEEP_ALL, Retention
@@ -201,7 +202,7 @@ class ReplicatedLog:
 
     def propose_append(
         self,
-        log: str,
+        partition: TopicPartition,
         block: Block,
         producer: ProducerStamp | None = None,
         expected_offset: int | None = None,
@@ -216,13 +217,13 @@ class ReplicatedLog:
         a client.
         """
         future: asyncio.Future[AppendResult] = asyncio.get_running_loop().create_future()
-        self.propose_append_for(future, log, block, producer, expected_offset)
+        self.propose_append_for(future, partition, block, producer, expected_offset)
         return future
 
     def propose_append_for(
         self,
         waiter: Waiter,
-        log: str,
+        partition: TopicPartition,
         block: Block,
         producer: ProducerStamp | None = None,
         expected_offset: int | None = None,
@@ -235,9 +236,8 @@ class ReplicatedLog:
             replica = self._attached
             if replica is None or self._closing or not replica.raft.is_ready_leader:
                 raise self._refusal()
-            # "" and partitions without a topic name refer to the default topic.
-            topic = replica.state_machine.topic_by_name(log) or self._topic(log)
-            command = Append(topic.topic_id, block, producer, expected_offset)
+            found = replica.state_machine.partition_by_name(partition) or self._partition(partition)
+            command = Append(found.partition_id, block, producer, expected_offset)
             is_long = replica.journal.size >= self._settings.journal_size_max
             if is_long and not self.proposals.repeats(command):
                 self._check_journal(replica)
@@ -245,9 +245,9 @@ class ReplicatedLog:
         except DistlogError as error:
             if producer is None or not producer.is_kafka:
                 raise
-            raise self._refused_batches.answer(producer, log, error) from None
+            raise self._refused_batches.answer(producer, partition, error) from None
         if producer is not None and producer.is_kafka:
-            self._refused_batches.accepted(producer, log)
+            self._refused_batches.accepted(producer, partition)
 
     def wall_ms(self) -> int:
         """Return the time to stamp records with, in milliseconds since the Unix epoch."""
@@ -308,10 +308,10 @@ class ReplicatedLog:
         )
         return configured
 
-    async def trim_topic(self, log: str, start_offset: int) -> TopicTrimmed:
+    async def trim_topic(self, partition: TopicPartition, start_offset: int) -> TopicTrimmed:
         """Drop the records below `start_offset`.  Raises OffsetOutOfRange, and as `propose_append` and its future do."""
         trimmed: TopicTrimmed = await self._settled(
-            lambda: TrimTopic(self._topic(log).topic_id, start_offset)
+            lambda: TrimTopic(self._partition(partition).partition_id, start_offset)
         )
         return trimmed
 
@@ -465,24 +465,24 @@ class ReplicatedLog:
 
     # --- Reads ---------------------------------------------------------------------------------
 
-    def extent(self, log: str) -> LogExtent:
-        """Return the readable range of a log as this node has applied it.  Raises TopicNotFound."""
-        topic = self._topic(log)
-        return LogExtent(topic.log.start_offset, topic.log.next_offset, topic.topic_id)
+    def extent(self, partition: TopicPartition) -> LogExtent:
+        """Return the readable range of a partition as this node has applied it.  Raises TopicNotFound."""
+        found = self._partition(partition)
+        return LogExtent(found.log.start_offset, found.log.next_offset, found.partition_id)
 
-    async def epoch_end(self, log: str, leader_epoch: int) -> tuple[int, int]:
+    async def epoch_end(self, partition: TopicPartition, leader_epoch: int) -> tuple[int, int]:
         """Return the last term up to `leader_epoch` that the log has records of, and the offset where later terms begin.
 
         Raises TopicNotFound, CorruptBatch.
         """
-        search = self._topic(log).log.plan_term_search(leader_epoch)
+        search = self._partition(partition).log.plan_term_search(leader_epoch)
         return await self._run(search.run, search.blocking)
 
-    def record_size_max(self, log: str) -> int:
-        """Return the record size limit of a log's topic; 0 if the topic uses the node's limit, or does not exist."""
+    def record_size_max(self, name: str) -> int:
+        """Return the record size limit of a topic; 0 if the topic uses the node's limit, or does not exist."""
         if self._attached is None:
             return 0
-        topic = self._attached.state_machine.topic_by_name(log) or self._find(log)
+        topic = self._attached.state_machine.topic_by_name(name or DEFAULT_TOPIC)
         return 0 if topic is None else topic.settings.record_size_max
 
     def configuration(self, topic: str) -> TopicConfiguration:
@@ -525,7 +525,7 @@ class ReplicatedLog:
 
     async def offset_for_time(
         self,
-        log: str,
+        partition: TopicPartition,
         timestamp_ms: int,
         *,
         consistency: Consistency = Consistency.LINEARIZABLE,
@@ -535,35 +535,35 @@ class ReplicatedLog:
         Unless `consistency` is LOCAL, a read index confirms a result of "not found".  Raises TopicNotFound, CorruptBatch, and NoLeader if
         no leader can confirm the read.  The caller must set a timeout.
         """
-        if self._find(log) is not None:
+        if self._state.partition_by_name(partition) is not None:
             # The first local match is the first on every node: a lagging log lacks only later records.
-            position = await self._search_time(log, timestamp_ms)
+            position = await self._search_time(partition, timestamp_ms)
             if position.found or consistency is Consistency.LOCAL:
                 return position
         if consistency is Consistency.LINEARIZABLE:
             await self._replica.reads.wait()
-        return await self._search_time(log, timestamp_ms)
+        return await self._search_time(partition, timestamp_ms)
 
-    async def _search_time(self, log: str, timestamp_ms: int) -> OffsetAtTime:
-        search = self._topic(log).log.plan_time_search(timestamp_ms)
+    async def _search_time(self, partition: TopicPartition, timestamp_ms: int) -> OffsetAtTime:
+        search = self._partition(partition).log.plan_time_search(timestamp_ms)
         found = None
         while found is None:
             found = await self._run(search.step, search.blocking)
         return OffsetAtTime(found.offset, found.timestamp_ms is not None, found.timestamp_ms)
 
-    async def latest_record(self, log: str) -> OffsetAtTime:
+    async def latest_record(self, partition: TopicPartition) -> OffsetAtTime:
         """Find the record with the highest timestamp among those that this node has applied.
 
         Raises TopicNotFound, CorruptBatch.  The caller must set a timeout: the search may cover days of records with old timestamps.
         """
-        search, found = self._topic(log).log.plan_latest_search(), None
+        search, found = self._partition(partition).log.plan_latest_search(), None
         while found is None:
             found = await self._read_worker.submit(search.step)
         return OffsetAtTime(found.offset, found.timestamp_ms is not None, found.timestamp_ms)
 
     async def read(
         self,
-        log: str,
+        partition: TopicPartition,
         offset: int,
         *,
         size_max: int,
@@ -574,14 +574,14 @@ class ReplicatedLog:
         Unless `consistency` is LOCAL, a read index confirms that the topic or the offset does not exist yet.  Raises OffsetOutOfRange,
         TopicNotFound, CorruptBatch, and NoLeader if no leader can confirm the read.  The caller must set a timeout.
         """
-        found = self._find(log)
+        found = self._state.partition_by_name(partition)
         if consistency is Consistency.LINEARIZABLE and (
             found is None or offset >= found.log.next_offset
         ):
             await self._replica.reads.wait()
-            found = self._find(log)
+            found = self._state.partition_by_name(partition)
         if found is None:
-            raise TopicNotFound(topic=log or DEFAULT_TOPIC)
+            raise not_found(partition)
         if offset < found.log.start_offset or offset >= found.log.next_offset:
             raise OffsetOutOfRange(
                 offset=offset,
@@ -596,55 +596,54 @@ class ReplicatedLog:
     async def _run(self, run: Callable[[], Answer], blocking: bool) -> Answer:
         return await self._read_worker.submit(run) if blocking else run()
 
-    async def wait_for(self, log: str, offset: int) -> None:
+    async def wait_for(self, partition: TopicPartition, offset: int) -> None:
         """Wait until the high watermark of the log exceeds `offset`.  Waiting uses no CPU.
 
         Raises TopicNotFound, ShuttingDown if this node stops, and Overloaded if too many readers wait.
         """
-        found = self._find(log)
+        found = self._state.partition_by_name(partition)
         if found is None:
             await self._replica.reads.wait()
-            found = self._topic(log)
+            found = self._partition(partition)
         if found.log.next_offset > offset:
             return
         if self._closing:
             raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
         try:
-            await self.tails.wait(found.topic_id, offset)
+            await self.tails.wait(found.partition_id, offset)
         except TopicNotFound:
-            # `Tails` knows only the topic's id, so raise the error again with the name.
-            raise TopicNotFound(found.name) from None
+            # `Tails` knows only the partition's id, so raise the error again with the name.
+            raise not_found(partition) from None
 
-    async def wait_for_any(self, offsets: Mapping[str, int]) -> None:
-        """Wait until the high watermark of any of the logs exceeds its offset.
+    async def wait_for_any(self, offsets: Mapping[TopicPartition, int]) -> None:
+        """Wait until the high watermark of any of the partitions exceeds its offset.
 
-        offsets: log name -> offset.  Raises as `wait_for` does, for any of the logs.
+        Raises as `wait_for` does, for any of the partitions.
         """
         waiting = {}
         for name, offset in offsets.items():
-            topic = self._topic(name)
-            if topic.log.next_offset > offset:
+            partition = self._partition(name)
+            if partition.log.next_offset > offset:
                 return
-            waiting[topic.topic_id] = offset
+            waiting[partition.partition_id] = offset
         if self._closing:
             raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
         await self.tails.wait_for_any(waiting)
 
-    def _high_watermark(self, topic_id: int) -> int | None:
-        topic = self._state.topic_by_id(topic_id)
-        return None if topic is None else topic.log.next_offset
-
-    def _find(self, name: str) -> Topic | None:
-        state = self._replica.state_machine
-        if name and name[0] != SEPARATOR:
-            return state.topic_by_name(name)
-        # Clients may omit the topic name for partitions of the default topic.
-        return state.topic_by_name(DEFAULT_TOPIC + name)
+    def _high_watermark(self, partition_id: int) -> int | None:
+        partition = self._state.partition_by_id(partition_id)
+        return None if partition is None else partition.log.next_offset
 
     def _topic(self, name: str) -> Topic:
-        found = self._find(name)
+        found = self._state.topic_by_name(name or DEFAULT_TOPIC)
         if found is None:
             raise TopicNotFound(topic=name or DEFAULT_TOPIC)
+        return found
+
+    def _partition(self, name: TopicPartition) -> Partition:
+        found = self._state.partition_by_name(name)
+        if found is None:
+            raise not_found(name)
         return found
 
     # --- Leadership ----------------------------------------------------------------------------
@@ -764,6 +763,11 @@ class ReplicatedLog:
         if self._attached is not None:
             cause = "this node stopped before the append was committed"
             self.proposals.abandon(cause, self._refusal)
+
+
+def not_found(name: TopicPartition) -> TopicNotFound:
+    """Return the error for a partition that does not exist.  Every topic has a partition 0, so without that the topic is missing."""
+    return PartitionNotFound(*name) if name.partition else TopicNotFound(name.topic)
 
 
 # --- Settings -------------------------------------------------------------------------------------

@@ -1,14 +1,14 @@
-"""Retention: the leader periodically checks the size and age limits of each topic, and proposes trims.
+"""Retention: the leader periodically checks the size and age limits of each partition, and proposes trims.
 
 The leader decides by its own clock and files, and proposes an ordinary TrimTopic.  So every node trims the same records, and a later leader
 with a different clock cannot undo a trim.  Retention by size trims only whole segments.  Retention by age also trims within a segment, but
 only once the oldest record exceeds the age limit by a tenth.  Otherwise every check would trim one interval's records.  Each node deletes
 the files after a checkpoint, once no reader holds them.  Retention by age pauses while the leader distrusts its clock (leader_clock.py).
 
-    tick -> a round is due: list the topics with limits -> plan a few of them -> [worker] find their start offsets -> TrimTopic
+    tick -> a round is due: list the partitions with limits -> plan a few of them -> [worker] find their start offsets -> TrimTopic
 
-The leader checks only a few topics at a time, because the first check of a segment opens it.  It skips a topic whose trim is in flight
-until the outcome is known, so trims do not pile up while the cluster cannot commit.
+The leader checks only a few partitions at a time, because the first check of a segment opens it.  It skips a partition whose trim is in
+flight until the outcome is known, so trims do not pile up while the cluster cannot commit.
 """
 
 from __future__ import annotations
@@ -24,55 +24,57 @@ from distlog.errors import DistlogError
 from distlog.state.commands import Command, TrimTopic
 from distlog.state.machine import StateMachine
 from distlog.state.results import TopicTrimmed
-from distlog.state.topics import Topic
+from distlog.state.topics import Partition
 from distlog.storage.log import RetentionPlan
 
 logger = logging.getLogger("distlog.consensus.retention")
 
-# The number of topics checked in one step of the event loop, and in one job of the worker.
-TOPICS_PER_STEP = 32
+# The number of partitions checked in one step of the event loop, and in one job of the worker.
+PARTITIONS_PER_STEP = 32
 # The oldest record may exceed the age limit by 1 / SLACK_PART of that limit.
 SLACK_PART = 10
 
 
 class Planned(NamedTuple):
-    """A planned search for the new start offset of a topic."""
+    """A planned search for the new start offset of a partition."""
 
-    topic_id: int
+    partition_id: int
     plan: RetentionPlan
 
 
 class Answered(NamedTuple):
-    """The new start offset of a topic, or the error with which the search failed."""
+    """The new start offset of a partition, or the error with which the search failed."""
 
-    topic_id: int
+    partition_id: int
     start_offset: int | DistlogError
 
 
-def plan_topics(topics: Sequence[Topic], clock: LeaderClock) -> list[Planned]:
-    """Return a retention plan for each of `topics` that has records and a retention limit."""
+def plan_partitions(partitions: Sequence[Partition], clock: LeaderClock) -> list[Planned]:
+    """Return a retention plan for each of `partitions` that has records and a retention limit."""
     planned = []
-    for topic in topics:
-        retention = topic.retention
-        if not retention or topic.log.start_offset == topic.log.next_offset:
+    for partition in partitions:
+        retention = partition.topic.retention
+        if not retention or partition.log.start_offset == partition.log.next_offset:
             continue
         before_ms = clock.cutoff_ms(retention.age_ms) if retention.age_ms else None
         # After a jump of the clock the cutoff stands still for a while.  The records before it have then used up their slack.
         overdue_ms = clock.wall_ms() - retention.age_ms - retention.age_ms // SLACK_PART
         slack_ms = 0 if before_ms is None else max(0, before_ms - overdue_ms)
-        plan = topic.log.plan_retention(size=retention.size, before_ms=before_ms, slack_ms=slack_ms)
-        planned.append(Planned(topic.topic_id, plan))
+        plan = partition.log.plan_retention(
+            size=retention.size, before_ms=before_ms, slack_ms=slack_ms
+        )
+        planned.append(Planned(partition.partition_id, plan))
     return planned
 
 
 def answer_plans(planned: Sequence[Planned]) -> list[Answered]:
     """Run the plans.  Blocks.  A plan that fails does not stop the others."""
     answered = []
-    for topic_id, plan in planned:
+    for partition_id, plan in planned:
         try:
-            answered.append(Answered(topic_id, plan.run()))
+            answered.append(Answered(partition_id, plan.run()))
         except DistlogError as error:
-            answered.append(Answered(topic_id, error))
+            answered.append(Answered(partition_id, error))
     return answered
 
 
@@ -102,15 +104,15 @@ class Trimmer:
         self._interval_s = interval_s
         self._due_at = clock.monotonic() + interval_s
         self._clock_watch = ClockWatch(clock)
-        # Ids of the topics that this round has not checked yet.
+        # Ids of the partitions that this round has not checked yet.
         self._round: deque[int] = deque()
         # Whether plans are pending on the worker.
         self._is_asking = False
-        # Ids of the topics with a proposed trim that has neither been applied nor failed.
+        # Ids of the partitions with a proposed trim that has neither been applied nor failed.
         self._in_flight: set[int] = set()
 
     def tick(self) -> None:
-        """Start a round if one is due, and check its next few topics.  Call it often: it is cheap when there is no work."""
+        """Start a round if one is due, and check its next few partitions.  Call it often: it is cheap when there is no work."""
         now = self._clock.monotonic()
         is_due = not self._round and now >= self._due_at
         if is_due:
@@ -120,18 +122,22 @@ class Trimmer:
             self._round.clear()
             return
         if is_due:
-            topics = self._state_machine.partitions()
-            self._round.extend([topic.topic_id for topic in topics if topic.retention])
+            partitions = self._state_machine.partitions()
+            self._round.extend(
+                [partition.partition_id for partition in partitions if partition.topic.retention]
+            )
         if self._round and not self._is_asking:
             self._ask()
 
     def _ask(self) -> None:
-        count = min(TOPICS_PER_STEP, len(self._round))
-        found = [self._state_machine.topic_by_id(self._round.popleft()) for _ in range(count)]
-        topics = [
-            topic for topic in found if topic is not None and topic.topic_id not in self._in_flight
+        count = min(PARTITIONS_PER_STEP, len(self._round))
+        found = [self._state_machine.partition_by_id(self._round.popleft()) for _ in range(count)]
+        partitions = [
+            partition
+            for partition in found
+            if partition is not None and partition.partition_id not in self._in_flight
         ]
-        planned = plan_topics(topics, self._clock)
+        planned = plan_partitions(partitions, self._clock)
         if any(plan.blocking for _, plan in planned):
             self._is_asking = True
             self._worker.submit(answer_plans, planned).add_done_callback(self._answered)
@@ -144,39 +150,47 @@ class Trimmer:
             self._trim(done.result())
 
     def _trim(self, answered: Sequence[Answered]) -> None:
-        for topic_id, start_offset in answered:
-            # The topic may have been deleted meanwhile, or this node may have lost leadership.
-            topic = self._state_machine.topic_by_id(topic_id)
-            if topic is None or not self._is_leader():
+        for partition_id, start_offset in answered:
+            # The partition may have been deleted meanwhile, or this node may have lost leadership.
+            partition = self._state_machine.partition_by_id(partition_id)
+            if partition is None or not self._is_leader():
                 continue
             if isinstance(start_offset, DistlogError):
                 logger.warning(
-                    "retention failed and will be retried: fix the reported problem topic=%s problem=%s",
-                    topic.name,
+                    "retention failed and will be retried: fix the reported problem topic=%s partition=%d problem=%s",
+                    *partition.name,
                     start_offset,
                 )
-            elif start_offset > topic.log.start_offset:
-                self._trim_topic(topic, start_offset)
+            elif start_offset > partition.log.start_offset:
+                self._trim_partition(partition, start_offset)
 
-    def _trim_topic(self, topic: Topic, start_offset: int) -> None:
+    def _trim_partition(self, partition: Partition, start_offset: int) -> None:
         try:
-            proposed = self._propose(TrimTopic(topic.topic_id, start_offset))
+            proposed = self._propose(TrimTopic(partition.partition_id, start_offset))
         except DistlogError as error:
             # The next round tries again.
-            logger.info("trim not proposed topic=%s problem=%s", topic.name, error)
+            logger.info(
+                "trim not proposed topic=%s partition=%d problem=%s", *partition.name, error
+            )
             return
-        self._in_flight.add(topic.topic_id)
-        proposed.add_done_callback(lambda done: self._settled(topic, done))
+        self._in_flight.add(partition.partition_id)
+        proposed.add_done_callback(lambda done: self._settled(partition, done))
 
-    def _settled(self, topic: Topic, done: Any) -> None:
-        self._in_flight.discard(topic.topic_id)
+    def _settled(self, partition: Partition, done: Any) -> None:
+        self._in_flight.discard(partition.partition_id)
         if done.cancelled():
             return
         error, result = done.exception(), None if done.exception() else done.result()
         if isinstance(result, TopicTrimmed):
-            logger.info("trimmed topic=%s start_offset=%d", topic.name, result.start_offset)
+            logger.info(
+                "trimmed topic=%s partition=%d start_offset=%d",
+                *partition.name,
+                result.start_offset,
+            )
         else:
-            logger.info("trim not confirmed topic=%s problem=%s", topic.name, error)
+            logger.info(
+                "trim not confirmed topic=%s partition=%d problem=%s", *partition.name, error
+            )
 
 
 # --- Clock skew -----------------------------------------------------------------------------------

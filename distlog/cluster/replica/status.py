@@ -23,7 +23,7 @@ from distlog.state.settings import (
     TopicConfiguration,
     TopicSettings,
 )
-from distlog.state.topics import Topic
+from distlog.state.topics import Partition, Topic
 from distlog.storage.journal.durability import Durability
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
@@ -100,8 +100,8 @@ class LogExtent(NamedTuple):
 
     start_offset: int
     high_watermark: int
-    # Distinguishes this log from a deleted or recreated log with the same name.
-    log_id: int
+    # Distinguishes this partition from a deleted or recreated one with the same name.
+    partition_id: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,8 +109,6 @@ class PartitionDescription:
     """One log of a topic, and its readable range, [start_offset, high_watermark)."""
 
     partition: int
-    # The id of the log: each partition has its own.
-    topic_id: int
     start_offset: int
     high_watermark: int
     # The timestamp of the last record, in milliseconds since the Unix epoch; 0 while the partition is empty.
@@ -121,27 +119,26 @@ class PartitionDescription:
 
 @dataclass(frozen=True, slots=True)
 class TopicDescription:
-    """A topic; its offsets and time are those of partition 0."""
+    """A topic: its settings and its partitions."""
 
     topic_id: int
     name: str
-    start_offset: int
-    high_watermark: int
-    # The timestamp of the last record, in milliseconds since the Unix epoch; 0 while the topic is empty.
-    last_timestamp_ms: int
-    # Bytes in the store files of all partitions, counting whole segments.
-    size: int
     # The limits at which a segment is full.
     limits: SegmentLimits
     # The retention limits, which apply to each partition.
     retention: Retention
-    # Partitions 1 and above, in order.
-    partitions: tuple[PartitionDescription, ...] = ()
+    # Indexed by partition number.  There is at least one.
+    partitions: tuple[PartitionDescription, ...]
     settings: TopicSettings = NO_SETTINGS
 
     @property
     def partition_count(self) -> int:
-        return 1 + len(self.partitions)
+        return len(self.partitions)
+
+    @property
+    def size(self) -> int:
+        """Bytes in the store files of all partitions, counting whole segments."""
+        return sum([each.size for each in self.partitions])
 
 
 @dataclass(frozen=True, slots=True)
@@ -480,27 +477,21 @@ def _leaderless(replica: Replica) -> str:
 
 
 def describe(topic: Topic) -> TopicDescription:
-    """Return the description of a topic, given its partition 0."""
-    log, others = topic.log, tuple([_describe_partition(each) for each in topic.others])
+    """Return the description of a topic."""
     return TopicDescription(
         topic_id=topic.topic_id,
         name=topic.name,
-        start_offset=log.start_offset,
-        high_watermark=log.next_offset,
-        last_timestamp_ms=log.last_timestamp_ms,
-        size=log.size + sum([each.size for each in others]),
         limits=topic.limits,
         retention=topic.retention,
-        partitions=others,
+        partitions=tuple([_describe_partition(each) for each in topic.partitions]),
         settings=topic.settings,
     )
 
 
-def _describe_partition(topic: Topic) -> PartitionDescription:
-    log = topic.log
+def _describe_partition(partition: Partition) -> PartitionDescription:
+    log = partition.log
     return PartitionDescription(
-        partition=topic.partition,
-        topic_id=topic.topic_id,
+        partition=partition.name.partition,
         start_offset=log.start_offset,
         high_watermark=log.next_offset,
         last_timestamp_ms=log.last_timestamp_ms,

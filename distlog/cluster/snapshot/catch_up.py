@@ -61,7 +61,7 @@ class CatchUp:
         clock: Clock,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """applied_index(), own_mark(topic_id): the progress of this node.  switch(copied): switch to the copied state; returns False if
+        """applied_index(), own_mark(partition_id): the progress of this node.  switch(copied): switch to the copied state; returns False if
         this node does not need it any more, or lacks a part of it.  failed(error): called if this node cannot continue.
         """
         self._staging = staging

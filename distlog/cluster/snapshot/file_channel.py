@@ -197,10 +197,12 @@ class FileChannel:
         replica = self._replica()
         return replica.raft.last_applied if replica is not None else 0
 
-    def _own_mark(self, topic_id: int) -> LogMark | None:
+    def _own_mark(self, partition_id: int) -> LogMark | None:
         replica = self._replica()
-        topic = replica.state_machine.topic_by_id(topic_id) if replica is not None else None
-        return topic.log.mark() if topic is not None else None
+        partition = (
+            replica.state_machine.partition_by_id(partition_id) if replica is not None else None
+        )
+        return partition.log.mark() if partition is not None else None
 
     def _checkpoint_index(self) -> int:
         replica = self._replica()

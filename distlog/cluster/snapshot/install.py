@@ -36,7 +36,7 @@ INSTALL_MARKER_NAME, PROBE_NAME = "switch", "probe"
 SWITCH = struct.Struct("<8sQQI")
 INSTALL_MARKER_CRC = struct.Struct("<I")
 MAGIC = b"distlogS"
-# Segments by topic id.
+# Segments by partition id.
 Listings = Mapping[int, Sequence[SegmentListing]]
 
 
@@ -58,8 +58,8 @@ def put_in_place(
     SnapshotIncomplete, StorageFull and DiskFailed.  After SnapshotIncomplete nothing has changed.
     """
     disk = incoming.disk
-    for topic_id, segments in listings.items():
-        _require_all(incoming, topic_id, segments)
+    for partition_id, segments in listings.items():
+        _require_all(incoming, partition_id, segments)
     for topic in image.topics:
         # A topic without records has nothing to copy.  A log of this node may have a name that is not synced yet.
         if topic.has_files:
@@ -85,13 +85,15 @@ def _require_links(disk: Disk, incoming: Incoming) -> None:
     disk.remove(probe)
 
 
-def _require_all(incoming: Incoming, topic_id: int, listings: Sequence[SegmentListing]) -> None:
+def _require_all(incoming: Incoming, partition_id: int, listings: Sequence[SegmentListing]) -> None:
     """Raise SnapshotIncomplete unless a log will have exactly these segments in their range."""
-    disk, own = incoming.disk, incoming.own_path(topic_id)
+    disk, own = incoming.disk, incoming.own_path(partition_id)
     for listing in listings:
-        if not incoming.has(topic_id, listing) and not has_segment(disk, own, listing, exact=True):
+        if not incoming.has(partition_id, listing) and not has_segment(
+            disk, own, listing, exact=True
+        ):
             raise SnapshotIncomplete(
-                f"topic {topic_id} lacks the segment of offset {listing.base_offset}"
+                f"topic {partition_id} lacks the segment of offset {listing.base_offset}"
             )
     if listings and disk.exists(own):
         first, end = listings[0].base_offset, listings[-1].next_offset

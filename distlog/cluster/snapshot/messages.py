@@ -53,7 +53,7 @@ class SegmentsRequest(msgspec.Struct, array_like=True, tag=3, gc=False):
     """Asks for the segments of a topic up to a checkpoint's mark, from base offset `from_base` on."""
 
     number: Unsigned
-    topic_id: Unsigned
+    partition_id: Unsigned
     # As LogMark.
     mark: tuple[Unsigned, Unsigned, int, Unsigned, Unsigned]
     from_base: Unsigned
@@ -74,7 +74,7 @@ class PartRequest(msgspec.Struct, array_like=True, tag=5, gc=False):
     """Asks for bytes of a segment's file.  `file` is 0 for the store, 1 for the index, 2 for the batch table."""
 
     number: Unsigned
-    topic_id: Unsigned
+    partition_id: Unsigned
     base_offset: Unsigned
     file: Annotated[int, msgspec.Meta(ge=0, le=2)]
     position: Unsigned

@@ -191,13 +191,13 @@ class Source:
     # --- Segments ----------------------------------------------------------------------------------
 
     def _list(self, request: SegmentsRequest) -> Segments:
-        path = f"{self._topics_path}/{request.topic_id:020d}"
+        path = f"{self._topics_path}/{request.partition_id:020d}"
         mark = messages.mark_of(request)
         listings, is_last = list_log(self._disk, path, mark, request.from_base, LISTED_MAX)
         return messages.segments_of(request.number, listings, is_last)
 
     def _read(self, request: PartRequest) -> Answer:
-        directory = f"{self._topics_path}/{request.topic_id:020d}"
+        directory = f"{self._topics_path}/{request.partition_id:020d}"
         path = segment_path(directory, request.base_offset, SUFFIXES[request.file])
         file = self._disk.open(path, writable=False)
         try:

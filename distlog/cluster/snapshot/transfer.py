@@ -95,37 +95,41 @@ class SegmentFetcher:
         self.progress = progress
         self._request_slots = asyncio.Semaphore(REQUESTS_AT_ONCE)
 
-    async def listing_of(self, topic_id: int, mark: LogMark) -> list[SegmentListing]:
+    async def listing_of(self, partition_id: int, mark: LogMark) -> list[SegmentListing]:
         """Return the segments of a topic up to a mark.  Raises TransferFailed."""
         listing: list[SegmentListing] = []
         while True:
             from_base = listing[-1].next_offset if listing else 0
-            request = SegmentsRequest(self.requests.next_number(), topic_id, (*mark,), from_base)
+            request = SegmentsRequest(
+                self.requests.next_number(), partition_id, (*mark,), from_base
+            )
             response = await self.requests.ask(self.peer, request, Segments)
             more = listings_of(response)
             listing += more
             if response.is_last:
                 break
             if not more or more[0].base_offset < from_base:
-                raise self.nonsense(f"a list of the segments of topic {topic_id} that has no end")
+                raise self.nonsense(
+                    f"a list of the segments of topic {partition_id} that has no end"
+                )
         problem = check_listing(listing, mark)
         if problem:
-            raise self.nonsense(f"of the segments of topic {topic_id}: {problem}")
+            raise self.nonsense(f"of the segments of topic {partition_id}: {problem}")
         return listing
 
     def nonsense(self, problem: str) -> TransferFailed:
         """Return the error for an impossible answer."""
         return TransferFailed(self.peer, Reason.DAMAGED, f"it sent {problem}")
 
-    async def segment(self, topic_id: int, listing: SegmentListing) -> None:
+    async def segment(self, partition_id: int, listing: SegmentListing) -> None:
         """Stage a complete, checked segment.  Raises TransferFailed, StorageFull, DescriptorsExhausted, DiskFailed."""
-        table = await self._table(topic_id, listing)
+        table = await self._table(partition_id, listing)
         problem = ""
         # Data that this node had is checked with the rest.  If the check fails, that data may be the damaged part, so the second attempt
         # goes without it.
         for takes_over in (True, False):
             part = await self.write_worker.submit(
-                self.incoming.begin, topic_id, listing, table, takes_over
+                self.incoming.begin, partition_id, listing, table, takes_over
             )
             self.progress.done_size += sum(part.sizes)
             try:
@@ -143,14 +147,14 @@ class SegmentFetcher:
                 problem = error.problem
         raise TransferFailed(self.peer, Reason.DAMAGED, f"what it sent is not whole: {problem}")
 
-    async def _table(self, topic_id: int, listing: SegmentListing) -> bytes:
+    async def _table(self, partition_id: int, listing: SegmentListing) -> bytes:
         size = listing.sizes[2]
         if size > TABLE_SIZE_MAX:
             raise self.nonsense("a list with a batch table of impossible size")
         parts: list[memoryview] = []
         position = 0
         while position < size:
-            data = await self._part(topic_id, listing, SUFFIXES.index(TABLE), position, size)
+            data = await self._part(partition_id, listing, SUFFIXES.index(TABLE), position, size)
             parts.append(data)
             position += len(data)
         table = b"".join(parts)
@@ -173,18 +177,18 @@ class SegmentFetcher:
 
     async def _piece(self, part: SegmentPart, place: int, position: int, end: int) -> None:
         while position < end:
-            data = await self._part(part.topic_id, part.listing, place, position, end)
+            data = await self._part(part.partition_id, part.listing, place, position, end)
             await self.write_worker.submit(part.write, SUFFIXES[place], position, data)
             position += len(data)
             self.progress.done_size += len(data)
 
     async def _part(
-        self, topic_id: int, listing: SegmentListing, place: int, position: int, end: int
+        self, partition_id: int, listing: SegmentListing, place: int, position: int, end: int
     ) -> memoryview:
         """Return at least one byte from `position` on, and none at or after `end`."""
         request = PartRequest(
             self.requests.next_number(),
-            topic_id,
+            partition_id,
             listing.base_offset,
             place,
             position,
@@ -206,7 +210,7 @@ class Round:
         own_mark: Callable[[int], LogMark | None],
         checked: set[tuple[int, SegmentListing]],
     ) -> None:
-        """own_mark(topic_id): the end of this node's own log of a topic; None if there is none.  checked: the segments of its own logs
+        """own_mark(partition_id): the end of this node's own log of a topic; None if there is none.  checked: the segments of its own logs
         that were fully checked during this copy, with their topics.  A round adds to them.
         """
         self._fetch = fetch
@@ -232,8 +236,8 @@ class Round:
                 listing = await self._fetch.listing_of(topic.topic_id, topic.mark)
                 copied.listings[topic.topic_id] = listing
         wanted = {
-            topic_id: {listing.base_offset for listing in listings}
-            for topic_id, listings in copied.listings.items()
+            partition_id: {listing.base_offset for listing in listings}
+            for partition_id, listings in copied.listings.items()
         }
         await self._fetch.write_worker.submit(self._fetch.incoming.keep_only, wanted)
         await self._copy_all(copied.listings)
@@ -274,27 +278,27 @@ class Round:
         progress.done_size = 0
         try:
             async with RecoverableTaskGroup() as tasks:
-                for topic_id, segments in listings.items():
+                for partition_id, segments in listings.items():
                     for listing in segments:
                         await self._segment_slots.acquire()
-                        task = tasks.create_task(self._segment(topic_id, listing))
+                        task = tasks.create_task(self._segment(partition_id, listing))
                         task.add_done_callback(lambda _: self._segment_slots.release())
         except BaseExceptionGroup as replica:
             raise _cause(replica) from None
 
-    async def _segment(self, topic_id: int, listing: SegmentListing) -> None:
-        if await self._fetch.check_worker.submit(self._is_here, topic_id, listing):
+    async def _segment(self, partition_id: int, listing: SegmentListing) -> None:
+        if await self._fetch.check_worker.submit(self._is_here, partition_id, listing):
             self._fetch.progress.done_size += sum(listing.sizes)
         else:
-            await self._fetch.segment(topic_id, listing)
+            await self._fetch.segment(partition_id, listing)
 
-    def _is_here(self, topic_id: int, listing: SegmentListing) -> bool:
-        incoming, key = self._fetch.incoming, (topic_id, listing)
-        if incoming.has(topic_id, listing):
+    def _is_here(self, partition_id: int, listing: SegmentListing) -> bool:
+        incoming, key = self._fetch.incoming, (partition_id, listing)
+        if incoming.has(partition_id, listing):
             return True
         if key in self._checked:
-            return incoming.lists(topic_id, listing)
-        if incoming.lives_on(topic_id, listing):
+            return incoming.lists(partition_id, listing)
+        if incoming.lives_on(partition_id, listing):
             self._checked.add(key)
             return True
         return False

@@ -40,7 +40,7 @@ from distlog.server.kafka.limits import KafkaLimits
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.groups.classic import GroupState
 from distlog.state.machine import StateMachine
-from distlog.state.topics import Topic
+from distlog.state.topics import Partition, Topic
 
 # How many topics have their own label: the oldest ones, so that a new topic changes no existing series.
 TOPIC_COUNT_MAX = 100
@@ -348,7 +348,7 @@ class TopicTotals:
             samples.put("topic_size_bytes", size, OTHERS)
             samples.put("topic_records", record_count, OTHERS)
 
-    def _refresh_some(self, partitions: list[Topic]) -> None:
+    def _refresh_some(self, partitions: list[Partition]) -> None:
         """Look at the next of the others: at all of ten thousand each time would hold up the node."""
         looked_at = partitions[self._position : self._position + LOOK_COUNT]
         logs = [partition.log for partition in looked_at]

@@ -136,10 +136,20 @@ class Monitor:
 
 
 def _summary(topic: TopicDescription) -> dict[str, Any]:
-    """Return a topic without its partitions, because there may be thousands."""
-    summary = dataclasses.asdict(dataclasses.replace(topic, partitions=()))
-    del summary["partitions"]
-    return summary | {"partition_count": topic.partition_count}
+    """Return a topic with the totals of its partitions, as the metrics have them.  There may be too many partitions to list."""
+    partitions = topic.partitions
+    return {
+        "topic_id": topic.topic_id,
+        "name": topic.name,
+        "start_offset": sum([each.start_offset for each in partitions]),
+        "high_watermark": sum([each.high_watermark for each in partitions]),
+        "last_timestamp_ms": max([each.last_timestamp_ms for each in partitions]),
+        "size": topic.size,
+        "limits": dataclasses.asdict(topic.limits),
+        "retention": dataclasses.asdict(topic.retention),
+        "settings": topic.settings,
+        "partition_count": topic.partition_count,
+    }
 
 
 # --- The pages ------------------------------------------------------------------------------------

@@ -32,7 +32,7 @@ from distlog.errors import DistlogError, InternalError, NoLeader, Overloaded, Sh
 from distlog.security.operations import On, Operation
 from distlog.server.common.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S, expire_now
 from distlog.server.common.gate import CANCELLED, DONE, Access, Gate
-from distlog.server.grpc.requests import as_named, check_count, check_topic, parse
+from distlog.server.grpc.requests import check_count, check_topic, parse
 from distlog.server.grpc.rpc_operations import (
     GROUP_TOPICS,
     LEAVE,
@@ -194,7 +194,7 @@ class Calls:
                 code, outcome = CODE_OK, DONE
                 return response
             except DistlogError as error:
-                refusal = as_named(error)
+                refusal = error
                 if type(refusal) not in CODES:
                     # No caller should see an error of this class.
                     refusal = self._incident(name)

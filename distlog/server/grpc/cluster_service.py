@@ -24,7 +24,7 @@ from distlog.server.common.deadlines import read_deadline, write_deadline
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.about import NOTHING_KNOWN, About
-from distlog.server.grpc.requests import check_topic, log_of
+from distlog.server.grpc.requests import check_topic, partition_of
 from distlog.state.settings import NO_SETTINGS, SettingsChange, TopicSettings
 
 # Topics that are described in one step of the event loop.
@@ -289,9 +289,9 @@ class ClusterService:
         self, request: log_pb2.TrimTopicRequest, context: Any
     ) -> log_pb2.TrimTopicResponse:
         """Delete the records before an offset."""
-        log = log_of(request)
+        partition = partition_of(request)
         async with write_deadline(self._limits.write_timeout_s):
-            trimmed = await self._log.trim_topic(log, request.start_offset)
+            trimmed = await self._log.trim_topic(partition, request.start_offset)
         return log_pb2.TrimTopicResponse(
             start_offset=trimmed.start_offset, partition=request.partition
         )
@@ -357,13 +357,14 @@ def seen_message(member: DiscoveredNode, now: float) -> log_pb2.SeenNode:
 
 
 def topic_message(topic: TopicDescription) -> log_pb2.TopicStatus:
-    """Return the topic as a message."""
+    """Return the topic as a message.  The message has partition 0 in its own fields, and lists only the other partitions."""
+    first, *others = topic.partitions
     return log_pb2.TopicStatus(
         name=topic.name,
         topic_id=topic.topic_id,
-        start_offset=topic.start_offset,
-        high_watermark=topic.high_watermark,
-        last_timestamp_ms=topic.last_timestamp_ms,
+        start_offset=first.start_offset,
+        high_watermark=first.high_watermark,
+        last_timestamp_ms=first.last_timestamp_ms,
         size=topic.size,
         segment_size_max=topic.limits.store_size_max,
         segment_record_count_max=topic.limits.row_count_max,
@@ -378,7 +379,7 @@ def topic_message(topic: TopicDescription) -> log_pb2.TopicStatus:
                 last_timestamp_ms=each.last_timestamp_ms,
                 size=each.size,
             )
-            for each in topic.partitions
+            for each in others
         ],
     )
 

@@ -28,18 +28,18 @@ from google.protobuf.message import DecodeError
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
-from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.replicated_log import ReplicatedLog, not_found
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import InvalidRequest, OffsetOutOfRange, TopicNotFound
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, PREFIX, PREFIX_SIZE, Block
 from distlog.records.kafka import KafkaRecord, is_large
 from distlog.records.kafka.reading import records_from
+from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import read_deadline
-from distlog.server.common.gate import DEFAULT_TOPIC
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.read_budget import ReadBudget, Reader
-from distlog.server.grpc.requests import log_of
+from distlog.server.grpc.requests import partition_of
 from distlog.storage.stored_batch import StoredBatch
 
 CONSISTENCIES = {
@@ -81,44 +81,42 @@ class ConsumeCalls:
         self, request: log_pb2.ConsumeRequest, context: Any
     ) -> log_pb2.ConsumeResponse:
         """Return the record at one offset."""
-        log, offset = log_of(request), request.offset
+        name, offset = partition_of(request), request.offset
         consistency = consistency_of(request)
         async with read_deadline(self._limits.read_timeout_s):
             if request.HasField("min_offset"):
-                await self._log.wait_for(log, request.min_offset)
+                await self._log.wait_for(name, request.min_offset)
             batch, *_ = await self._log.read(
-                log, offset, size_max=ONE_BATCH, consistency=consistency
+                name, offset, size_max=ONE_BATCH, consistency=consistency
             )
         if batch.attributes & ATTRIBUTE_KAFKA:
-            record = await self._kafka.read_one(log, batch, offset)
+            record = await self._kafka.read_one(name, batch, offset)
             return kafka_response(record, request.partition)
         return next(responses_from(batch, offset, request.partition))
 
     async def consume_stream(self, request: log_pb2.ConsumeRequest, context: Any) -> None:
         """Send all records from an offset on."""
-        log, offset = log_of(request), request.offset
+        name, offset = partition_of(request), request.offset
         consistency = consistency_of(request)
         async with self._streams.open_tail():
             async with read_deadline(self._limits.read_timeout_s):
-                await check_start(self._log, log, offset, consistency)
+                await check_start(self._log, name, offset, consistency)
             # Send the metadata before the first record, which may take long to come.  If the first write sent it and were interrupted,
             # nobody would know whether it was sent, and so how the call can end.
             await context.send_initial_metadata(())
             with self.unread.reader(context.peer()) as reader:
-                await tail_records(
-                    self._log, log, offset, context.write, reader, self._kafka, request.partition
-                )
+                await tail_records(self._log, name, offset, context.write, reader, self._kafka)
 
     async def consume_batch(self, request: log_pb2.ConsumeBatchRequest, context: Any) -> None:
         """Send all batches from an offset on."""
-        log = log_of(request)
+        name = partition_of(request)
         consistency = consistency_of(request)
         tail = BatchTail(self._log, request, context.write, self._kafka, self._limits)
         async with self._streams.open_tail():
             async with read_deadline(self._limits.read_timeout_s):
                 if request.HasField("min_offset"):
-                    await self._log.wait_for(log, request.min_offset)
-                await check_start(self._log, log, request.offset, consistency)
+                    await self._log.wait_for(name, request.min_offset)
+                await check_start(self._log, name, request.offset, consistency)
             # As in `consume_stream`.
             await context.send_initial_metadata(())
             with self.unread.reader(context.peer()) as reader:
@@ -138,7 +136,9 @@ def consistency_of(
         ) from None
 
 
-async def check_start(log: ReplicatedLog, name: str, offset: int, consistency: Consistency) -> None:
+async def check_start(
+    log: ReplicatedLog, name: TopicPartition, offset: int, consistency: Consistency
+) -> None:
     """Return if a tail may begin at `offset`: it exists, or it is the end of the log.
 
     Raises OffsetOutOfRange and TopicNotFound, confirmed by the leader unless LOCAL, and NoLeader when nobody can confirm.  A LOCAL tail may
@@ -176,7 +176,7 @@ Render = Callable[[Sequence[StoredBatch], int], Awaitable[Rendered]]
 
 async def tail_rendered(
     log: ReplicatedLog,
-    name: str,
+    name: TopicPartition,
     offset: int,
     size_max: int,
     render: Render,
@@ -184,19 +184,19 @@ async def tail_rendered(
     reader: Reader,
     wait: Callable[[int], Awaitable[None]] | None = None,
 ) -> NoReturn:
-    """Write the messages that `render` makes of the log `name` from `offset` on, for ever; `offset` exists or is the end of the log.
+    """Write the messages that `render` makes of the partition `name` from `offset` on, for ever; `offset` exists or is the end of the log.
 
     size_max: bytes of one read, unless a single batch is larger.  write(message): returns when there is room for more.
     reader: limits the bytes that were read and not taken.  wait(offset): returns when the log may be longer; None: waits only for that.
     Raises Overloaded if there is no room for long, OffsetOutOfRange if the log was trimmed past this tail, TopicNotFound if the topic was
     deleted (also if another one has its name now), ShuttingDown.
     """
-    log_id = log.extent(name).log_id
+    partition_id = log.extent(name).partition_id
     expected_size = size_max
     while True:
         extent = log.extent(name)
-        if extent.log_id != log_id:
-            raise TopicNotFound(topic=name or DEFAULT_TOPIC)
+        if extent.partition_id != partition_id:
+            raise not_found(name)
         if extent.high_watermark <= offset:
             await (log.wait_for(name, offset) if wait is None else wait(offset))
             continue
@@ -222,14 +222,14 @@ async def _write_all(messages: Iterable[Any], write: Callable[[Any], Awaitable[N
 
 async def tail_records(
     log: ReplicatedLog,
-    name: str,
+    name: TopicPartition,
     offset: int,
     write: Callable[[log_pb2.ConsumeResponse], Awaitable[None]],
     reader: Reader,
     kafka: KafkaRecords,
-    partition: int = 0,
 ) -> NoReturn:
-    """Write the records of the log `name` from `offset` on, for ever; raises as `tail_rendered` does."""
+    """Write the records of the partition `name` from `offset` on, for ever; raises as `tail_rendered` does."""
+    partition = name.partition
 
     async def render(batches: Sequence[StoredBatch], offset: int) -> Rendered:
         first = batches[0]
@@ -259,7 +259,7 @@ class BatchTail:
     ) -> None:
         self._log = log
         self._request = request
-        self._name = log_of(request)
+        self._name = partition_of(request)
         self._write = write
         self._kafka = kafka
         self._limits = limits
@@ -413,7 +413,9 @@ class KafkaRecords:
         """worker: None: the event loop unpacks all of them."""
         self._worker = worker
         # Records that were read last, by the log, the offset and the checksum of their stored batch.
-        self._kept: OrderedDict[tuple[str, int, int], Sequence[KafkaRecord]] = OrderedDict()
+        self._kept: OrderedDict[tuple[TopicPartition, int, int], Sequence[KafkaRecord]] = (
+            OrderedDict()
+        )
 
     async def read(self, batch: StoredBatch, offset: int) -> tuple[Sequence[KafkaRecord], int]:
         """Return records from `offset` on, at least one, and their size in bytes."""
@@ -421,9 +423,9 @@ class KafkaRecords:
             return records_from(batch, offset, READ_SIZE)
         return await self._worker.submit(records_from, batch, offset, READ_SIZE)
 
-    async def read_one(self, log: str, batch: StoredBatch, offset: int) -> KafkaRecord:
+    async def read_one(self, name: TopicPartition, batch: StoredBatch, offset: int) -> KafkaRecord:
         """Return one record, and keep the next ones for a while: clients often ask for them next."""
-        key = (log, batch.base_offset, batch.data_crc32c)
+        key = (name, batch.base_offset, batch.data_crc32c)
         records = self._kept.pop(key, ())
         if not (records and records[0].offset <= offset <= records[-1].offset):
             records, size = await self.read(batch, offset)

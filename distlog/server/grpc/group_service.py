@@ -22,13 +22,12 @@ from distlog.errors import (
     Overloaded,
     PartitionNotFound,
 )
-from distlog.records.partitions import log_name
+from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import read_deadline, write_deadline
 from distlog.server.common.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP, Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.requests import check_count, check_topic
 from distlog.state.groups.classic import MemberRefused
-from distlog.state.groups.consumer_protocol import Partition
 from distlog.state.groups.cooperative import HeartbeatRequest
 from distlog.state.groups.limits import SESSIONS
 from distlog.state.groups.stored import NAME_SIZE_MAX, OUTSIDE, StoredMember, is_group_name
@@ -110,7 +109,7 @@ class GroupService:
             NewOffset(_topic(each.topic), each.partition, each.offset, metadata=each.metadata)
             for each in request.offsets
         ]
-        partitions = [Partition(each.topic, each.partition) for each in offsets]
+        partitions = [TopicPartition(each.topic, each.partition) for each in offsets]
         async with write_deadline(self._limits.write_timeout_s):
             try:
                 errors = await self._log.groups.commit(
@@ -143,7 +142,7 @@ class GroupService:
             offsets=[
                 log_pb2.GroupOffset(
                     topic=partition.topic,
-                    partition=partition.number,
+                    partition=partition.partition,
                     offset=committed.offset,
                     metadata=committed.metadata,
                 )
@@ -197,7 +196,7 @@ class GroupService:
     ) -> Sequence[PartitionProgress]:
         """Return the partitions of a request.  Raises GroupNotFound, GroupNotEmpty, NotAuthorized, TopicNotFound, PartitionNotFound."""
         groups, name = self._log.groups, request.group
-        known: dict[Partition, PartitionProgress] = {}
+        known: dict[TopicPartition, PartitionProgress] = {}
         try:
             view = groups.describe(name)
         except GroupNotFound:
@@ -207,7 +206,9 @@ class GroupService:
         else:
             if view.members:
                 raise GroupNotEmpty(name, len(view.members))
-            known = {Partition(each.topic, each.partition): each for each in groups.progress(view)}
+            known = {
+                TopicPartition(each.topic, each.partition): each for each in groups.progress(view)
+            }
         topics = [request.topic] if request.topic else sorted({each.topic for each in known})
         if access is not None and await _hidden_topics(access, topics):
             access.check_all_topics()
@@ -217,8 +218,8 @@ class GroupService:
             for number in dict.fromkeys(request.partitions) or range(partition_count):
                 if number >= partition_count:
                     raise PartitionNotFound(topic, number)
-                extent = self._log.extent(log_name(topic, number))
-                found = known.get(Partition(topic, number))
+                extent = self._log.extent(TopicPartition(topic, number))
+                found = known.get(TopicPartition(topic, number))
                 offset = None if found is None else found.offset
                 ends = extent.start_offset, extent.high_watermark
                 chosen.append(PartitionProgress(topic, number, offset, *ends))
@@ -235,7 +236,7 @@ class GroupService:
             return high_watermark
         if target == "timestamp_ms":
             found = await self._log.offset_for_time(
-                log_name(partition.topic, partition.partition),
+                TopicPartition(partition.topic, partition.partition),
                 request.timestamp_ms,
                 consistency=Consistency.LOCAL,
             )
@@ -343,7 +344,9 @@ async def _hidden_topics(access: Access | None, topics: Iterable[str]) -> set[st
     return hidden
 
 
-def _member_message(member: StoredMember, partitions: Iterable[Partition]) -> log_pb2.GroupMember:
+def _member_message(
+    member: StoredMember, partitions: Iterable[TopicPartition]
+) -> log_pb2.GroupMember:
     return log_pb2.GroupMember(
         member_id=member.member_id,
         client_id=member.client_id,
@@ -363,24 +366,24 @@ def _topic(name: str) -> str:
     return name or DEFAULT_TOPIC
 
 
-def _partitions(messages: Sequence[log_pb2.TopicPartition]) -> list[Partition]:
+def _partitions(messages: Sequence[log_pb2.TopicPartition]) -> list[TopicPartition]:
     check_count("partitions", messages)
-    return [Partition(_topic(each.topic), each.partition) for each in messages]
+    return [TopicPartition(_topic(each.topic), each.partition) for each in messages]
 
 
-def _messages(partitions: Iterable[Partition]) -> list[log_pb2.TopicPartition]:
+def _messages(partitions: Iterable[TopicPartition]) -> list[log_pb2.TopicPartition]:
     return [
-        log_pb2.TopicPartition(topic=each.topic, partition=each.number)
+        log_pb2.TopicPartition(topic=each.topic, partition=each.partition)
         for each in sorted(partitions)
     ]
 
 
 def _refusals(
-    partitions: Sequence[Partition], errors: Sequence[DistlogError | None]
+    partitions: Sequence[TopicPartition], errors: Sequence[DistlogError | None]
 ) -> list[log_pb2.OffsetRefusal]:
     return [
         log_pb2.OffsetRefusal(
-            topic=partition.topic, partition=partition.number, error=message_of(error)
+            topic=partition.topic, partition=partition.partition, error=message_of(error)
         )
         for partition, error in zip(partitions, errors, strict=True)
         if error is not None

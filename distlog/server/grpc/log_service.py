@@ -17,7 +17,7 @@ from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.consume import ConsumeCalls, consistency_of
 from distlog.server.grpc.produce import ProduceCalls
-from distlog.server.grpc.requests import log_of, several_partitions
+from distlog.server.grpc.requests import partition_of, several_partitions
 from distlog.state.commands import HIGHEST_LEVEL
 
 # Blocks may hold Kafka batches from this level of the cluster on.
@@ -80,11 +80,11 @@ class LogService:
         self, request: log_pb2.OffsetForTimeRequest, context: Any
     ) -> log_pb2.OffsetForTimeResponse:
         """Find the first record of a time or later."""
-        log = log_of(request)
+        partition = partition_of(request)
         consistency = consistency_of(request)
         async with read_deadline(self._limits.read_timeout_s):
             position = await self._log.offset_for_time(
-                log, request.timestamp_ms, consistency=consistency
+                partition, request.timestamp_ms, consistency=consistency
             )
         return log_pb2.OffsetForTimeResponse(
             offset=position.offset, found=position.found, partition=request.partition

@@ -39,6 +39,7 @@ from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTES_KNOWN, Block
+from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import confirmed_refusal, not_confirmed
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import MIB, ServerLimits
@@ -52,11 +53,10 @@ from distlog.server.grpc.blocks import (
 )
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.requests import (
-    as_named,
     check_partition_count,
-    log_of,
     not_a_message,
     parse,
+    partition_of,
     several_partitions,
 )
 from distlog.server.grpc.traced import OK, PRODUCE_BATCH, PRODUCE_STREAM, RequestSpans, note_topic
@@ -98,12 +98,12 @@ class ProduceCalls:
         self, request: log_pb2.ProduceRequest, context: Any
     ) -> log_pb2.ProduceResponse:
         """Append one record; answer when it is acknowledged."""
-        log = log_of(request)
-        block = block_of(request, self.record_size_max(log), self.time)
+        partition = partition_of(request)
+        block = block_of(request, self.record_size_max(partition.topic), self.time)
         stamp = stamp_of(request)
         if self.tracer.is_on:
             note_topic(request.topic, 1)
-        result = await self.acknowledged(await self.propose(log, request, block, stamp))
+        result = await self.acknowledged(await self.propose(partition, request, block, stamp))
         return log_pb2.ProduceResponse(
             offset=result.base_offset, duplicate=result.duplicate, partition=request.partition
         )
@@ -116,23 +116,27 @@ class ProduceCalls:
         """Append blocks in order, many at a time, each with its own answer."""
         await ProduceBatchCall(self, access, context).run()
 
-    def record_size_max(self, log: str) -> int:
-        """Return how large a record of this log may be: its topic says so, or the node does."""
-        own, limits = self.log.record_size_max(log), self.limits
+    def record_size_max(self, topic: str) -> int:
+        """Return how large a record of this topic may be: the topic says so, or the node does."""
+        own, limits = self.log.record_size_max(topic), self.limits
         return min(own, limits.topic_record_size_max) if own else limits.record_size_max
 
     def time(self) -> LeaderTime:
         return LeaderTime(self.log.wall_ms(), self.log.latest_ms())
 
     async def propose(
-        self, log: str, request: log_pb2.ProduceRequest, block: Block, stamp: ProducerStamp | None
+        self,
+        partition: TopicPartition,
+        request: log_pb2.ProduceRequest,
+        block: Block,
+        stamp: ProducerStamp | None,
     ) -> asyncio.Future[AppendResult]:
         """Propose a record, before anything else runs.  Raises DistlogError if it is refused at once."""
         try:
             if request.partition_count:
                 check_partition_count(self.log, request)
             expected = request.expected_offset if request.HasField("expected_offset") else None
-            return self.log.propose_append(log, block, stamp, expected)
+            return self.log.propose_append(partition, block, stamp, expected)
         except DistlogError as error:
             raise await confirmed_refusal(self.log, error, self.limits.read_timeout_s) from None
 
@@ -272,13 +276,13 @@ class ProduceStreamCall:
 
     async def _propose(self, data: bytes) -> ProposedWrite:
         request = parse(log_pb2.ProduceRequest, data)
-        log = log_of(request)
+        partition = partition_of(request)
         self._access.check(request.topic)
-        block = block_of(request, self._calls.record_size_max(log), self._calls.time)
+        block = block_of(request, self._calls.record_size_max(partition.topic), self._calls.time)
         stamp = stamp_of(request)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, 1)
-        result = await self._calls.propose(log, request, block, stamp)
+        result = await self._calls.propose(partition, request, block, stamp)
         return ProposedWrite(result, request.topic, request.partition)
 
     async def _answer(self, write: ProposedWrite) -> str:
@@ -317,15 +321,15 @@ class ProduceBatchCall:
     async def _propose(self, data: bytes) -> ProposedWrite:
         calls = self._calls
         request, encoded = parse_request(data)
-        log = log_of(request)
+        partition = partition_of(request)
         self._access.check(request.topic)
-        block = await self._block(request, encoded, calls.record_size_max(log))
+        block = await self._block(request, encoded, calls.record_size_max(partition.topic))
         stamp = stamp_of(request)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, block.record_count, request.traceparent)
         check_partition_count(calls.log, request)
         expected = request.expected_offset if request.HasField("expected_offset") else None
-        result = calls.log.propose_append(log, block, stamp, expected)
+        result = calls.log.propose_append(partition, block, stamp, expected)
         return ProposedWrite(result, request.topic, request.partition)
 
     async def _block(
@@ -372,7 +376,6 @@ class ProduceBatchCall:
         )
 
     def _refusal(self, error: DistlogError) -> log_pb2.ProduceBatchResponse:
-        error = as_named(error)
         if type(error) not in CODES:
             # No caller should see this class: the stream ends with an internal error.
             raise error

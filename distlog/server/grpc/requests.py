@@ -1,11 +1,9 @@
-"""Reads a request: its message, its topic, and the log of the partition.
-
-A request names topic and partition separately.  Inside a node, one log name stands for both; clients never send or see it.
-"""
+"""Reads a request: its message, its topic and its partition."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any, Protocol
 
 from google.protobuf.message import DecodeError, Message
@@ -13,13 +11,11 @@ from google.protobuf.message import DecodeError, Message
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import (
-    DistlogError,
     InvalidRequest,
     PartitionCountChanged,
-    PartitionNotFound,
     TopicNotFound,
 )
-from distlog.records.partitions import SEPARATOR, log_name, split_log_name
+from distlog.records.partitions import SEPARATOR, TopicPartition
 from distlog.server.common.gate import DEFAULT_TOPIC
 from distlog.state.groups.limits import SESSIONS
 
@@ -51,7 +47,7 @@ def not_a_message(message_class: type[Message]) -> InvalidRequest:
 
 
 def check_topic(name: str) -> None:
-    """Raise InvalidRequest for a name that is too long for an error message, or that would name the log of a partition."""
+    """Raise InvalidRequest for a name that is too long for an error message, or that has a colon."""
     if len(name) > TOPIC_NAME_LENGTH_MAX:
         problem = (
             f"the name has {len(name)} characters, at most {TOPIC_NAME_LENGTH_MAX} are possible"
@@ -69,12 +65,16 @@ def check_count(field: str, named: Sequence[Any]) -> None:
         )
 
 
-def log_of(request: NamesPartition) -> str:
-    """Return the name of the log that a request is about.  Raises InvalidRequest."""
-    topic, partition = request.topic, request.partition
-    if topic:
-        check_topic(topic)
-    return log_name(topic, partition) if partition else topic or DEFAULT_TOPIC
+def partition_of(request: NamesPartition) -> TopicPartition:
+    """Return the partition that a request is about.  Raises InvalidRequest."""
+    return _checked_partition(request.topic, request.partition)
+
+
+# Every record passes here, and a lookup is faster than the check and a new tuple.
+@lru_cache(maxsize=4096)
+def _checked_partition(topic: str, partition: int) -> TopicPartition:
+    check_topic(topic)
+    return TopicPartition(topic or DEFAULT_TOPIC, partition)
 
 
 def check_partition_count(
@@ -94,10 +94,3 @@ def several_partitions(log: ReplicatedLog, topic: str) -> int:
     except TopicNotFound:
         return 0
     return partition_count if partition_count > 1 else 0
-
-
-def as_named(error: DistlogError) -> DistlogError:
-    """Return an error with the topic and the partition that the client named."""
-    if type(error) is TopicNotFound and SEPARATOR in error.topic:
-        return PartitionNotFound(*split_log_name(error.topic))
-    return error

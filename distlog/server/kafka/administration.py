@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, TopicExists, TopicNotFound
-from distlog.records.partitions import log_name
+from distlog.records.partitions import TopicPartition
 from distlog.server.kafka.configs import change_of, cluster_of, topic_entries
 from distlog.server.kafka.connection import Request
 from distlog.server.kafka.encoding import INT8, INT16, INT32, NO_THROTTLE
@@ -153,7 +153,7 @@ class AdministrationService:
             try:
                 if partition < 0:
                     return UNKNOWN, Code.UNKNOWN_TOPIC_OR_PARTITION
-                log = log_name(topic, partition)
+                log = TopicPartition(topic, partition)
                 wanted = self._log.extent(log).high_watermark if offset == END else offset
                 if wanted < 0:
                     return UNKNOWN, Code.OFFSET_OUT_OF_RANGE

@@ -22,7 +22,7 @@ from distlog.errors import DistlogError, OffsetOutOfRange, Overloaded
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.records.kafka.fetching import kafka_frames
 from distlog.records.kafka.header import PREFIX_SIZE
-from distlog.records.partitions import log_name
+from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import RefusalConfirmer, expire_now
 from distlog.server.common.gate import Access
 from distlog.server.kafka.connection import Request
@@ -65,7 +65,7 @@ class Wanted:
 
     def __init__(self, topic: str, item: FetchedPartition) -> None:
         self.partition = item.partition
-        self.log = log_name(topic, item.partition) if item.partition >= 0 else ""
+        self.log = TopicPartition(topic, item.partition)
         # The next offset to read; it grows while the request waits for more.
         self.offset = item.offset
         self.size_max = item.size_max

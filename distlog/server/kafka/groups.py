@@ -29,6 +29,7 @@ from distlog.errors import (
     OutcomeUnknown,
     ShuttingDown,
 )
+from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import (
     confirm_leadership,
     confirmed_refusal,
@@ -66,7 +67,6 @@ from distlog.state.groups.classic import (
     MemberRefused,
     SyncResponse,
 )
-from distlog.state.groups.consumer_protocol import Partition
 from distlog.state.groups.limits import SESSIONS
 from distlog.state.groups.stored import NAME_SIZE_MAX, CommittedOffset
 
@@ -255,7 +255,7 @@ class Fetched(NamedTuple):
     code: int
     # Each topic with its partitions and its own error.
     topics: Sequence[tuple[str, Sequence[int], int]]
-    offsets: Mapping[Partition, CommittedOffset]
+    offsets: Mapping[TopicPartition, CommittedOffset]
 
 
 class PendingCommit:
@@ -404,7 +404,7 @@ class GroupOffsetsService:
             partitions = None
             if wanted.topics is not None:
                 partitions = [
-                    Partition(name, number)
+                    TopicPartition(name, number)
                     for name, numbers, code in topics
                     for number in (() if code else numbers)
                 ]
@@ -431,7 +431,9 @@ class GroupOffsetsService:
             access = check_group(request, body.group)
             refusals = {name: _refusal_of(name, access) async for name, _ in paced(body.topics)}
             named = _partitions(body.topics)
-            partitions = [Partition(name, number) for name, number in named if not refusals[name]]
+            partitions = [
+                TopicPartition(name, number) for name, number in named if not refusals[name]
+            ]
             async with write_deadline(self._limits.write_timeout_s):
                 errors = await self._log.groups.delete_offsets(body.group, partitions)
         except DistlogError as error:
@@ -486,7 +488,7 @@ def _fetched(request: Request, group: Fetched) -> list[bytes]:
         code = INT16.pack(request.note(group.code or refused))
         parts += encoding.text(name), encoding.count(len(numbers))
         for number in numbers:
-            offset = group.offsets.get(Partition(name, number), NO_OFFSET)
+            offset = group.offsets.get(TopicPartition(name, number), NO_OFFSET)
             parts += INT32.pack(number), INT64.pack(offset.offset)
             parts.append(INT32.pack(offset.leader_epoch) if version >= 5 else b"")
             parts += encoding.text(offset.metadata), code, encoding.end

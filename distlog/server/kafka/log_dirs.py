@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import TopicDescription
@@ -95,13 +95,7 @@ def _topic(encoding: Encoding, topic: TopicDescription, wanted: Collection[int] 
     """Return the part of the answer for one topic.  wanted: partitions; None: all."""
     rows = [
         PARTITION.pack(partition, size, 0, False) + encoding.end
-        for partition, size in enumerate(_sizes(topic))
+        for partition, size in enumerate(each.size for each in topic.partitions)
         if wanted is None or partition in wanted
     ]
     return b"".join((encoding.text(topic.name), encoding.count(len(rows)), *rows, encoding.end))
-
-
-def _sizes(topic: TopicDescription) -> Iterable[int]:
-    """Return the size of each partition in bytes."""
-    others = [each.size for each in topic.partitions]
-    return topic.size - sum(others), *others

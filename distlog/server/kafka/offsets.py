@@ -10,7 +10,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import DistlogError
 from distlog.records.kafka import first_at_or_after
-from distlog.records.partitions import log_name
+from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import RefusalConfirmer, confirm
 from distlog.server.kafka.connection import Request
 from distlog.server.kafka.encoding import INT32, NO_THROTTLE
@@ -87,7 +87,7 @@ class OffsetsService:
         """Return error, timestamp and offset."""
         if partition < 0:
             return Code.UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN, UNKNOWN
-        log = log_name(topic, partition)
+        log = TopicPartition(topic, partition)
         try:
             extent = self._log.extent(log)
             if wanted == END:
@@ -104,14 +104,14 @@ class OffsetsService:
         except DistlogError as error:
             return code_of(await refusals.confirmed(error)), UNKNOWN, UNKNOWN
 
-    async def _latest_record(self, log: str) -> tuple[int, int]:
+    async def _latest_record(self, log: TopicPartition) -> tuple[int, int]:
         """Return time and offset of the record with the greatest time; -1, -1 if there is none."""
         position = await self._log.latest_record(log)
         if position.timestamp_ms is None:
             return UNKNOWN, UNKNOWN
         return position.timestamp_ms, position.offset
 
-    async def _first_record_at(self, log: str, timestamp_ms: int) -> tuple[int, int]:
+    async def _first_record_at(self, log: TopicPartition, timestamp_ms: int) -> tuple[int, int]:
         """Return time and offset of the first record with this time or a later one; -1, -1 if there is none."""
         position = await self._log.offset_for_time(log, timestamp_ms, consistency=Consistency.LOCAL)
         offset = position.offset
@@ -158,7 +158,7 @@ class OffsetsService:
         if partition < 0 or epoch < 0:
             return Code.UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN, UNKNOWN
         try:
-            found, end = await self._log.epoch_end(log_name(topic, partition), epoch)
+            found, end = await self._log.epoch_end(TopicPartition(topic, partition), epoch)
         except DistlogError as error:
             return code_of(await refusals.confirmed(error)), UNKNOWN, UNKNOWN
         return 0, min(found, EPOCH_MAX), end

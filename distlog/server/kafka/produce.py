@@ -23,7 +23,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, OutcomeUnknown
 from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, CheckedBatch, check_batch, is_large
-from distlog.records.partitions import log_name
+from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import RefusalConfirmer
 from distlog.server.common.gate import Gate
 from distlog.server.kafka.connection import Request
@@ -46,6 +46,7 @@ from distlog.state.results import AppendResult
 
 ACKS = (-1, 0, 1)
 NO_TRANSACTIONS = "transactions are not supported: leave transactional.id out"
+NO_PARTITION = TopicPartition("", -1)
 # Earlier versions have no transactional id, and batches in formats that distlog does not store.
 FIRST_VERSION = 3
 RECORDS = attrgetter("records")
@@ -76,7 +77,7 @@ class ProducedBatch:
         # Emptied when they are proposed, to free the buffer of the request.
         self.records = records
         # The name of their log and the size limit, after the permission check.
-        self.log, self.size_max = "", 0
+        self.log, self.size_max = NO_PARTITION, 0
         # The error; 0: there is none; None: the outcome is unknown yet.
         self.code: int | None = None
         self.problem: str | None = None
@@ -281,7 +282,7 @@ class ProduceService:
             batches += self._let_in(produce, (topic,))
         await self._check_and_propose(produce, batches)
 
-    def start_offset(self, log: str) -> int:
+    def start_offset(self, log: TopicPartition) -> int:
         """Return the first offset of a log; -1 if it was deleted meanwhile."""
         try:
             return self._log.extent(log).start_offset
@@ -315,7 +316,7 @@ class ProduceService:
                 elif refused is not None:
                     batch.refuse(*refused)
                 else:
-                    batch.log = log_name(name, batch.partition) if batch.partition else name
+                    batch.log = TopicPartition(name, batch.partition)
                     batch.size_max = size_max
                     let_in.append(batch)
         return let_in

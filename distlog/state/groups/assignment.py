@@ -5,14 +5,14 @@ from __future__ import annotations
 import heapq
 from collections.abc import Mapping, Sequence
 
-from distlog.state.groups.consumer_protocol import Partition
+from distlog.records.partitions import TopicPartition
 
 
 def assign(
     partition_counts: Mapping[str, int],
     subscriptions: Mapping[str, Sequence[str]],
-    owners: Mapping[Partition, str],
-) -> dict[Partition, str]:
+    owners: Mapping[TopicPartition, str],
+) -> dict[TopicPartition, str]:
     """Return a member for each partition of the topics that have subscribers.
 
     partition_counts: by topic.  subscriptions: topics by member.  owners: the present owner of each partition.  The same arguments
@@ -22,21 +22,21 @@ def assign(
     for member, topics in sorted(subscriptions.items()):
         for topic in topics:
             by_topic.setdefault(topic, []).append(member)
-    assigned: dict[Partition, str] = {}
+    assigned: dict[TopicPartition, str] = {}
     # The number of partitions of each member, and the partitions by member and topic.
     loads = dict.fromkeys(subscriptions, 0)
-    held: dict[tuple[str, str], list[Partition]] = {}
+    held: dict[tuple[str, str], list[TopicPartition]] = {}
 
-    def give(partition: Partition, member: str) -> None:
+    def give(partition: TopicPartition, member: str) -> None:
         assigned[partition] = member
         loads[member] += 1
         held.setdefault((partition.topic, member), []).append(partition)
 
-    unowned: dict[str, list[Partition]] = {}
+    unowned: dict[str, list[TopicPartition]] = {}
     for topic, members in sorted(by_topic.items()):
         eligible = set(members)
         for number in range(partition_counts.get(topic, 0)):
-            partition = Partition(topic, number)
+            partition = TopicPartition(topic, number)
             owner = owners.get(partition)
             if owner in eligible:
                 give(partition, owner)
@@ -61,8 +61,8 @@ def _balance(
     topic: str,
     members: Sequence[str],
     loads: dict[str, int],
-    held: dict[tuple[str, str], list[Partition]],
-    assigned: dict[Partition, str],
+    held: dict[tuple[str, str], list[TopicPartition]],
+    assigned: dict[TopicPartition, str],
 ) -> bool:
     """Move partitions of one topic to members that have at least two fewer than the owner.  Tell whether any partition has moved."""
     has_moved = False

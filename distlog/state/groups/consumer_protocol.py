@@ -13,7 +13,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from itertools import groupby
-from typing import NamedTuple
+
+from distlog.records.partitions import TopicPartition
 
 PROTOCOL_TYPE = "consumer"
 INT16, INT32 = struct.Struct(">h"), struct.Struct(">i")
@@ -24,20 +25,13 @@ NO_USER_DATA = INT32.pack(-1)
 ASSIGNED_COUNT_MAX = 40_000
 
 
-class Partition(NamedTuple):
-    """One partition of a topic."""
-
-    topic: str
-    number: int
-
-
 def encode_subscription(topics: Sequence[str]) -> bytes:
     return b"".join((VERSION, INT32.pack(len(topics)), *map(_text, topics), NO_USER_DATA))
 
 
-def encode_assignment(partitions: Iterable[Partition]) -> bytes:
+def encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
     topics = [
-        (topic, [partition.number for partition in found])
+        (topic, [partition.partition for partition in found])
         for topic, found in groupby(sorted(partitions), lambda partition: partition.topic)
     ]
     parts = [VERSION, INT32.pack(len(topics))]
@@ -59,12 +53,12 @@ def decode_subscription(data: bytes) -> tuple[str, ...]:
         return ()
 
 
-def decode_assignment(data: bytes) -> tuple[Partition, ...]:
+def decode_assignment(data: bytes) -> tuple[TopicPartition, ...]:
     """Return the partitions of an assignment; () if it has another format."""
     return decode_assignments([data])[0]
 
 
-def decode_assignments(assignments: Iterable[bytes]) -> list[tuple[Partition, ...]]:
+def decode_assignments(assignments: Iterable[bytes]) -> list[tuple[TopicPartition, ...]]:
     """Return the partitions of each assignment of a group; () for one that has another format, or exceeds ASSIGNED_COUNT_MAX.
 
     A Kafka client may have written them, so the partitions need not exist.
@@ -79,7 +73,7 @@ def decode_assignments(assignments: Iterable[bytes]) -> list[tuple[Partition, ..
         room -= count
         return count, position
 
-    def decode(data: bytes) -> tuple[Partition, ...]:
+    def decode(data: bytes) -> tuple[TopicPartition, ...]:
         partitions = []
         try:
             topic_count, position = count_at(data, INT16.size)
@@ -87,7 +81,7 @@ def decode_assignments(assignments: Iterable[bytes]) -> list[tuple[Partition, ..
                 topic, position = _read_text(data, position)
                 count, position = count_at(data, position)
                 numbers = struct.unpack_from(f">{count}i", data, position)
-                partitions += [Partition(topic, number) for number in numbers]
+                partitions += [TopicPartition(topic, number) for number in numbers]
                 position += count * INT32.size
         except (struct.error, UnicodeDecodeError):
             return ()

@@ -29,10 +29,10 @@ from distlog.errors import (
     PartitionNotAssigned,
     TopicNotFound,
 )
+from distlog.records.partitions import TopicPartition
 from distlog.state.groups.assignment import assign
 from distlog.state.groups.consumer_protocol import (
     PROTOCOL_TYPE,
-    Partition,
     decode_assignment,
     decode_subscription,
     encode_assignment,
@@ -66,7 +66,7 @@ class HeartbeatRequest:
     release_s: float
     topics: tuple[str, ...]
     # The partitions that it reads, or has an unfinished record of.
-    held: frozenset[Partition]
+    held: frozenset[TopicPartition]
     # Whether it has read its partitions as far as it wants, and asks whether it may end.
     is_at_end: bool = False
 
@@ -77,14 +77,14 @@ class HeartbeatResponse:
 
     # 0 if the cluster has not stored the member yet; then it must ask again.
     generation: int
-    partitions: frozenset[Partition]
+    partitions: frozenset[TopicPartition]
     # Whether the member may end.
     is_finished: bool = False
 
 
 Reply = Callable[[HeartbeatResponse | DistlogError], None]
 # The topics and the owned partitions, by member id.
-Members = dict[str, tuple[tuple[str, ...], frozenset[Partition]]]
+Members = dict[str, tuple[tuple[str, ...], frozenset[TopicPartition]]]
 
 
 @dataclass(slots=True, eq=False)
@@ -98,8 +98,8 @@ class CooperativeMember:
     release_s: float
     topics: tuple[str, ...]
     # The partitions that are stored as its own, and those that it may be reading.
-    owned: frozenset[Partition] = frozenset()
-    held: frozenset[Partition] = frozenset()
+    owned: frozenset[TopicPartition] = frozenset()
+    held: frozenset[TopicPartition] = frozenset()
     # The last answer, and the number of the last request.
     told: HeartbeatResponse | None = None
     number: int = 0
@@ -139,8 +139,8 @@ class CooperativeGroup:
     # When to call `tick`, or a little earlier, because checking all members in each call would take long.
     deadline_s: float = float("inf")
     # The new owner of each partition, and the time limit for its present owner to release it.
-    _wanted: dict[Partition, str] = field(default_factory=dict)
-    _release_ends_s: dict[Partition, float] = field(default_factory=dict)
+    _wanted: dict[TopicPartition, str] = field(default_factory=dict)
+    _release_ends_s: dict[TopicPartition, float] = field(default_factory=dict)
     # The id and the number of partitions of each subscribed topic, as last seen.
     _topics: dict[str, tuple[int, int]] = field(default_factory=dict)
     # Whether members or topics have changed since the last computation of `_wanted`.
@@ -262,7 +262,7 @@ class CooperativeGroup:
             member.reply, member.parked_until_s = None, float("inf")
 
     def check_commit(
-        self, member_id: str, generation: int, partition: Partition, now_s: float
+        self, member_id: str, generation: int, partition: TopicPartition, now_s: float
     ) -> DistlogError | None:
         """Return why a member may not commit for a partition now, or None.  Renew its session.
 
@@ -488,7 +488,7 @@ class CooperativeGroup:
                 was_receiver |= member_id in receivers
         return was_receiver
 
-    def _pass_over_finished(self, owners: Mapping[Partition, str]) -> None:
+    def _pass_over_finished(self, owners: Mapping[TopicPartition, str]) -> None:
         """Give no further partitions to finished members: nobody would read them, and the others would end too."""
         for partition, wanted in tuple(self._wanted.items()):
             if self.members[wanted].is_finished:
@@ -503,10 +503,10 @@ class CooperativeGroup:
                     del self._wanted[partition]
 
     def _next_owned(
-        self, owners: Mapping[Partition, str], now_s: float
-    ) -> dict[str, set[Partition]]:
+        self, owners: Mapping[TopicPartition, str], now_s: float
+    ) -> dict[str, set[TopicPartition]]:
         """Return the next owner of each partition.  A partition keeps its owner until that has released it."""
-        owned: dict[str, set[Partition]] = {member_id: set() for member_id in self.members}
+        owned: dict[str, set[TopicPartition]] = {member_id: set() for member_id in self.members}
         ends_s, self._release_ends_s = self._release_ends_s, {}
         for partition, wanted in self._wanted.items():
             owner = owners.get(partition, wanted)

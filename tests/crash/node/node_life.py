@@ -89,9 +89,9 @@ def state_of(machine: StateMachine) -> tuple[TopicState, ...]:
         TopicState(
             topic.topic_id,
             topic.name,
-            topic.log.start_offset,
-            topic.log.next_offset,
-            tuple(batches_of(topic.log)),
+            topic.partitions[0].log.start_offset,
+            topic.partitions[0].log.next_offset,
+            tuple(batches_of(topic.partitions[0].log)),
         )
         for topic in machine.topics()
     )
@@ -150,7 +150,7 @@ class Life:
 
         def records(topic_id: int) -> Append:
             sizes = [random.choice((0, 30, 700, 3_000)) for _ in range(random.randint(1, 4))]
-            return append(*(random.randbytes(size) for size in sizes), topic_id=topic_id)
+            return append(*(random.randbytes(size) for size in sizes), partition_id=topic_id)
 
         def orders() -> int:
             topic = opened.machine.topic_by_name("orders")

@@ -33,6 +33,7 @@ from tests.fuzz.flood.draw import IDLE_GROUP, WIDE_TOPIC, Draw, Member
 from tests.fuzz.flood.grpc_requests import METHODS, grpc_messages
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, kafka_frame, versions_of
 from tests.support.kafka_protocol import SIZE, read_answer, request
+from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import Machine, SimulatedWorker
 
@@ -120,7 +121,7 @@ class ServedCluster:
             for topic, count in ((SPARE, 1), (WIDE_TOPIC, self.partition_count)):
                 with contextlib.suppress(TopicExists):
                     await log.create_topic(topic, SegmentLimits(), partition_count=count)
-                    await log.propose_append(topic, Block.from_records([b"first"]))
+                    await log.propose_append(partition_named(topic), Block.from_records([b"first"]))
             await log.users.set(StoredUser(SPARE, CREDENTIALS))
             with contextlib.suppress(GroupNotFound):
                 await log.groups.delete(IDLE_GROUP)

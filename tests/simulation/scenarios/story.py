@@ -8,6 +8,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, OutcomeUnknown
 from distlog.records.block import Block as RecordBlock
 from tests.simulation.scenarios.language import Block, Command
+from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.virtual_loop import VirtualLoop
 
@@ -167,7 +168,7 @@ class Story:
 
     async def _append(self, machine: Machine, record: bytes) -> object:
         return await machine.ask(
-            lambda log: log.propose_append("", RecordBlock.from_records([record]))
+            lambda log: log.propose_append(DEFAULT, RecordBlock.from_records([record]))
         )
 
     async def _try(self, command: Command) -> None:
@@ -178,7 +179,7 @@ class Story:
         machine, offset = self._cluster.machines[command.arguments[0]], command.number(1)
 
         async def read(log: ReplicatedLog) -> str:
-            batches = await log.read("", offset, size_max=1)
+            batches = await log.read(DEFAULT, offset, size_max=1)
             return list(batches[0].records())[offset - batches[0].base_offset].decode().rstrip(" .")
 
         await self._attempt(command, machine, machine.ask(read))

@@ -397,7 +397,7 @@ def busy_replica() -> Replica:
     for number in range(6):
         replica.apply(
             append(b"%d" % number),
-            append(b"a" * 2000, b"b", topic_id=orders.topic_id),
+            append(b"a" * 2000, b"b", partition_id=orders.topic_id),
             append(b"p%d" % number, stamp=replace(producer, sequence=number)),
             timestamp_ms=number,
         )

@@ -42,25 +42,27 @@ FRAMES = "0500000000000000 68656c6c6f  0400000000000000 776f726c"
 
 GOLDEN: dict[str, tuple[Command, str]] = {
     "append": (
-        append(b"hello", b"worl", topic_id=7),
+        append(b"hello", b"worl", partition_id=7),
         f"01 00 0000 39000000  0700000000000000  {BLOCK} {FRAMES}",
     ),
     "append of a producer": (
-        append(b"hello", b"worl", topic_id=7, stamp=ProducerStamp(0x20000, 3, 9)),
+        append(b"hello", b"worl", partition_id=7, stamp=ProducerStamp(0x20000, 3, 9)),
         "01 01 0000 51000000  0700000000000000 0000020000000000 0900000000000000 03000000 00000000"
         f"{BLOCK} {FRAMES}",
     ),
     "append of a Kafka producer": (
-        append(b"hello", b"worl", topic_id=7, stamp=ProducerStamp(0x20000, 3, 9, is_kafka=True)),
+        append(
+            b"hello", b"worl", partition_id=7, stamp=ProducerStamp(0x20000, 3, 9, is_kafka=True)
+        ),
         "01 01 0000 51000000  0700000000000000 0000020000000000 0900000000000000 03000000 01000000"
         f"{BLOCK} {FRAMES}",
     ),
     "append with an expected offset": (
-        append(b"hello", b"worl", topic_id=7, expected=5),
+        append(b"hello", b"worl", partition_id=7, expected=5),
         f"01 04 0000 41000000  0700000000000000 0500000000000000  {BLOCK} {FRAMES}",
     ),
     "append of a producer with an expected offset": (
-        append(b"hello", b"worl", topic_id=7, stamp=ProducerStamp(0x20000, 3, 9), expected=5),
+        append(b"hello", b"worl", partition_id=7, stamp=ProducerStamp(0x20000, 3, 9), expected=5),
         "01 05 0000 59000000  0700000000000000 0000020000000000 0900000000000000 03000000 00000000"
         f"0500000000000000 {BLOCK} {FRAMES}",
     ),

@@ -42,7 +42,7 @@ from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import append, comparable
 from tests.support.kafka_batches import kafka_batch
-from tests.support.states import Replica, files, logs_on_disk, topic_id
+from tests.support.states import Replica, files, logs_on_disk
 
 SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
 SHIFT = 1 << TOPIC_ID_SHIFT
@@ -62,7 +62,7 @@ def replica_with(count: int = 3) -> Replica:
 
 def write(replica: Replica, partition: int, *records: bytes) -> None:
     name = log_name("orders", partition)
-    (result,) = replica.apply(append(*records, topic_id=topic_id(replica, name)))
+    (result,) = replica.apply(append(*records, partition_id=replica.partition(name).partition_id))
     assert not isinstance(result, Exception), result
 
 
@@ -78,7 +78,7 @@ def error_of(replica: Replica, command: Command) -> Any:
 
 def test_each_partition_has_own_id_and_log() -> None:
     replica = replica_with(3)
-    ids = [topic_id(replica, name) for name in ("orders", "orders:1", "orders:2")]
+    ids = [replica.partition(name).partition_id for name in ("orders", "orders:1", "orders:2")]
     assert ids == [3, 3 + SHIFT, 3 + 2 * SHIFT]
     for partition in range(3):
         write(replica, partition, b"%d" % partition)
@@ -97,7 +97,11 @@ def test_ids_continue_across_commands_of_entry() -> None:
         PartitionsAdded(4),
         TopicCreated(3 + 2 * SHIFT),
     ]
-    assert [topic_id(replica, name) for name in ("a:1", "a:2", "a:3")] == [2 + SHIFT, 3, 3 + SHIFT]
+    assert [replica.partition(name).partition_id for name in ("a:1", "a:2", "a:3")] == [
+        2 + SHIFT,
+        3,
+        3 + SHIFT,
+    ]
 
 
 def test_first_append_creates_partition_files() -> None:
@@ -115,19 +119,13 @@ def test_partition_count_only_grows() -> None:
         error = error_of(replica, AddPartitions(3, count))
         assert isinstance(error, InvalidRequest)
         assert "must be more than 4" in str(error)
-    assert [each.partition for each in replica.machine.topics() if each.name == "orders"] == [0]
     (orders,) = [each for each in replica.machine.topics() if each.name == "orders"]
-    assert [each.name for each in orders.partitions] == [
-        "orders",
-        "orders:1",
-        "orders:2",
-        "orders:3",
-    ]
+    assert [each.name for each in orders.partitions] == [("orders", number) for number in range(4)]
 
 
 def test_topic_commands_refuse_single_partition() -> None:
     replica = replica_with(2)
-    other = topic_id(replica, "orders:1")
+    other = replica.partition("orders:1").partition_id
     for command in (DeleteTopic(other), ConfigureTopic(other, 1, None), AddPartitions(other, 5)):
         assert isinstance(error_of(replica, command), TopicNotFound)
 
@@ -157,12 +155,13 @@ def test_retention_is_per_topic_trim_per_partition() -> None:
     kept = {each.retention for each in replica.machine.topics() if each.name == "orders"}
     assert kept == {Retention(100, 0)}
     names = ["orders", "orders:1", "orders:2"]
-    logs = [replica.machine.topic_by_name(name) for name in names]
-    assert {each.retention for each in logs if each} == {Retention(100, 0)}
+    logs = [replica.partition(name) for name in names]
+    assert {each.topic.retention for each in logs} == {Retention(100, 0)}
     replica.apply(
-        TrimTopic(topic_id(replica, "orders:1"), 3), TrimTopic(topic_id(replica, "orders:2"), 0)
+        TrimTopic(replica.partition("orders:1").partition_id, 3),
+        TrimTopic(replica.partition("orders:2").partition_id, 0),
     )
-    assert [each.log.start_offset for each in logs if each] == [0, 3, 0]
+    assert [each.log.start_offset for each in logs] == [0, 3, 0]
 
 
 def test_description_has_all_partitions_and_size() -> None:
@@ -171,9 +170,9 @@ def test_description_has_all_partitions_and_size() -> None:
     write(replica, 2, b"b", b"c")
     (orders,) = [each for each in replica.machine.topics() if each.name == "orders"]
     described = describe(orders)
-    assert (described.high_watermark, described.size) == (1, 9 + 18)
+    assert described.size == 9 + 18
     found = [(each.partition, each.high_watermark, each.size) for each in described.partitions]
-    assert found == [(1, 0, 0), (2, 2, 18)]
+    assert found == [(0, 1, 9), (1, 0, 0), (2, 2, 18)]
 
 
 def test_pages_of_descriptions_count_partitions() -> None:
@@ -189,7 +188,7 @@ def test_delete_removes_files_of_all_partitions() -> None:
     write(replica, 1, b"x")
     replica.checkpoint()
     replica.apply(DeleteTopic(3))
-    assert [each.name for each in replica.machine.partitions()] == ["default"]
+    assert [each.name for each in replica.machine.partitions()] == [("default", 0)]
     assert len(logs_on_disk(replica)) == 3
     replica.checkpoint()
     assert logs_on_disk(replica) == [f"{1:020d}"]
@@ -283,5 +282,7 @@ def _commands(replica: Replica, step: str, one: int, other: int) -> list[Command
         return [AddPartitions(topic.topic_id, topic.partition_count + one)]
     partition = topic.partitions[one % topic.partition_count]
     if step == "trim":
-        return [TrimTopic(partition.topic_id, min(other, partition.log.next_offset))]
-    return [append(*[b"%d" % number for number in range(other)], topic_id=partition.topic_id)]
+        return [TrimTopic(partition.partition_id, min(other, partition.log.next_offset))]
+    return [
+        append(*[b"%d" % number for number in range(other)], partition_id=partition.partition_id)
+    ]

@@ -39,12 +39,12 @@ def opened(producers: ProducerTable, producer_id: int = 7) -> int:
 
 
 def write(
-    producers: ProducerTable, stamp: ProducerStamp, base_offset: int, topic_id: int = TOPIC
+    producers: ProducerTable, stamp: ProducerStamp, base_offset: int, partition_id: int = TOPIC
 ) -> Outcome:
     """Act like `apply`; return the result of `check`, or the class of its error."""
-    found = producers.check(stamp, topic_id)
+    found = producers.check(stamp, partition_id)
     if found is None:
-        producers.record(stamp, topic_id, base_offset)
+        producers.record(stamp, partition_id, base_offset)
     return type(found) if isinstance(found, DistlogError) else found
 
 
@@ -193,8 +193,8 @@ def test_too_many_topics_is_overloaded() -> None:
     topics = set(range(1, 6))
     producers = ProducerTable(topics, ProducerLimits(topic_count_max=3))
     producer = opened(producers)
-    for topic_id in (1, 2, 3):
-        assert write(producers, ProducerStamp(producer, 0, 0), 0, topic_id) is None
+    for partition_id in (1, 2, 3):
+        assert write(producers, ProducerStamp(producer, 0, 0), 0, partition_id) is None
     assert write(producers, ProducerStamp(producer, 0, 0), 0, 4) is Overloaded
     assert write(producers, ProducerStamp(producer, 0, 1), 1, 3) is None
     topics.remove(2)
@@ -209,8 +209,8 @@ def test_total_window_count_is_bounded() -> None:
     )
     for producer_id in (5, 6):
         opened(producers, producer_id)
-        for topic_id in (1, 2):
-            write(producers, ProducerStamp(producer_id, 0, 0), 0, topic_id)
+        for partition_id in (1, 2):
+            write(producers, ProducerStamp(producer_id, 0, 0), 0, partition_id)
     assert write(producers, ProducerStamp(6, 0, 0), 0, 3) is None
     assert len(producers) == 1
     assert write(producers, ProducerStamp(5, 0, 1), 1) is ProducerUnknown
@@ -221,11 +221,11 @@ def test_new_epoch_frees_old_windows() -> None:
     producers = ProducerTable({1, 2, 3}, ProducerLimits(window_count_max=3, topic_count_max=3))
     for producer_id in (5, 6):
         opened(producers, producer_id)
-    for topic_id in (1, 2):
-        write(producers, ProducerStamp(5, 0, 0), 0, topic_id)
+    for partition_id in (1, 2):
+        write(producers, ProducerStamp(5, 0, 0), 0, partition_id)
     producers.open(5, 99)
-    for topic_id in (1, 2, 3):
-        write(producers, ProducerStamp(6, 0, 0), 0, topic_id)
+    for partition_id in (1, 2, 3):
+        write(producers, ProducerStamp(6, 0, 0), 0, partition_id)
     assert len(producers) == 2
 
 
@@ -241,12 +241,12 @@ def test_restored_table_knows_window_count() -> None:
 
 
 def test_a_producer_may_write_to_its_limit_of_topics() -> None:
-    topic_ids = range(1, 1001)
-    producers = ProducerTable(topic_ids)
+    partition_ids = range(1, 1001)
+    producers = ProducerTable(partition_ids)
     producer = opened(producers)
     for round_number in range(2):
         stamp = ProducerStamp(producer, 0, round_number)
-        assert [write(producers, stamp, topic, topic) for topic in topic_ids] == [None] * 1000
+        assert [write(producers, stamp, topic, topic) for topic in partition_ids] == [None] * 1000
     assert write(producers, ProducerStamp(producer, 0, 1), 0, 500) == 500
 
 
@@ -287,22 +287,25 @@ def test_capture_is_isolated_from_table() -> None:
 def test_restored_table_behaves_like_original(uses: list[tuple[int, int]], cut: int) -> None:
     limits = ProducerLimits(producer_count_max=3, window_count_max=4, topic_count_max=2)
     producers = table(limits)
-    for number, (producer_id, topic_id) in enumerate(uses):
+    for number, (producer_id, partition_id) in enumerate(uses):
         if number == cut:
             producers = ProducerTable.restore(
                 {TOPIC, OTHER_TOPIC}, producers.capture(), producers.now_ms, limits
             )
-        _use(producers, number, producer_id, topic_id)
+        _use(producers, number, producer_id, partition_id)
     replayed = table(limits)
-    for number, (producer_id, topic_id) in enumerate(uses):
-        _use(replayed, number, producer_id, topic_id)
+    for number, (producer_id, partition_id) in enumerate(uses):
+        _use(replayed, number, producer_id, partition_id)
     assert producers.capture() == replayed.capture()
 
 
-def _use(producers: ProducerTable, number: int, producer_id: int, topic_id: int) -> None:
+def _use(producers: ProducerTable, number: int, producer_id: int, partition_id: int) -> None:
     producers.advance(number * DAY_MS)
     for sequence in range(40):
-        if write(producers, ProducerStamp(producer_id + 1, 0, sequence), number, topic_id) is None:
+        if (
+            write(producers, ProducerStamp(producer_id + 1, 0, sequence), number, partition_id)
+            is None
+        ):
             return
     opened(producers, producer_id + 1)
 
@@ -332,22 +335,24 @@ class ExactlyOnce(RuleBasedStateMachine):
     @rule(
         producer_id=st.integers(1, 3),
         back=st.integers(-1, 2),
-        topic_id=st.sampled_from([TOPIC, OTHER_TOPIC]),
+        partition_id=st.sampled_from([TOPIC, OTHER_TOPIC]),
         distance=st.integers(-20, 2),
         count=st.integers(1, 20),
     )
-    def send(self, producer_id: int, back: int, topic_id: int, distance: int, count: int) -> None:
+    def send(
+        self, producer_id: int, back: int, partition_id: int, distance: int, count: int
+    ) -> None:
         epoch = self.epochs.get(producer_id, 0) - back
-        key = (producer_id, epoch, topic_id)
+        key = (producer_id, epoch, partition_id)
         first = max(0, len(self.written.get(key, [])) + distance)
         if epoch >= 0:
             for sequence in range(first, first + count):
                 self.send_one(key, sequence)
 
     def send_one(self, key: tuple[int, int, int], sequence: int) -> None:
-        producer_id, epoch, topic_id = key
+        producer_id, epoch, partition_id = key
         outcome = write(
-            self.producers, ProducerStamp(producer_id, epoch, sequence), len(self.log), topic_id
+            self.producers, ProducerStamp(producer_id, epoch, sequence), len(self.log), partition_id
         )
         assert outcome == self.expected(key, sequence)
         if outcome is None:

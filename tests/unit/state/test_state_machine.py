@@ -60,7 +60,7 @@ SMALL = SegmentLimits(4096, 16)
 def batches(replica: Replica, name: str = "default") -> list[StoredBatch]:
     topic = replica.machine.topic_by_name(name)
     assert topic is not None
-    return topic.log.read(topic.log.start_offset, 1 << 30)
+    return topic.partitions[0].log.read(topic.partitions[0].log.start_offset, 1 << 30)
 
 
 # --- Appends with an expected offset --------------------------------------------------------------
@@ -111,7 +111,7 @@ def test_leader_refuses_only_impossible_offsets() -> None:
 def test_fresh_state_has_empty_default_topic() -> None:
     replica = Replica()
     (topic,) = replica.machine.topics()
-    assert (topic.topic_id, topic.name, topic.log.next_offset) == (1, "default", 0)
+    assert (topic.topic_id, topic.name, topic.partitions[0].log.next_offset) == (1, "default", 0)
     assert (replica.machine.last_applied_index, replica.machine.last_applied_term) == (1, 0)
     assert logs_on_disk(replica) == ["00000000000000000001"]
 
@@ -120,7 +120,7 @@ def test_topic_id_is_index_of_creating_entry() -> None:
     replica = Replica()
     replica.apply(append(b"x"))
     assert replica.apply(CreateTopic("orders", SMALL)) == [TopicCreated(3)]
-    assert replica.apply(append(b"y", topic_id=3)) == [AppendResult(0, 1, False)]
+    assert replica.apply(append(b"y", partition_id=3)) == [AppendResult(0, 1, False)]
     assert replica.records("orders") == [b"y"]
     assert replica.records() == [b"x"]
 
@@ -135,11 +135,11 @@ def test_topics_of_one_entry_get_distinct_ids() -> None:
 def test_recreated_topic_is_new_and_empty() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
-    replica.apply(append(b"old", topic_id=2))
+    replica.apply(append(b"old", partition_id=2))
     assert replica.apply(DeleteTopic(2)) == [TopicDeleted(2)]
     assert replica.machine.topic_by_name("orders") is None
     assert replica.apply(CreateTopic("orders", SMALL)) == [TopicCreated(5)]
-    (refused,) = replica.apply(append(b"late", topic_id=2))
+    (refused,) = replica.apply(append(b"late", partition_id=2))
     assert isinstance(refused, TopicNotFound)
     assert replica.records("orders") == []
 
@@ -194,7 +194,8 @@ def test_the_default_topic_always_exists() -> None:
 
 
 @pytest.mark.parametrize(
-    "command", [append(b"x", topic_id=9), TrimTopic(9, 0), DeleteTopic(9), ConfigureTopic(9, 1, 1)]
+    "command",
+    [append(b"x", partition_id=9), TrimTopic(9, 0), DeleteTopic(9), ConfigureTopic(9, 1, 1)],
 )
 def test_unknown_topic_is_refused(command: Command) -> None:
     (refused,) = Replica().apply(command)
@@ -295,7 +296,7 @@ def test_appends_to_one_topic_merge_into_one_batch() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     results = replica.apply(
-        append(b"a", b"b"), append(b"x", topic_id=2), append(b"c"), timestamp_ms=1234, term=7
+        append(b"a", b"b"), append(b"x", partition_id=2), append(b"c"), timestamp_ms=1234, term=7
     )
     assert results == [
         AppendResult(0, 2, False),
@@ -414,9 +415,9 @@ def test_producer_expires_by_entry_time() -> None:
 KAFKA_ID = new_producer_id(Random(1))
 
 
-def kafka(sequence: int, *records: bytes, topic_id: int = 1) -> Append:
+def kafka(sequence: int, *records: bytes, partition_id: int = 1) -> Append:
     stamp = ProducerStamp(KAFKA_ID, 0, sequence, is_kafka=True)
-    return append(*records, topic_id=topic_id, stamp=stamp)
+    return append(*records, partition_id=partition_id, stamp=stamp)
 
 
 def test_kafka_producer_is_stateless_until_write() -> None:
@@ -462,11 +463,11 @@ def test_batches_of_kafka_producers_are_merged() -> None:
 def test_recreated_topic_forgets_kafka_producer() -> None:
     replica = Replica()
     replica.apply(CreateTopic("a", SMALL))
-    replica.apply(kafka(0, b"x", topic_id=2))
+    replica.apply(kafka(0, b"x", partition_id=2))
     replica.apply(DeleteTopic(2), CreateTopic("a", SMALL))
-    (refused,) = replica.apply(kafka(1, b"y", topic_id=4))
+    (refused,) = replica.apply(kafka(1, b"y", partition_id=4))
     assert isinstance(refused, ProducerUnknown)
-    assert replica.apply(kafka(0, b"y", topic_id=4)) == [AppendResult(0, 1, False)]
+    assert replica.apply(kafka(0, b"y", partition_id=4)) == [AppendResult(0, 1, False)]
 
 
 # --- No-ops and invalid entries -------------------------------------------------------------------

@@ -36,7 +36,7 @@ def test_checkpoint_timing_does_not_affect_files() -> None:
 def test_deleted_files_stay_until_checkpoint() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
-    replica.apply(append(b"x", topic_id=2))
+    replica.apply(append(b"x", partition_id=2))
     replica.checkpoint()
     replica.apply(DeleteTopic(2))
     image = replica.capture()
@@ -64,8 +64,8 @@ def test_trimmed_segments_await_checkpoint_and_reads() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     for _ in range(6):
-        replica.apply(append(bytes(3000), topic_id=2))
-    topic = replica.machine.topic_by_id(2)
+        replica.apply(append(bytes(3000), partition_id=2))
+    topic = replica.machine.partition_by_id(2)
     assert topic is not None
     plan = topic.log.plan_read(0, 1)
     replica.apply(TrimTopic(2, 3))
@@ -82,8 +82,8 @@ def test_deleted_topic_waits_for_last_reader() -> None:
     replica = Replica()
     replica.apply(CreateTopic("orders", SMALL))
     for _ in range(3):
-        replica.apply(append(bytes(3000), topic_id=2))
-    topic = replica.machine.topic_by_id(2)
+        replica.apply(append(bytes(3000), partition_id=2))
+    topic = replica.machine.partition_by_id(2)
     assert topic is not None
     plan = topic.log.plan_read(0, 1)
     replica.apply(DeleteTopic(2))
@@ -142,7 +142,7 @@ def test_interrupted_first_start_is_repeated() -> None:
     replica.apply(append(b"x"))
     assert isinstance(replica.disk, SimulatedDisk)
     machine = StateMachine.open(replica.disk.kill(), TOPICS, None, journal_first_index=0)
-    assert [topic.log.next_offset for topic in machine.topics()] == [0]
+    assert [each.log.next_offset for each in machine.partitions()] == [0]
 
 
 def test_checkpoint_syncs_only_changed_logs() -> None:
@@ -151,7 +151,7 @@ def test_checkpoint_syncs_only_changed_logs() -> None:
     assert len(replica.checkpoint().syncs) == 3 + 1, (
         "three logs, and the names of their directories"
     )
-    replica.apply(append(b"x", topic_id=2))
+    replica.apply(append(b"x", partition_id=2))
     assert len(replica.checkpoint().syncs) == 1
     replica.apply(OpenProducer(0))
     assert len(replica.checkpoint().syncs) == 0
@@ -197,5 +197,5 @@ def test_topic_has_one_id_everywhere() -> None:
         (orders, "orders"),
     ]
     assert logs_on_disk(replica) == [f"{number:020d}" for number in (1, orders)]
-    replica.apply(append(b"y", topic_id=orders))
+    replica.apply(append(b"y", partition_id=orders))
     assert replica.after_kill().records("orders") == [b"y"]

@@ -82,7 +82,7 @@ def test_last_reader_releases_trimmed_segments() -> None:
     for _ in range(10):
         replica.apply(CreateTopic("orders", SMALL))
         replica.apply(Append(2, RECORD))
-    topic = replica.machine.topic_by_name("orders")
+    topic = replica.partition("orders")
     assert topic is not None
     plan = topic.log.plan_read(0, 1)
     replica.apply(TrimTopic(2, 9))
@@ -104,7 +104,7 @@ def test_too_many_open_topics_make_checkpoint_due() -> None:
         topics.create(number, f"t{number}", SMALL, number)
     assert not topics.is_short_of_files
     for turn in range(2):
-        for topic in topics.by_id.values():
+        for topic in topics.partitions.values():
             topics.append(topic, RECORD, timestamp_ms=1, raft_index=50, term=1)
             assert topic.log.next_offset == turn + 1
     assert topics.is_short_of_files
@@ -116,7 +116,7 @@ def test_too_many_open_topics_make_checkpoint_due() -> None:
     topics.checkpointed(50, images)()
     survivor = Topics(disk.crash(Random(1)), "topics")
     survivor.restore(images)
-    assert [topic.log.next_offset for topic in survivor.by_id.values()] == [2] * 30
+    assert [topic.log.next_offset for topic in survivor.partitions.values()] == [2] * 30
 
 
 def test_appends_after_capture_may_be_synced() -> None:
@@ -145,7 +145,7 @@ def test_clean_stop_skips_synced_and_idle_topics() -> None:
     replica = Replica(disk, replica.journal)
     written = list(replica.machine.partitions())[:3]
     for topic in written:
-        replica.apply(Append(topic.topic_id, RECORD))
+        replica.apply(Append(topic.partition_id, RECORD))
     replica.checkpoint()
     operations = operations_of(disk, replica.machine.close)
     assert not [each for each in operations if each.startswith("sync")]
@@ -161,13 +161,13 @@ def test_stop_frees_space_of_limited_topic_count(
     for number in range(2, 7):
         replica.apply(CreateTopic(f"t{number}", SMALL))
     for topic in replica.machine.partitions():
-        replica.apply(Append(topic.topic_id, RECORD))
+        replica.apply(Append(topic.partition_id, RECORD))
     replica.checkpoint()
     assert operations_of(disk, replica.machine.close).count("truncate") == 3 * 2
     again = Replica(disk, replica.journal)
     for topic in again.machine.partitions():
-        again.apply(Append(topic.topic_id, RECORD))
-        assert again.records(topic.name) == [b"x" * 1_000] * 2
+        again.apply(Append(topic.partition_id, RECORD))
+        assert again.records(topic.name.topic) == [b"x" * 1_000] * 2
 
 
 def test_closed_state_leaves_replacement_files() -> None:

@@ -35,15 +35,11 @@ RECORD = bytes(3000)
 
 
 def configuration_of(replica: Replica, name: str = "default") -> TopicConfiguration:
-    topic = replica.machine.topic_by_name(name)
-    assert topic is not None
-    return topic.configuration
+    return replica.partition(name).topic.configuration
 
 
 def segment_count(replica: Replica) -> int:
-    topic = replica.machine.topic_by_name("default")
-    assert topic is not None
-    return len(topic.log.describe())
+    return len(replica.partition().log.describe())
 
 
 def test_change_applies_to_all_partitions() -> None:

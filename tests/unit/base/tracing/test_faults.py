@@ -14,6 +14,7 @@ from distlog.errors import OutcomeUnknown
 from distlog.records.block import Block
 from distlog.state.results import AppendResult
 from tests.support.fake_spans import FakeSpan, FakeTracer
+from tests.support.partitions import DEFAULT
 from tests.support.replica_nodes import NodeCluster, on_virtual_time
 
 Story = Callable[[NodeCluster, FakeTracer], Awaitable[None]]
@@ -35,7 +36,7 @@ def produce(cluster: NodeCluster, tracer: FakeTracer) -> asyncio.Future[AppendRe
     """Propose a record within a traced call."""
     token = SERVED.set(FakeSpan(tracer, "a call"))
     try:
-        return cluster.leader.log.propose_append("", Block.from_records([b"x"]))
+        return cluster.leader.log.propose_append(DEFAULT, Block.from_records([b"x"]))
     finally:
         SERVED.reset(token)
 
@@ -71,7 +72,7 @@ def test_isolated_follower_span_ends_on_disconnect() -> None:
         ended = [span.problem for span in tracer.spans[before:] if span.name == "replicate"]
         assert sorted(ended, key=str) == ["", DISCONNECTED]
         cluster.network.heal()
-        await cluster.loop.until(lambda: lost.log.topic("").high_watermark == 2)
+        await cluster.loop.until(lambda: lost.log.extent(DEFAULT).high_watermark == 2)
         assert is_quiet(cluster)
         end_calls(tracer)
 

@@ -18,6 +18,7 @@ from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.cluster.raft.entry_traces import PER_ENTRY_MAX
 from distlog.node.logs import JsonFormatter
 from distlog.records.block import Block
+from tests.support.partitions import DEFAULT
 from tests.support.process_cluster import NODE_IDS
 from tests.unit.base.tracing.contexts import HOSTILE, SAMPLED, SPAN_ID, TRACE_ID
 from tests.unit.base.tracing.traced_nodes import (
@@ -170,7 +171,7 @@ def test_concurrent_traces_have_bounded_entry_cost(
         followers = [traced.nodes[name].replicated_log for name in traced.followers]
 
         def is_over(spans: list[Spanned]) -> bool:
-            if any(follower.topic("").high_watermark < 200 for follower in followers):
+            if any(follower.extent(DEFAULT).high_watermark < 200 for follower in followers):
                 return False
             appends = {span.id for span in spans if span.name == "append" and span.kind == "SERVER"}
             applied = {span.parent_id for span in spans if span.name == "apply"}
@@ -276,7 +277,7 @@ def test_invalid_context_starts_new_trace(as_batch: bool, tmp_path: Path) -> Non
         spans = await traced.until_there(
             lambda spans: sum(span.name == "apply" for span in spans) == 3 * count
         )
-        assert traced.nodes[traced.leader].replicated_log.topic("").high_watermark == count
+        assert traced.nodes[traced.leader].replicated_log.extent(DEFAULT).high_watermark == count
         followed, *others = sorted(
             traces_of(spans).values(), key=lambda each: each[0].trace_id != TRACE_ID
         )

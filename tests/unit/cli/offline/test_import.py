@@ -37,7 +37,7 @@ def test_node_starts_from_imported_directory(tmp_path: Path, capsys: Capture) ->
     )
     topic = recovered.state_machine.topic_by_name("default")
     assert topic is not None
-    assert [topic.log.read_record(offset) for offset in range(8)] == RECORDS
+    assert [topic.partitions[0].log.read_record(offset) for offset in range(8)] == RECORDS
     assert (recovered.journal.last_index, recovered.state_machine.last_applied_index) == (2, 2)
     assert recovered.image is not None
     assert recovered.image.configuration.cluster_id == directory.cluster_id

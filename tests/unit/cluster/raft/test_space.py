@@ -94,8 +94,8 @@ def test_cost_estimate_is_upper_bound(commands: list[Command]) -> None:
     cost = entry_cost(payload, len(machine.topics()))
     disk.capacity = disk.used + cost - operation_size(len(payload))
     machine.apply_payload(3, 1, payload)
-    for topic in machine.topics():
-        topic.log.begin_sync()()
+    for partition in machine.partitions():
+        partition.log.begin_sync()()
     machine.close()
     assert disk_use(disk) - before + operation_size(len(payload)) <= cost
 
@@ -124,8 +124,8 @@ def test_estimate_holds_with_segment_per_command(
         before, cost = disk_use(disk), entry_cost(payload, topic_count)
         disk.capacity = disk.used + cost - operation_size(len(payload))
         machine.apply_payload(index, 1, payload)
-        for topic in machine.topics():
-            topic.log.begin_sync()()
+        for partition in machine.partitions():
+            partition.log.begin_sync()()
         assert disk_use(disk) - before + operation_size(len(payload)) <= cost
     machine.close()
 

@@ -92,18 +92,18 @@ def leader() -> Leader:
 
 
 def kafka_batch(
-    opened: ProducerOpened, sequence: int, *records: bytes, epoch: int = 0, topic_id: int = 1
+    opened: ProducerOpened, sequence: int, *records: bytes, epoch: int = 0, partition_id: int = 1
 ) -> Append:
     """Return a Kafka producer's batch, with one record by default."""
     stamp = ProducerStamp(opened.producer_id, epoch, sequence, is_kafka=True)
-    return append(*records or (b"x",), topic_id=topic_id, stamp=stamp)
+    return append(*records or (b"x",), partition_id=partition_id, stamp=stamp)
 
 
 def stamped(
-    opened: ProducerOpened, sequence: int, record: bytes = b"x", topic_id: int = 1
+    opened: ProducerOpened, sequence: int, record: bytes = b"x", partition_id: int = 1
 ) -> Append:
     stamp = ProducerStamp(opened.producer_id, opened.epoch, sequence)
-    return append(record, topic_id=topic_id, stamp=stamp)
+    return append(record, partition_id=partition_id, stamp=stamp)
 
 
 # --- Without a producer ---------------------------------------------------------------------------
@@ -118,7 +118,7 @@ def test_append_without_producer_is_always_admitted(leader: Leader) -> None:
 @pytest.mark.parametrize(
     ("command", "error"),
     [
-        pytest.param(append(b"x", topic_id=99), TopicNotFound, id="append to no topic"),
+        pytest.param(append(b"x", partition_id=99), TopicNotFound, id="append to no topic"),
         pytest.param(CreateTopic("default", SegmentLimits()), TopicExists, id="create twice"),
         pytest.param(TrimTopic(1, 1), OffsetOutOfRange, id="trim beyond the end"),
         pytest.param(DeleteTopic(1), InvalidRequest, id="delete default"),
@@ -178,7 +178,7 @@ def test_producers_and_topics_are_independent(leader: Leader) -> None:
     some, other = leader.open(), leader.open()
     for producer in (some, other):
         for topic in (1, orders):
-            assert isinstance(leader.propose(stamped(producer, 0, topic_id=topic)), Proposal)
+            assert isinstance(leader.propose(stamped(producer, 0, partition_id=topic)), Proposal)
     assert leader.admission.in_flight_count == 4
 
 
@@ -331,8 +331,8 @@ def test_append_after_pending_delete_is_refused(
     leader.apply()
     orders = topic_id(leader.replica, "orders")
     leader.propose(DeleteTopic(orders))
-    assert isinstance(leader.propose(append(b"x", topic_id=orders)), Proposal)
-    for refused in leader.apply()[1], leader.propose(append(b"x", topic_id=orders)):
+    assert isinstance(leader.propose(append(b"x", partition_id=orders)), Proposal)
+    for refused in leader.apply()[1], leader.propose(append(b"x", partition_id=orders)):
         assert isinstance(refused, TopicNotFound)
         assert refused.topic == "orders", "its id means nothing to anybody"
 

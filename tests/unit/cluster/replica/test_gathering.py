@@ -194,7 +194,7 @@ def test_entry_creates_few_partitions_files() -> None:
         leader.replica.apply(CreateTopic("orders", SegmentLimits(), partition_count=40))
         orders = leader.replica.machine.topic_by_name("orders")
         assert orders is not None
-        appends = [append(b"x", topic_id=each.topic_id) for each in orders.partitions]
+        appends = [append(b"x", partition_id=each.partition_id) for each in orders.partitions]
         for each in appends:
             leader.proposals.submit(each)
         await steps()

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from distlog.cluster.replica.leader_clock import LeaderClock
-from distlog.cluster.replica.retention import TOPICS_PER_STEP, Trimmer, plan_topics
+from distlog.cluster.replica.retention import PARTITIONS_PER_STEP, Trimmer, plan_partitions
 from distlog.errors import Overloaded, StorageFull
 from distlog.state.commands import (
     Command,
@@ -19,7 +19,7 @@ from distlog.state.commands import (
     TrimTopic,
     encode_entry,
 )
-from distlog.state.topics import Topic
+from distlog.state.topics import Partition
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import TABLE, SegmentLimits, segment_path
@@ -88,7 +88,7 @@ class Leader:
         """Append records, each of which becomes a segment, a second apart."""
         for _ in range(count):
             self.clock.now += 1
-            command = append(RECORD, topic_id=topic_id)
+            command = append(RECORD, partition_id=topic_id)
             self.replica.apply(command, timestamp_ms=self.clock.wall_ms())
 
     def round(self, ticks: int = 3) -> list[Command]:
@@ -108,7 +108,7 @@ class Leader:
 
     @property
     def start_offset(self) -> int:
-        topic = self.replica.machine.topic_by_id(EVENTS)
+        topic = self.replica.machine.partition_by_id(EVENTS)
         assert topic is not None
         return topic.log.start_offset
 
@@ -139,7 +139,7 @@ def test_topic_is_trimmed_by_segment_age() -> None:
     assert leader.round() == []
 
 
-def time_of_first(topic: Topic) -> int:
+def time_of_first(topic: Partition) -> int:
     (batch, *_) = topic.log.plan_read(topic.log.start_offset, 1).run()
     return int(batch.timestamp_ms)
 
@@ -153,7 +153,7 @@ def test_slow_topic_keeps_at_most_a_tenth_extra() -> None:
         leader.fill(1, visits.topic_id)
         trim_count += len(leader.round())
         leader.settle()
-        age_ms = leader.clock.wall_ms() - time_of_first(visits)
+        age_ms = leader.clock.wall_ms() - time_of_first(visits.partitions[0])
         oldest_s = max(oldest_s, age_ms / 1000)
     assert 100 <= oldest_s <= 100 * 1.1 + INTERVAL_S + 1
     # In 660 seconds, only some of the checks trim.
@@ -170,7 +170,7 @@ def test_future_timestamps_warn_once_an_hour(
     assert caplog.messages == []
     year_ms = 365 * 24 * 3600 * 1000
     leader.replica.apply(
-        append(RECORD, topic_id=EVENTS), timestamp_ms=leader.clock.wall_ms() + year_ms
+        append(RECORD, partition_id=EVENTS), timestamp_ms=leader.clock.wall_ms() + year_ms
     )
     leader.round()
     leader.round()
@@ -249,7 +249,7 @@ def test_topic_deleted_during_check_is_not_trimmed() -> None:
 
 def test_many_topics_are_checked_in_batches() -> None:
     leader = Leader(Retention(age_ms=1))
-    count = 2 * TOPICS_PER_STEP + 5
+    count = 2 * PARTITIONS_PER_STEP + 5
     for number in range(count - 1):
         leader.replica.apply(CreateTopic(f"t{number}", SMALL, Retention(age_ms=1)))
     ids = [topic.topic_id for topic in leader.replica.machine.topics() if topic.topic_id > 1]
@@ -264,7 +264,7 @@ def test_many_topics_are_checked_in_batches() -> None:
         assert len(leader.worker.jobs) <= 1
         leader.worker.run()
         sizes.append(len(leader.proposed) - before)
-    assert sizes == [TOPICS_PER_STEP, TOPICS_PER_STEP, 5, 0]
+    assert sizes == [PARTITIONS_PER_STEP, PARTITIONS_PER_STEP, 5, 0]
     assert {command for command, _ in leader.proposed} == {TrimTopic(each, 2) for each in ids}
 
 
@@ -283,14 +283,14 @@ def test_unreadable_segment_expires_with_next_one() -> None:
 @pytest.mark.parametrize("retention", [Retention(size=1), Retention(age_ms=1)])
 def test_empty_topic_is_not_checked(retention: Retention) -> None:
     leader = Leader(retention)
-    topics = list(leader.replica.machine.topics())
-    assert plan_topics(topics, LeaderClock(ManualClock())) == []
+    topics = list(leader.replica.machine.partitions())
+    assert plan_partitions(topics, LeaderClock(ManualClock())) == []
     leader.fill(1)
-    assert [planned.topic_id for planned in plan_topics(topics, LeaderClock(ManualClock()))] == [
-        EVENTS
-    ]
+    assert [
+        planned.partition_id for planned in plan_partitions(topics, LeaderClock(ManualClock()))
+    ] == [EVENTS]
     leader.replica.apply(TrimTopic(EVENTS, 1))
-    assert plan_topics(topics, LeaderClock(ManualClock())) == []
+    assert plan_partitions(topics, LeaderClock(ManualClock())) == []
 
 
 def test_trim_is_independent_of_local_clock() -> None:
@@ -305,6 +305,6 @@ def test_trim_is_independent_of_local_clock() -> None:
     before = other.state()
     other.machine.apply_payload(entry.raft_index, entry.term, entry.payload)
     assert before == leader.replica.state()
-    topic = other.machine.topic_by_id(EVENTS)
+    topic = other.machine.partition_by_id(EVENTS)
     assert topic is not None
     assert topic.log.start_offset == leader.start_offset == 5

@@ -14,6 +14,7 @@ from distlog.cluster.replica.status import STATES, CopyStatus
 from distlog.errors import DiskFailed, NoLeader
 from distlog.records.block import Block
 from distlog.storage.segment_files import SegmentLimits
+from tests.support.partitions import DEFAULT
 from tests.support.paths import ROOT
 from tests.support.replica_nodes import NodeCluster
 from tests.unit.node.monitoring.nodes import Monitored, monitored
@@ -88,7 +89,7 @@ async def recovering(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     await cluster.loop.until(lambda: away.readyz()[0] == 200)
     await away.place.node.stop()
     for _ in range(40):
-        await leader_of(nodes).place.log.propose_append("", Block.from_records([b"x" * MIB]))
+        await leader_of(nodes).place.log.propose_append(DEFAULT, Block.from_records([b"x" * MIB]))
     await cluster.start_one(away.place)
     again = Monitored(cluster, away.name)
     assert again.readyz()[0] == 503
@@ -134,7 +135,7 @@ async def starting(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     assert again.readyz() == (503, "not ready: starting: the node opens its files")
     assert again.livez() == ALIVE
     with pytest.raises(NoLeader, match="the node opens its files"):
-        await again.place.log.read("", 0, size_max=1)
+        await again.place.log.read(DEFAULT, 0, size_max=1)
     shown, tell = [], again.place.node._tell
 
     def noted(words: str) -> None:
@@ -143,7 +144,7 @@ async def starting(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
 
     again.place.node._tell = noted  # type: ignore[method-assign]
     await begun
-    progress = [f"not ready: starting: {number} of 3 topics are opened" for number in range(3)]
+    progress = [f"not ready: starting: {number} of 3 partitions are opened" for number in range(3)]
     assert [each for each in shown if "topics" in each] == progress
     assert "starting" not in again.readyz()[1]
     again.place.disk_delay_s = 0.001

@@ -26,6 +26,7 @@ from distlog.server.grpc.calls import CallStats
 from distlog.storage.segment_files import SegmentLimits
 from tests.repo.metrics_page import PAGE, written
 from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.partitions import DEFAULT, partition_named
 from tests.support.replica_nodes import NodeCluster
 from tests.unit.node.monitoring.nodes import Monitored, monitored
 
@@ -78,7 +79,7 @@ def test_each_node_in_process_has_own_metrics() -> None:
         await cluster.append(100, 2000, 30000)
         await cluster.loop.pass_time(1.0)
         (leader,) = [node for node in nodes.values() if node.place.log.is_leader]
-        await leader.place.log.read("", 0, size_max=1 << 20)
+        await leader.place.log.read(DEFAULT, 0, size_max=1 << 20)
         await leader.place.log.groups.commit("workers", [NewOffset("default", 0, 1)])
         leader.served.calls.ended["log.v1.Log.Produce"] = ended()
         leader.served.answered["log.v1.Log.ProduceBatch"] = ended()
@@ -151,7 +152,7 @@ def test_excess_topics_are_summed_without_label() -> None:
         names = [f"t{number}" for number in range(TOPIC_COUNT_MAX - 1 + more)]
         for name in names:
             await log.create_topic(name, limits)
-            await log.propose_append(name, Block.from_records([b"1234567890"] * 2))
+            await log.propose_append(partition_named(name), Block.from_records([b"1234567890"] * 2))
         found = leader.samples()
         labels = [labels["topic"] for labels, _ in found["distlog_topic_high_watermark"]]
         assert labels == ["default", *names[: TOPIC_COUNT_MAX - 1]]

@@ -21,6 +21,7 @@ from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
 from tests.support.fake_replicated_log import FakePolicy
 from tests.support.grpc_server import Serving, refusal, serve
+from tests.support.partitions import partition_named
 from tests.support.secured_server import RecordedAudit, Secured, secured
 
 ROOT = Permission("root", "*", "*")
@@ -84,7 +85,7 @@ def test_tail_survives_unrelated_changes() -> None:
         for _ in range(20):
             server.put((ROOT, READS))
             server.put((ROOT, READS, WRITES))
-        server.fake.propose_append("orders-1", Block.from_records([b"y"]))
+        server.fake.propose_append(partition_named("orders-1"), Block.from_records([b"y"]))
         assert (await call.read()).record == b"y"
         call.cancel()
 
@@ -138,7 +139,7 @@ def test_waiting_call_obeys_revoked_right() -> None:
             call = log.Consume(request)
             await server.fake.until(lambda: bool(server.fake.waiting))
             server.put(rules)
-            server.fake.propose_append("orders-1", Block.from_records([b"y"]))
+            server.fake.propose_append(partition_named("orders-1"), Block.from_records([b"y"]))
             if is_told:
                 assert (await call).record == b"y"
             else:

@@ -13,9 +13,10 @@ from distlog import errors
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import error_from_message
 from distlog.errors import DistlogError
+from distlog.records.partitions import TopicPartition
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.group_service import host_of
-from distlog.state.groups.consumer_protocol import Partition, encode_assignment
+from distlog.state.groups.consumer_protocol import encode_assignment
 from distlog.state.groups.stored import StoredGroup, StoredMember
 from tests.support.grpc_server import Serving, refusal, serve
 
@@ -241,7 +242,7 @@ def test_member_is_shown_with_its_address(peer: str, host: str) -> None:
 def test_a_faulty_assignment_shows_only_existing_partitions(faulty: tuple[str, int]) -> None:
     async def body(server: Serving) -> None:
         await create(server)
-        assignment = encode_assignment([Partition("jobs", 0), Partition(*faulty)])
+        assignment = encode_assignment([TopicPartition("jobs", 0), TopicPartition(*faulty)])
         member = StoredMember("m", "", "", "", 9000, 9000, b"", assignment)
         stored = StoredGroup("faulty", 1, "consumer", "range", "m", (member,))
         server.fake.stored_groups.state.groups.store(stored, 1)

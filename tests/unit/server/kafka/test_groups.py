@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from distlog.errors import InvalidRequest, NoLeader
+from distlog.records.partitions import TopicPartition
 from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
-from distlog.state.groups.consumer_protocol import Partition, encode_assignment
+from distlog.state.groups.consumer_protocol import encode_assignment
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_server import Client, Serving, serve, until
 from tests.unit.server.kafka.group_requests import (
@@ -25,7 +26,7 @@ from tests.unit.server.kafka.group_requests import (
 )
 from tests.unit.server.kafka.requests import versions_of
 
-ASSIGNMENT = encode_assignment([Partition("default", 0)])
+ASSIGNMENT = encode_assignment([TopicPartition("default", 0)])
 
 
 async def join_alone(client: Client, group: str = "workers", **values: Any) -> Any:

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from distlog.records.partitions import TopicPartition
 from distlog.state.groups import assignment
 from distlog.state.groups.assignment import assign
 from distlog.state.groups.consumer_protocol import (
-    Partition,
     decode_assignment,
     decode_assignments,
     decode_subscription,
@@ -26,7 +26,7 @@ counts = st.fixed_dictionaries(dict.fromkeys(TOPICS, st.integers(0, 9)))
 topics = st.lists(st.sampled_from(TOPICS), min_size=1, unique=True)
 subscriptions = st.dictionaries(st.sampled_from(MEMBERS), topics, min_size=1)
 owners = st.dictionaries(
-    st.builds(Partition, st.sampled_from(TOPICS), st.integers(0, 9)), st.sampled_from(MEMBERS)
+    st.builds(TopicPartition, st.sampled_from(TOPICS), st.integers(0, 9)), st.sampled_from(MEMBERS)
 )
 
 
@@ -59,7 +59,7 @@ def test_every_partition_has_one_subscriber(partition_counts, subscribed, owned)
     assigned = assign(partition_counts, subscribed, owned)
     read = {topic for each in subscribed.values() for topic in each}
     assert set(assigned) == {
-        Partition(topic, number) for topic in read for number in range(partition_counts[topic])
+        TopicPartition(topic, number) for topic in read for number in range(partition_counts[topic])
     }
     assert all(partition.topic in subscribed[member] for partition, member in assigned.items())
     assert assign(partition_counts, subscribed, owned) == assigned
@@ -82,7 +82,7 @@ def test_nothing_moves_without_cause(partition_counts, subscribed) -> None:
 
 @given(
     st.lists(st.text(max_size=5), max_size=4),
-    st.sets(st.builds(Partition, st.text(max_size=5), st.integers(0, 99))),
+    st.sets(st.builds(TopicPartition, st.text(max_size=5), st.integers(0, 99))),
 )
 def test_member_data_round_trips(named, partitions) -> None:
     assert decode_subscription(encode_subscription(named)) == tuple(named)
@@ -97,5 +97,5 @@ def test_invalid_member_data_has_no_partitions(data: bytes) -> None:
 
 
 def test_decoding_one_group_is_bounded() -> None:
-    wide = encode_assignment(Partition("jobs", number) for number in range(10_000))
+    wide = encode_assignment(TopicPartition("jobs", number) for number in range(10_000))
     assert [len(each) for each in decode_assignments([wide] * 5)] == [10_000] * 3 + [0] * 2

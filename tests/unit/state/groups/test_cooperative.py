@@ -15,7 +15,8 @@ from distlog.errors import (
     PartitionNotAssigned,
     TopicNotFound,
 )
-from distlog.state.groups.consumer_protocol import Partition, decode_assignment
+from distlog.records.partitions import TopicPartition
+from distlog.state.groups.consumer_protocol import decode_assignment
 from distlog.state.groups.cooperative import (
     END_WAIT_S,
     CooperativeGroup,
@@ -35,13 +36,13 @@ class Worker:
         self.name, self.topics = name, topics
         self.generation = self.number = 0
         # The partitions that it reads, and those that it is still processing.
-        self.reads: frozenset[Partition] = frozenset()
-        self.finishing: frozenset[Partition] = frozenset()
+        self.reads: frozenset[TopicPartition] = frozenset()
+        self.finishing: frozenset[TopicPartition] = frozenset()
         self.is_waiting = self.is_at_end = self.is_finished = False
         self.error: DistlogError | None = None
 
     @property
-    def held(self) -> frozenset[Partition]:
+    def held(self) -> frozenset[TopicPartition]:
         return self.reads | self.finishing
 
     def member_heartbeat(self, leader: Leader) -> None:
@@ -87,7 +88,7 @@ class Leader:
         self.storing: StoredGroup | None = None
         self.group = self._new()
         # Since when each partition has had no owner.
-        self.unowned_since: dict[Partition, float] = {}
+        self.unowned_since: dict[TopicPartition, float] = {}
 
     def _new(self) -> CooperativeGroup:
         return CooperativeGroup("workers", lambda topic: self.topics.get(topic, 0))
@@ -125,7 +126,7 @@ class Leader:
         while self.storing is not None:
             self.store()
 
-    def owners(self) -> dict[Partition, str]:
+    def owners(self) -> dict[TopicPartition, str]:
         return {
             partition: member.member_id
             for member in self.stored.members
@@ -267,7 +268,7 @@ def test_offsets_skip_recreated_topic() -> None:
     run(leader, a, b)
     a.member_heartbeat(leader)
     b.member_heartbeat(leader)
-    at = "a", leader.stored.generation, Partition("jobs", 0), leader.now
+    at = "a", leader.stored.generation, TopicPartition("jobs", 0), leader.now
     assert leader.group.check_commit(*at) is None
     ids["jobs"] = 3
     assert isinstance(leader.group.check_commit(*at), PartitionNotAssigned)
@@ -277,7 +278,7 @@ def test_offsets_skip_recreated_topic() -> None:
     assert b.error is None
     run(leader, a, b)
     assert len(a.reads) == 8
-    at = "a", leader.stored.generation, Partition("jobs", 0), leader.now
+    at = "a", leader.stored.generation, TopicPartition("jobs", 0), leader.now
     assert leader.group.check_commit(*at) is None
 
 
@@ -286,7 +287,7 @@ def test_each_partition_has_exactly_one_reader(seed: int) -> None:
     random, leader = Random(seed), Leader()
     workers = [Worker(f"m{number}") for number in range(4)]
     alive = set(workers[:1])
-    waits_since: dict[Partition, float] = {}
+    waits_since: dict[TopicPartition, float] = {}
     for _ in range(400):
         worker = random.choice(workers)
         match random.random():
@@ -318,7 +319,7 @@ def test_each_partition_has_exactly_one_reader(seed: int) -> None:
             assert not current or all(
                 owners.get(partition) == each.name for partition in each.reads
             )
-        for partition in (Partition("jobs", number) for number in range(8)):
+        for partition in (TopicPartition("jobs", number) for number in range(8)):
             if partition in readers:
                 waits_since.pop(partition, None)
             since = waits_since.setdefault(partition, leader.now)

@@ -1,0 +1,13 @@
+"""Short ways to name a partition in a test."""
+
+from __future__ import annotations
+
+from distlog.records.partitions import TopicPartition, split_log_name
+from distlog.state.machine import DEFAULT_TOPIC
+
+DEFAULT = TopicPartition(DEFAULT_TOPIC, 0)
+
+
+def partition_named(text: str) -> TopicPartition:
+    """Return partition 3 for "orders:3", partition 0 for "orders", and `DEFAULT` for an empty text."""
+    return split_log_name(text or DEFAULT_TOPIC)
