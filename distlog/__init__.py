@@ -12,7 +12,7 @@ The public names are loaded on first use, so that `import distlog` is quick and 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__version__ = "0.3.0"
+from distlog.base.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from distlog import testing as testing

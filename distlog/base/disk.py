@@ -1,8 +1,8 @@
 """The only module that opens, maps, reserves, syncs, renames or removes files.
 
-`Disk` is the port.  `RealDisk` is the machine's file system, and `ReservedDisk` repeats operations that found no space or no file
-descriptor, with what the node keeps for them.  Everything that stores bytes takes a `Disk`, so tests and the simulation run the
-product's own code on a disk that loses unsynced data.  Paths are strings, absolute or relative to the process, joined with "/".
+`Disk` is the interface, and `RealDisk` is the machine's file system.  Everything that stores bytes takes a `Disk`, so tests and the
+simulation run the product's own code on a disk that loses unsynced data.  Paths are strings, absolute or relative to the process, joined
+with "/".
 
 Every call may raise StorageFull when there is no space, DescriptorsExhausted when the process may open no more files (both leave
 existing files unchanged), and DiskFailed for any other refusal of the operating system.  A failed `sync` raises DiskFailed and must
@@ -16,8 +16,8 @@ import fcntl
 import mmap
 import os
 import resource
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from collections.abc import Sequence
+from typing import Protocol
 
 from distlog.errors import (
     DataDirectoryInUse,
@@ -27,11 +27,7 @@ from distlog.errors import (
     StorageFull,
 )
 
-if TYPE_CHECKING:
-    from distlog.base.reserve import Reserve, SpareDescriptors
-
 Octets = bytes | bytearray | memoryview
-Result = TypeVar("Result")
 # The most buffers that one pwritev takes (IOV_MAX on Linux).
 PARTS_MAX = 1024
 # What to do about a failing disk.  The text follows the message of the system.
@@ -421,109 +417,6 @@ class RealLock:
         # A forked process has the descriptor too, and would keep the lock.
         fcntl.flock(self._descriptor, fcntl.LOCK_UN)
         os.close(self._descriptor)
-
-
-class ReservedDisk:
-    """A disk that keeps promises: it frees reserved space or a spare descriptor for an operation that was refused, and repeats it.
-
-    Any thread may use it.
-    """
-
-    def __init__(
-        self, disk: Disk, reserve: Reserve | None = None, spares: SpareDescriptors | None = None
-    ) -> None:
-        self._disk = disk
-        self.reserve = reserve
-        self._spares = spares
-        # These operations need neither space nor a descriptor.
-        self.exists, self.is_directory = disk.exists, disk.is_directory
-        self.remove, self.free_space, self.open_max = disk.remove, disk.free_space, disk.open_max
-
-    def with_room(self, operation: Callable[[], Result], size: int = 0) -> Result:
-        """Run an operation that needs `size` bytes and perhaps a descriptor; repeat it while the reserve can free something for it.
-
-        Raises StorageFull if the whole reserve could not pay for the operation, and DescriptorsExhausted if no spare is left.
-        """
-        needed, closed_idle = size, False
-        while True:
-            try:
-                return operation()
-            except StorageFull:
-                # An operation that cannot succeed must not use up the reserve: a large checkpoint, say, would take the space for applying.
-                reserve = self.reserve
-                if reserve is None or not size or not reserve.pays_for(needed):
-                    raise
-                if not reserve.give_up(size):
-                    raise
-                # The file system's bookkeeping, or another program, took some of it.
-                size *= 2
-            except DescriptorsExhausted:
-                if self._spares is None:
-                    raise
-                if not closed_idle:
-                    self._spares.close_idle()
-                    closed_idle = True
-                # Another thread may have taken the last descriptor, or a lowered limit has made it useless.
-                elif not self._spares.give_up():
-                    raise
-
-    def open(self, path: str, *, create: bool = False, writable: bool = True) -> DiskFile:
-        size = NAME_SIZE if create or writable else 0
-        file = self.with_room(lambda: self._disk.open(path, create=create, writable=writable), size)
-        return _ReservedFile(self, file)
-
-    def list_directory(self, path: str) -> list[str]:
-        return self.with_room(lambda: self._disk.list_directory(path))
-
-    def make_directory(self, path: str, *, durable: bool = True) -> None:
-        self.with_room(lambda: self._disk.make_directory(path, durable=durable), NAME_SIZE)
-
-    def rename(self, old: str, new: str) -> None:
-        self.with_room(lambda: self._disk.rename(old, new), NAME_SIZE)
-
-    def link(self, path: str, new: str) -> None:
-        self.with_room(lambda: self._disk.link(path, new), NAME_SIZE)
-
-    def sync_directory(self, path: str) -> None:
-        self.with_room(lambda: self._disk.sync_directory(path))
-
-    def drop_cache(self, path: str) -> None:
-        self.with_room(lambda: self._disk.drop_cache(path))
-
-    def lock(self, path: str) -> DiskLock:
-        return self.with_room(lambda: self._disk.lock(path))
-
-
-class _ReservedFile:
-    """An open file of a `ReservedDisk`."""
-
-    def __init__(self, disk: ReservedDisk, file: DiskFile) -> None:
-        self.path = file.path
-        self._disk = disk
-        self._file = file
-        # These operations need neither space nor a descriptor.
-        self.size, self.allocated, self.descriptor = file.size, file.allocated, file.descriptor
-        self.read_at, self.read_into = file.read_at, file.read_into
-        self.truncate, self.sync, self.close = file.truncate, file.sync, file.close
-
-    def write_at(self, position: int, parts: Sequence[Octets]) -> None:
-        try:
-            self._file.write_at(position, parts)
-        except StorageFull:
-            size = sum(map(len, parts))
-            self._disk.with_room(lambda: self._file.write_at(position, parts), size)
-
-    def reserve(self, size: int, wanted: int = 0) -> int:
-        reserve = self._disk.reserve
-        if reserve is not None and not reserve.is_intact:
-            # Freed reserve space is for what is needed, not for what would be convenient.
-            wanted = 0
-        needed = max(0, size - self._file.size())
-        return self._disk.with_room(lambda: self._file.reserve(size, wanted), needed)
-
-    def map(self, size: int, *, writable: bool) -> DiskMap:
-        # A map needs its own descriptor.
-        return self._disk.with_room(lambda: self._file.map(size, writable=writable))
 
 
 def _sync_fully(descriptor: int) -> None:

@@ -2,7 +2,7 @@
 
 Committed entries must be applied, and received entries must be journaled, even after something else has filled the disk or used up
 the descriptors.  A node therefore makes promises only while its reserve is whole, and no more of them than the reserve can pay for.
-`ReservedDisk` (disk.py) repeats an operation that was refused, after it has taken from here:
+`ReservedDisk` repeats an operation that was refused, after it has taken from here:
 
 - `Reserve` is the file `reserve`, which shrinks by the space that a write needs.
 - `SpareDescriptors` are descriptors on a file that exists anyway.  First the idle files of sealed segments are closed, then a spare.
@@ -13,12 +13,15 @@ programs compete.  `Reserve` detects this and counts only the space that is free
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from queue import SimpleQueue
+from typing import TypeVar
 
-from distlog.base.disk import BLOCK_SIZE, Disk, DiskFile
+from distlog.base.disk import BLOCK_SIZE, NAME_SIZE, Disk, DiskFile, DiskLock, DiskMap, Octets
 from distlog.errors import DescriptorsExhausted, DiskFailed, DistlogError, StorageFull
+
+Result = TypeVar("Result")
 
 
 class Reserve:
@@ -231,3 +234,106 @@ class SpareDescriptors:
         except DescriptorsExhausted:
             return False
         return True
+
+
+class ReservedDisk:
+    """A disk that keeps promises: it frees reserved space or a spare descriptor for an operation that was refused, and repeats it.
+
+    Any thread may use it.
+    """
+
+    def __init__(
+        self, disk: Disk, reserve: Reserve | None = None, spares: SpareDescriptors | None = None
+    ) -> None:
+        self._disk = disk
+        self.reserve = reserve
+        self._spares = spares
+        # These operations need neither space nor a descriptor.
+        self.exists, self.is_directory = disk.exists, disk.is_directory
+        self.remove, self.free_space, self.open_max = disk.remove, disk.free_space, disk.open_max
+
+    def with_room(self, operation: Callable[[], Result], size: int = 0) -> Result:
+        """Run an operation that needs `size` bytes and perhaps a descriptor; repeat it while the reserve can free something for it.
+
+        Raises StorageFull if the whole reserve could not pay for the operation, and DescriptorsExhausted if no spare is left.
+        """
+        needed, closed_idle = size, False
+        while True:
+            try:
+                return operation()
+            except StorageFull:
+                # An operation that cannot succeed must not use up the reserve: a large checkpoint, say, would take the space for applying.
+                reserve = self.reserve
+                if reserve is None or not size or not reserve.pays_for(needed):
+                    raise
+                if not reserve.give_up(size):
+                    raise
+                # The file system's bookkeeping, or another program, took some of it.
+                size *= 2
+            except DescriptorsExhausted:
+                if self._spares is None:
+                    raise
+                if not closed_idle:
+                    self._spares.close_idle()
+                    closed_idle = True
+                # Another thread may have taken the last descriptor, or a lowered limit has made it useless.
+                elif not self._spares.give_up():
+                    raise
+
+    def open(self, path: str, *, create: bool = False, writable: bool = True) -> DiskFile:
+        size = NAME_SIZE if create or writable else 0
+        file = self.with_room(lambda: self._disk.open(path, create=create, writable=writable), size)
+        return _ReservedFile(self, file)
+
+    def list_directory(self, path: str) -> list[str]:
+        return self.with_room(lambda: self._disk.list_directory(path))
+
+    def make_directory(self, path: str, *, durable: bool = True) -> None:
+        self.with_room(lambda: self._disk.make_directory(path, durable=durable), NAME_SIZE)
+
+    def rename(self, old: str, new: str) -> None:
+        self.with_room(lambda: self._disk.rename(old, new), NAME_SIZE)
+
+    def link(self, path: str, new: str) -> None:
+        self.with_room(lambda: self._disk.link(path, new), NAME_SIZE)
+
+    def sync_directory(self, path: str) -> None:
+        self.with_room(lambda: self._disk.sync_directory(path))
+
+    def drop_cache(self, path: str) -> None:
+        self.with_room(lambda: self._disk.drop_cache(path))
+
+    def lock(self, path: str) -> DiskLock:
+        return self.with_room(lambda: self._disk.lock(path))
+
+
+class _ReservedFile:
+    """An open file of a `ReservedDisk`."""
+
+    def __init__(self, disk: ReservedDisk, file: DiskFile) -> None:
+        self.path = file.path
+        self._disk = disk
+        self._file = file
+        # These operations need neither space nor a descriptor.
+        self.size, self.allocated, self.descriptor = file.size, file.allocated, file.descriptor
+        self.read_at, self.read_into = file.read_at, file.read_into
+        self.truncate, self.sync, self.close = file.truncate, file.sync, file.close
+
+    def write_at(self, position: int, parts: Sequence[Octets]) -> None:
+        try:
+            self._file.write_at(position, parts)
+        except StorageFull:
+            size = sum(map(len, parts))
+            self._disk.with_room(lambda: self._file.write_at(position, parts), size)
+
+    def reserve(self, size: int, wanted: int = 0) -> int:
+        reserve = self._disk.reserve
+        if reserve is not None and not reserve.is_intact:
+            # Freed reserve space is for what is needed, not for what would be convenient.
+            wanted = 0
+        needed = max(0, size - self._file.size())
+        return self._disk.with_room(lambda: self._file.reserve(size, wanted), needed)
+
+    def map(self, size: int, *, writable: bool) -> DiskMap:
+        # A map needs its own descriptor.
+        return self._disk.with_room(lambda: self._file.map(size, writable=writable))

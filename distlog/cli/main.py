@@ -11,8 +11,7 @@ import traceback
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from distlog import __version__
-from distlog.cli.completion import ASKED_VARIABLE, complete
+from distlog.base.version import __version__
 from distlog.cli.console.arguments import CommandParser, late
 from distlog.cli.console.signals import EXIT_INTERRUPTED, TerminationFlag
 from distlog.cli.console.streams import prepare_streams
@@ -22,6 +21,8 @@ from distlog.node.config import check_environment, nearest
 from distlog.security.ciphers import CIPHERS_VARIABLE, NO_CIPHER
 
 EXIT_FINE, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
+# The shell sets them when it asks for completions.
+ASKED_VARIABLE, LINE_VARIABLE = "_ARGCOMPLETE", "COMP_LINE"
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,12 +92,26 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is not None:
         return exit_code_of(arguments)
     if ASKED_VARIABLE in os.environ:
-        complete(COMMANDS)
+        complete()
     arguments = sys.argv[1:]
     prepare_streams()
     termination = TerminationFlag()
     termination.listen(is_node=arguments[:1] == ["serve"])
     return termination.exit_code(exit_code_of(arguments))
+
+
+def complete() -> None:
+    """Print the completions that the shell asks for, and end the process."""
+    import argcomplete
+
+    typed = os.environ.get(LINE_VARIABLE, "").split()
+    parser = CommandParser(prog="distlog")
+    found = parser.add_subparsers()
+    for command in COMMANDS:
+        sub_parser = found.add_parser(command.name, help=command.summary)
+        if command.name in typed:
+            importlib.import_module(command.module).add_arguments(sub_parser)
+    argcomplete.autocomplete(parser)
 
 
 def exit_code_of(arguments: Sequence[str]) -> int:

@@ -37,8 +37,8 @@ Deliberately absent: forwarding, and any state on disk.  A program that restarts
 older instance, and reads the log to find its place.
 """
 
+from distlog.client.batches import Batch
 from distlog.client.client import Client
-from distlog.client.consuming.batches import Batch
 from distlog.client.consuming.consumer import Consumer
 from distlog.client.consuming.group_consumer import GroupConsumer
 from distlog.client.group_values import (

@@ -15,8 +15,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from distlog.base.disk import ReservedDisk
-from distlog.base.reserve import Reserve, SpareDescriptors
+from distlog.base.reserve import Reserve, ReservedDisk, SpareDescriptors
 from distlog.base.runtime import Worker
 from distlog.cluster.raft.messages import Message
 from distlog.cluster.raft.rules import Rules, complete_rules

@@ -18,9 +18,9 @@ from functools import partial
 import grpc
 import uvloop
 
-from distlog import __version__
 from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker
 from distlog.base.tracing.process import ProcessTracing
+from distlog.base.version import __version__
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import ConfigurationInvalid, DistlogError
 from distlog.node.allocator import keep_buffers, return_memory

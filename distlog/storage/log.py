@@ -30,7 +30,7 @@ from distlog.storage.read_plan import (
 from distlog.storage.recovery import RecoveredLog, Recovery
 from distlog.storage.retention import RetentionPlan, start_by_offset, start_by_size
 from distlog.storage.seed import seed_segments
-from distlog.storage.segment import Segment, SegmentCache, SegmentFiles, WrittenFiles
+from distlog.storage.segment import LogSync, Segment, SegmentCache, SegmentFiles, WrittenFiles
 from distlog.storage.segment_files import TABLE, SegmentLimits, list_segments, remove_segment
 from distlog.storage.stored_batch import StoredBatch
 
@@ -576,46 +576,6 @@ class Log:
             )
             for segment in self._segments
         ]
-
-
-class LogSync:
-    """Makes everything durable that a log held when `mark` was taken."""
-
-    __slots__ = ("_directory", "_disk", "_marks", "done", "files", "mark", "names_changed")
-
-    def __init__(
-        self,
-        disk: Disk,
-        directory: str,
-        files: Sequence[WrittenFiles],
-        marks: MarkFile,
-        mark: LogMark,
-        *,
-        names_changed: bool,
-    ) -> None:
-        """files: of the written segments, in the order of their offsets.  names_changed: names in `directory` must be synced too."""
-        self._disk = disk
-        self._directory = directory
-        self.files = files
-        self.names_changed = names_changed
-        self._marks = marks
-        self.mark = mark
-        # The worker sets this last.
-        self.done = False
-
-    def __call__(self) -> None:
-        """Sync the files, then the names, then the mark that refers to them.  Blocks.
-
-        Raises DiskFailed: the state of the disk is then unknown, and the process must stop.  After StorageFull or
-        DescriptorsExhausted the next sync of the log covers these files too.
-        """
-        for files in self.files:
-            files.sync()
-        if self.names_changed:
-            self._marks.make()
-            self._disk.sync_directory(self._directory)
-        self._marks.write(self.mark)
-        self.done = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 from weakref import WeakSet
 
 import numpy as np
@@ -46,6 +46,7 @@ from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
 from distlog.storage.index import ROW as INDEX_ROW
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
 from distlog.storage.index import Index
+from distlog.storage.log_mark import LogMark, MarkFile
 from distlog.storage.mapped_file import MappedFile, Maps
 from distlog.storage.segment_files import (
     STORE,
@@ -57,9 +58,6 @@ from distlog.storage.segment_files import (
     segment_path,
 )
 from distlog.storage.stored_batch import StoredBatch
-
-if TYPE_CHECKING:
-    from distlog.storage.log import LogSync
 
 Result = TypeVar("Result")
 
@@ -522,6 +520,46 @@ class WrittenFiles:
             self._counts, self._file_sizes = self._files.counts, self._files.file_sizes
             self._files.close()
             self._files = None
+
+
+class LogSync:
+    """Makes everything durable that a log held when `mark` was taken."""
+
+    __slots__ = ("_directory", "_disk", "_marks", "done", "files", "mark", "names_changed")
+
+    def __init__(
+        self,
+        disk: Disk,
+        directory: str,
+        files: Sequence[WrittenFiles],
+        marks: MarkFile,
+        mark: LogMark,
+        *,
+        names_changed: bool,
+    ) -> None:
+        """files: of the written segments, in the order of their offsets.  names_changed: names in `directory` must be synced too."""
+        self._disk = disk
+        self._directory = directory
+        self.files = files
+        self.names_changed = names_changed
+        self._marks = marks
+        self.mark = mark
+        # The worker sets this last.
+        self.done = False
+
+    def __call__(self) -> None:
+        """Sync the files, then the names, then the mark that refers to them.  Blocks.
+
+        Raises DiskFailed: the state of the disk is then unknown, and the process must stop.  After StorageFull or
+        DescriptorsExhausted the next sync of the log covers these files too.
+        """
+        for files in self.files:
+            files.sync()
+        if self.names_changed:
+            self._marks.make()
+            self._disk.sync_directory(self._directory)
+        self._marks.write(self.mark)
+        self.done = True
 
 
 class SegmentFiles:

@@ -11,8 +11,7 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
-from distlog.base.disk import ReservedDisk
-from distlog.base.reserve import Reserve
+from distlog.base.reserve import Reserve, ReservedDisk
 from distlog.cluster.raft import messages
 from distlog.cluster.raft.messages import Message
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings

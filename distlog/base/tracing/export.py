@@ -20,11 +20,11 @@ from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import ReadableSpan, Span, SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SpanExporter, SpanExportResult
 
-from distlog import __version__
 from distlog.base.runtime import Worker
-from distlog.base.tracing.process import CONSOLE, SpanCounts, TracingSettings
 from distlog.base.tracing.recording import tracer_of
-from distlog.base.tracing.spans import Tracer
+from distlog.base.tracing.settings import CONSOLE, TracingSettings
+from distlog.base.tracing.spans import SpanCounts, Tracer
+from distlog.base.version import __version__
 
 
 class ExportQueue(SpanProcessor):

@@ -14,7 +14,6 @@ from opentelemetry import trace
 from opentelemetry.context import Context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from distlog import __version__
 from distlog.base.tracing.spans import (
     CONTEXT_SIZE,
     NO_ATTRIBUTES,
@@ -26,6 +25,7 @@ from distlog.base.tracing.spans import (
     SpanKind,
     Tracer,
 )
+from distlog.base.version import __version__
 
 logger = logging.getLogger("distlog.tracing.recording")
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
+from dataclasses import dataclass
 from enum import Enum
 from types import MappingProxyType
 from typing import Any, Protocol
@@ -126,3 +127,17 @@ NO_TRACER = NoTracer()
 
 # The span of the current call, for its handler and for the log.
 SERVED: ContextVar[Span | None] = ContextVar("served", default=None)
+
+
+@dataclass(slots=True)
+class SpanCounts:
+    """Number of spans since the start, by outcome."""
+
+    exported: int = 0
+    # Lost because the queue was full, or the node stopped.
+    dropped: int = 0
+    # Lost because the exporter could not send them.
+    failed: int = 0
+    # Spans in the queue or being sent, and their limit.
+    waiting: int = 0
+    waiting_max: int = 0

@@ -9,7 +9,13 @@ import sys
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from distlog.cli.console.arguments import PARTITION_MAX, add_action, add_partition_argument
+from distlog.cli.console.arguments import (
+    PARTITION_MAX,
+    add_action,
+    add_partition_argument,
+    chosen,
+    require_one,
+)
 from distlog.cli.console.connecting import ActionResult, tell
 from distlog.cli.console.terminal import is_terminal, print_error, table, write_line
 from distlog.cli.console.units import (
@@ -26,7 +32,7 @@ from distlog.cli.console.units import (
     size_text,
     time_text,
 )
-from distlog.errors import ConfigurationInvalid, InvalidRequest, PartitionNotFound
+from distlog.errors import ConfigurationInvalid, InvalidRequest
 
 if TYPE_CHECKING:
     from distlog.client import Client, PartitionRange, TopicRange
@@ -322,22 +328,6 @@ async def trim_topic(client: Client, namespace: argparse.Namespace) -> ActionRes
         f"partition {partition} of {topic.name} now begins at offset {offset}"
         for partition, offset in lines
     )
-
-
-def chosen(topic: TopicRange, partition: int | None) -> Sequence[PartitionRange]:
-    """Return the partition that `--partition` names, or all.  Raises PartitionNotFound."""
-    if partition is None:
-        return topic.partitions
-    if partition >= len(topic.partitions):
-        raise PartitionNotFound(topic.name, partition)
-    return topic.partitions[partition : partition + 1]
-
-
-def require_one(topic: TopicRange, partitions: Sequence[PartitionRange], flag: str) -> None:
-    """Raise InvalidRequest if `flag` gives an offset and the topic has several partitions."""
-    if len(partitions) > 1:
-        problem = f"{topic.name} has {len(partitions)} partitions with separate offsets: choose one with --partition"
-        raise InvalidRequest(flag, problem)
 
 
 async def delete_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:

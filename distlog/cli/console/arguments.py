@@ -7,7 +7,7 @@ import contextlib
 import math
 import os
 from collections.abc import Sequence
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from distlog.base.addresses import (
     DEFAULT_SERVERS,
@@ -17,8 +17,11 @@ from distlog.base.addresses import (
     USER_VARIABLE,
     tls_variable,
 )
-from distlog.errors import ConfigurationInvalid
+from distlog.errors import ConfigurationInvalid, InvalidRequest, PartitionNotFound
 from distlog.node.config import nearest, parse_address
+
+if TYPE_CHECKING:
+    from distlog.client import PartitionRange, TopicRange
 
 TLS_FILES = {
     "ca": "certificates in PEM of the authorities that sign the nodes; for clusters with certificates",
@@ -197,6 +200,22 @@ def add_action(actions: Any, name: str, summary: str, *examples: str) -> argpars
 def add_partition_argument(parser: argparse.ArgumentParser, meaning: str) -> None:
     """Add `--partition`, for topics that have several."""
     parser.add_argument("--partition", type=partition, metavar="N", help=meaning)
+
+
+def chosen(topic: TopicRange, partition: int | None) -> Sequence[PartitionRange]:
+    """Return the partition that `--partition` names, or all.  Raises PartitionNotFound."""
+    if partition is None:
+        return topic.partitions
+    if partition >= len(topic.partitions):
+        raise PartitionNotFound(topic.name, partition)
+    return topic.partitions[partition : partition + 1]
+
+
+def require_one(topic: TopicRange, partitions: Sequence[PartitionRange], flag: str) -> None:
+    """Raise InvalidRequest if `flag` gives an offset and the topic has several partitions."""
+    if len(partitions) > 1:
+        problem = f"{topic.name} has {len(partitions)} partitions with separate offsets: choose one with --partition"
+        raise InvalidRequest(flag, problem)
 
 
 def server_addresses(namespace: argparse.Namespace) -> list[str]:

@@ -20,11 +20,12 @@ from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
-from distlog.cli.admin.topic import chosen, require_one
 from distlog.cli.console.arguments import (
     add_partition_argument,
     add_server_argument,
+    chosen,
     count,
+    require_one,
     seconds_or_inf,
 )
 from distlog.cli.console.connecting import connected

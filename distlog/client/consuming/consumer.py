@@ -9,19 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
-from distlog.client.consuming.batches import Batch, PartitionCount
+from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.forks import FORKS
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC, Record, TopicRange
 from distlog.errors import DistlogError, InvalidRequest, PartitionNotFound
-
-if TYPE_CHECKING:
-    from distlog.client.sync.loop_thread import LoopThread
-    from distlog.client.sync.sync_client import SyncClient
-    from distlog.client.sync.sync_consumer import SyncConsumer
 
 # Named positions in a log.
 EARLIEST, LATEST = "earliest", "latest"
@@ -151,13 +146,6 @@ class Consumer:
                 yield batch
             elif not await self.wait():
                 return
-
-    def in_thread(self, client: SyncClient, thread: LoopThread) -> SyncConsumer:
-        """Return a consumer for programs without `async`."""
-        # Imported here, because that module imports this one.
-        from distlog.client.sync.sync_consumer import SyncConsumer
-
-        return SyncConsumer(client, thread, self)
 
     async def _first_of_next(self) -> Record:
         record = self.take() if await self.wait() else None

@@ -14,10 +14,10 @@ import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Self, TypeVar
 from weakref import finalize
 
-from distlog.client.consuming.batches import Batch
+from distlog.client.batches import Batch
 from distlog.client.consuming.consumer import EARLIEST, LATEST
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.group_thread import GroupThread
@@ -27,13 +27,8 @@ from distlog.client.group_values import (
     TopicPartition,
     check_record_count_max,
 )
-from distlog.client.sync.sync_group_consumer import SyncGroupConsumer
 from distlog.client.values import DEFAULT_TOPIC, Record
 from distlog.errors import InvalidRequest
-
-if TYPE_CHECKING:
-    from distlog.client.sync.loop_thread import LoopThread
-    from distlog.client.sync.sync_client import SyncClient
 
 Result = TypeVar("Result")
 
@@ -156,10 +151,6 @@ class GroupConsumer:
     ) -> None:
         await self.close()
 
-    def in_thread(self, client: SyncClient, thread: LoopThread) -> SyncGroupConsumer:
-        """Return a consumer for programs without `async`."""
-        return SyncGroupConsumer(client, thread, self._session)
-
     async def _close_if_needless(self) -> None:
         if self._session.is_needless and not (self._is_in_block or self.is_closed):
             await self.close()
@@ -185,6 +176,11 @@ class GroupConsumer:
             # Releases the partitions if the program drops the consumer without closing it.
             finalize(self, call_soon, session.abandon).atexit = False
         return await (work if thread is None or session.has_left else thread.run(work))
+
+
+def session_of(consumer: GroupConsumer) -> GroupSession:
+    """Return the session of a consumer, for `SyncClient` to run."""
+    return consumer._session
 
 
 class RecordLoop:

@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from distlog.client.consuming.batches import Batch, PartitionCount
+from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.consumer import LATEST, PREFETCH_SIZE_MIN, closed_before_end
 from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, GroupMembership
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings

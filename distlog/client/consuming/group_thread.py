@@ -13,7 +13,7 @@ from typing import TypeVar
 from weakref import finalize
 
 from distlog.client.consuming.group_session import GroupSession
-from distlog.client.sync.loop_thread import LoopThread, Work
+from distlog.client.loop_thread import LoopThread, Work
 from distlog.client.transport.attempts import OnRetry
 from distlog.client.transport.routing import Routing
 from distlog.errors import DistlogError, InvalidRequest

@@ -11,7 +11,7 @@ import logging
 from dataclasses import dataclass
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.consuming.batches import Batch, PartitionCount
+from distlog.client.batches import Batch, PartitionCount
 from distlog.client.transport.attempts import READ_ELSEWHERE
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import BatchStream

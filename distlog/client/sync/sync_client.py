@@ -4,25 +4,29 @@
     SyncProducer, SyncConsumer --> the same thread: Producer, Consumer
 
 Each method runs the method of the same name of the async client in the thread of an event loop, and waits for it.  It takes its signature
-and docstring from the async method, so nothing is defined twice.
+and docstring from the async method.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from functools import wraps
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
+from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 from weakref import WeakSet, finalize
 
 from distlog.client.client import Client
+from distlog.client.consuming.consumer import Consumer, Offsets
+from distlog.client.consuming.group_consumer import GroupConsumer, session_of
+from distlog.client.group_values import GroupOptions
+from distlog.client.loop_thread import LoopThread
 from distlog.client.producing.producer import Producer, is_orderly
-from distlog.client.sync.loop_thread import LoopThread
+from distlog.client.sync.sync_consumer import SyncConsumer
+from distlog.client.sync.sync_group_consumer import SyncGroupConsumer
 from distlog.client.sync.sync_producer import SyncProducer
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
-Sync = TypeVar("Sync", covariant=True)
 
 
 def _waiting(
@@ -46,25 +50,6 @@ def _writing(
         producer = SyncProducer(self, self._thread, opened)
         self._producers.add(producer)
         return producer
-
-    return call
-
-
-class InThread(Protocol[Sync]):
-    """A consumer with a counterpart for programs without `async`."""
-
-    def in_thread(self, client: SyncClient, thread: LoopThread) -> Sync: ...
-
-
-def _reading(
-    method: Callable[Concatenate[Client, P], InThread[Sync]],
-) -> Callable[Concatenate[SyncClient, P], Sync]:
-    @wraps(method)
-    def call(self: SyncClient, /, *arguments: P.args, **options: P.kwargs) -> Sync:
-        async def open_consumer() -> InThread[Sync]:
-            return method(self._client, *arguments, **options)
-
-        return self._thread.run(open_consumer()).in_thread(self, self._thread)
 
     return call
 
@@ -144,7 +129,48 @@ class SyncClient:
     # Reads better in a `with` statement.
     producer = open_producer
 
-    consume = _reading(Client.consume)
+    @overload
+    def consume(
+        self,
+        topic: str = "",
+        *,
+        group: None = None,
+        partition: int | None = None,
+        start: Offsets | Literal["earliest", "latest"] = "earliest",
+        end: Offsets | Literal["latest"] | None = None,
+        local: bool = False,
+        prefer: str = "",
+        record_timeout_s: float = ...,
+        prefetch_size: int = ...,
+        outage_timeout_s: float | None = None,
+    ) -> SyncConsumer: ...
+
+    @overload
+    def consume(
+        self,
+        topic: str | Sequence[str] = "",
+        *,
+        group: str,
+        start: Literal["earliest", "latest"] = "earliest",
+        end: Literal["latest"] | None = None,
+        prefer: str = "",
+        record_timeout_s: float = ...,
+        prefetch_size: int = ...,
+        outage_timeout_s: float | None = None,
+        **options: Unpack[GroupOptions],
+    ) -> SyncGroupConsumer: ...
+
+    @wraps(Client.consume)
+    def consume(self, *arguments: Any, **options: Any) -> SyncConsumer | SyncGroupConsumer:
+        async def open_consumer() -> Consumer | GroupConsumer:
+            opened: Consumer | GroupConsumer = self._client.consume(*arguments, **options)
+            return opened
+
+        consumer = self._thread.run(open_consumer())
+        if isinstance(consumer, Consumer):
+            return SyncConsumer(self, self._thread, consumer)
+        return SyncGroupConsumer(self, self._thread, session_of(consumer))
+
     list_groups = _waiting(Client.list_groups)
     describe_group = _waiting(Client.describe_group)
     reset_group = _waiting(Client.reset_group)

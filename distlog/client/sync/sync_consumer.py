@@ -8,23 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 from weakref import finalize
 
-from distlog.client.consuming.batches import Batch
+from distlog.client.batches import Batch
 from distlog.client.consuming.consumer import Consumer
-from distlog.client.sync.loop_thread import LoopThread
+from distlog.client.loop_thread import LoopThread
 from distlog.client.values import Record
 from distlog.errors import DistlogError
-
-if TYPE_CHECKING:
-    from distlog.client.sync.sync_client import SyncClient
 
 
 class SyncConsumer:
     """Returned by `SyncClient.consume`.  An iterator of Record, for one thread at a time, and a context manager that closes it."""
 
-    def __init__(self, client: SyncClient, thread: LoopThread, consumer: Consumer) -> None:
+    def __init__(self, client: object, thread: LoopThread, consumer: Consumer) -> None:
         # Keeps the client open while the consumer is in use.
         self._client = client
         self._thread = thread

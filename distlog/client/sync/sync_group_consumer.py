@@ -11,23 +11,20 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Self, TypeVar
 from weakref import finalize
 
-from distlog.client.consuming.batches import Batch
+from distlog.client.batches import Batch
+from distlog.client.consuming.group_session import GroupSession
 from distlog.client.group_values import (
     IS_CALLED_BACK,
     OnChange,
     TopicPartition,
     check_record_count_max,
 )
-from distlog.client.sync.loop_thread import LoopThread
+from distlog.client.loop_thread import LoopThread
 from distlog.client.values import Record
 from distlog.errors import DistlogError, InvalidRequest
-
-if TYPE_CHECKING:
-    from distlog.client.consuming.group_session import GroupSession
-    from distlog.client.sync.sync_client import SyncClient
 
 Result = TypeVar("Result")
 
@@ -38,7 +35,7 @@ class SyncGroupConsumer:
     An iterator of Record, for one thread at a time, and a context manager that leaves the group.
     """
 
-    def __init__(self, client: SyncClient, thread: LoopThread, session: GroupSession) -> None:
+    def __init__(self, client: object, thread: LoopThread, session: GroupSession) -> None:
         self.group = session.group
         self.topics = session.topics
         # Keeps the client open while the consumer is in use.

@@ -14,18 +14,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self, TypeVar
 
 from distlog.client.arguments import bytes_of, optional_number, record_time, several
+from distlog.client.loop_thread import LoopThread
 from distlog.client.producing.producer import Producer, is_orderly
 from distlog.client.producing.window import RECORD_COST
 from distlog.client.records import checked
-from distlog.client.sync.loop_thread import LoopThread
 from distlog.client.values import GivenHeaders, NewRecord
 from distlog.errors import DistlogError, Overloaded
-
-if TYPE_CHECKING:
-    from distlog.client.sync.sync_client import SyncClient
 
 Told = TypeVar("Told", int, range)
 
@@ -54,7 +51,7 @@ class SyncProducer:
     As a context manager, it waits for all acknowledgements unless the block ends with an error or an interrupt.
     """
 
-    def __init__(self, client: SyncClient, thread: LoopThread, producer: Producer) -> None:
+    def __init__(self, client: object, thread: LoopThread, producer: Producer) -> None:
         # Keeps the client open while the producer is in use.
         self._client = client
         self._thread = thread

@@ -15,7 +15,7 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.consuming.batches import Batch, PartitionCount, batch_of
+from distlog.client.batches import Batch, PartitionCount, batch_of
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.connections import CONNECT_TIMEOUT_S
 from distlog.client.transport.routing import RemoteNode

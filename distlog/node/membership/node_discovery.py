@@ -11,8 +11,8 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 
-from distlog import __version__
 from distlog.base.addresses import address_text, host_and_port
+from distlog.base.version import __version__
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.dns import DnsDiscovery
 from distlog.cluster.discovery.gossip import GossipDiscovery, Send

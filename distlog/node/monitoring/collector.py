@@ -20,9 +20,9 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from distlog import __version__
 from distlog.base.histogram import Histogram
-from distlog.base.tracing.process import SpanCounts
+from distlog.base.tracing.spans import SpanCounts
+from distlog.base.version import __version__
 from distlog.cluster.discovery.view import Liveness
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.replica import Replica

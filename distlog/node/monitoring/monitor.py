@@ -11,9 +11,9 @@ from typing import Any
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
-from distlog import __version__
 from distlog.base.runtime import Clock, Network
-from distlog.base.tracing.process import SpanCounts
+from distlog.base.tracing.spans import SpanCounts
+from distlog.base.version import __version__
 from distlog.cluster.replica.status import NodeReport, Readiness, TopicDescription, describe
 from distlog.errors import DistlogError
 from distlog.node.logs import LogMemory

@@ -11,10 +11,10 @@ import grpc
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
-from distlog import __version__
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
 from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.base.version import __version__
 from distlog.cluster.discovery.view import NOTHING_SEEN, DiscoveredNode, DiscoverySnapshot
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.security.authorizer import Authorizer

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from distlog import __version__
-from distlog.base.tracing.process import tracing_settings
+from distlog.base.tracing.settings import tracing_settings
 from distlog.node.config import ServeConfig
 from distlog.node.config.table import VOTER_COUNT_MAX
 from distlog.state.configuration import MEMBER_COUNT_MAX

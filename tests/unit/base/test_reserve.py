@@ -9,8 +9,8 @@ from threading import Thread
 
 import pytest
 
-from distlog.base.disk import BLOCK_SIZE, RealDisk, ReservedDisk
-from distlog.base.reserve import Reserve
+from distlog.base.disk import BLOCK_SIZE, RealDisk
+from distlog.base.reserve import Reserve, ReservedDisk
 from distlog.errors import DiskFailed, StorageFull
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.sparse_disk import SparseDisk

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from distlog.base.disk import Disk, RealDisk, ReservedDisk
-from distlog.base.reserve import SpareDescriptors
+from distlog.base.disk import Disk, RealDisk
+from distlog.base.reserve import ReservedDisk, SpareDescriptors
 from distlog.errors import DescriptorsExhausted
 from distlog.records.block import Block
 from distlog.storage.log import Log

@@ -12,7 +12,8 @@ from opentelemetry.trace import Tracer
 
 from distlog.base.runtime import ThreadWorker
 from distlog.base.tracing.export import ExportQueue
-from distlog.base.tracing.process import OTLP, SpanCounts, TracingSettings
+from distlog.base.tracing.settings import OTLP, TracingSettings
+from distlog.base.tracing.spans import SpanCounts
 from tests.support.process_cluster import until
 
 SOON_S = 0.001

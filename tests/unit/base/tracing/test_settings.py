@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 
-from distlog.base.tracing.process import (
+from distlog.base.tracing.settings import (
     CONSOLE,
     HEADERS,
     NONE,

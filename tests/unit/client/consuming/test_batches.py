@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client import Batch, Client, Consumer
-from distlog.client.consuming.batches import batch_of
+from distlog.client.batches import batch_of
 from distlog.errors import AnswerInvalid, Unreachable
 from distlog.records.block import ATTRIBUTE_STRUCTURED, PREFIX, Block, crc32c
 from tests.support.fake_cluster import FakeCluster

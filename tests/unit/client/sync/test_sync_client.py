@@ -22,7 +22,7 @@ from distlog import (
     SyncGroupConsumer,
     SyncProducer,
 )
-from distlog.client.sync.loop_thread import LoopThread
+from distlog.client.loop_thread import LoopThread
 from distlog.errors import InvalidRequest, Overloaded, ProducerStopped, RecordTooLarge
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.unit.client.quick_clients import PATIENT_S, PAUSE_S, numbered

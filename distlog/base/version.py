@@ -1,0 +1,3 @@
+"""The version of distlog."""
+
+__version__ = "0.3.0"
