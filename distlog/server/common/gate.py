@@ -1,6 +1,6 @@
 """Decides whether a call may go on: before its handler runs, for each request of a stream, and again when the policy changes.
 
-    call -> Gate.admit -> Access -> check(topic) -> Authorizer           NotAuthorized -> audit log
+    call -> Gate.enter -> Access -> check(topic) -> Authorizer           NotAuthorized -> audit log
                             ^
     the policy changes -> Gate checks all open streams again, and ends those that are not allowed any more within a second
 
@@ -12,21 +12,19 @@ Without a policy and without users, calls that answer once and administer nothin
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Protocol
 
-from distlog.api.login import told_login
 from distlog.errors import DistlogError, NotAuthenticated, NotAuthorized
 from distlog.security.audit import DENIED
 from distlog.security.authorizer import Authorizer
-from distlog.security.logins import ACCEPTED, REFUSED, TOO_OPEN, Logins
+from distlog.security.logins import Logins
 from distlog.security.operations import On, Operation
 from distlog.security.policy import ANY, CLUSTER, TOPICS, Action, group_resource, topic_resource
 from distlog.security.subject import (
     ANONYMOUS,
     certificate_of,
-    is_encrypted,
     is_subject,
     subject_of,
 )
@@ -50,6 +48,16 @@ READING = (Action.CONSUME, Action.DESCRIBE)
 NAMELESS = "anonymous (the certificate has no usable name: docs/operate/security.md#certificates)"
 # As a metric names them.
 ALLOWED, DENIED_OUTCOME = "allowed", "denied"
+
+
+class Connection(Protocol):
+    """The client's end of a call, in either protocol."""
+
+    def auth_context(self) -> Mapping[str, Sequence[bytes]]:
+        """Return the properties of the client's certificate, for `subject_of`."""
+
+    def peer(self) -> str:
+        """Return the client's address."""
 
 
 class Audit(Protocol):
@@ -90,7 +98,7 @@ class Gate:
         # There is no policy, so everybody may do everything: `Authorizer.is_open`, kept here for every record.
         self.is_open = authorizer.is_open
         # There are no users either, so most calls need no check at all.
-        self.admits_all = self.is_open and not self._has_users
+        self.admits_all = self.is_open and not self.has_users
         self.audit = audit
         self.random_bytes = random_bytes
         # How many requests were allowed and denied, by action.
@@ -107,47 +115,16 @@ class Gate:
             logins.users.changed.append(self._users_changed)
         self._is_looking_at_users = False
 
-    async def admit(
-        self, method: str, operation: Operation, context: Any, *, is_stream: bool
-    ) -> Access | None:
-        """Find out who calls, and return what checks the call; None: it needs no check.
-
-        Raises NotAuthenticated for a wrong password, after a delay that only this caller waits for, and as `Logins.check` does.
-        """
-        if not operation.needs_permission:
-            return None
-        login = told_login(context.invocation_metadata() or ()) if self._has_users else None
-        user = None if login is None else await self._log_in(login, method, context)
-        return self.enter(method, operation, context, is_stream=is_stream, user=user)
-
     @property
-    def _has_users(self) -> bool:
+    def has_users(self) -> bool:
+        """Whether anybody can log in with a password."""
         return self.logins is not None and self.logins.is_used
-
-    async def _log_in(self, login: tuple[str, str], method: str, context: Any) -> StoredUser:
-        assert self.logins is not None, "without users there are no logins"
-        if not (self.logins.takes_open_passwords or is_encrypted(context.auth_context())):
-            raise NotAuthenticated(TOO_OPEN)
-        name, password = login
-        # Each call has its login with it.
-        if user := self.logins.remembered(name, password):
-            return user
-        try:
-            user = await self.logins.check(name, password)
-        except NotAuthenticated as error:
-            self.logins.counts[REFUSED] += 1
-            request_id = self.login_refused(name, context.peer(), method)
-            await asyncio.sleep(self.logins.refusal_delay_s)
-            problem = f"{error.problem} (request {request_id} in the audit log)"
-            raise NotAuthenticated(problem) from None
-        self.logins.counts[ACCEPTED] += 1
-        return user
 
     def enter(
         self,
         method: str,
         operation: Operation,
-        context: Any,
+        connection: Connection,
         *,
         is_stream: bool,
         user: StoredUser | None = None,
@@ -157,9 +134,9 @@ class Gate:
             return None
         if self.is_open and not (is_stream or operation.is_administrative):
             return None
-        shown = context.auth_context()
+        shown = connection.auth_context()
         subject = subject_of(shown) if user is None else user.name
-        access = Access(self, method, operation, subject, context.peer(), is_stream=is_stream)
+        access = Access(self, method, operation, subject, connection.peer(), is_stream=is_stream)
         access.user = user
         if operation is Operation.CHANGE_MEMBERS:
             access.certificate = certificate_of(shown)
@@ -200,14 +177,14 @@ class Gate:
 
     def _policy_changed(self) -> None:
         self.is_open = self.authorizer.is_open
-        self.admits_all = self.is_open and not self._has_users
+        self.admits_all = self.is_open and not self.has_users
         self.change_count += 1
         self._is_outdated = True
         if self._watched and self._asking is None:
             self._asking = asyncio.get_running_loop().create_task(self._ask_again())
 
     def _users_changed(self) -> None:
-        self.admits_all = self.is_open and not self._has_users
+        self.admits_all = self.is_open and not self.has_users
         if self._watched and not self._is_looking_at_users:
             # Many may change at once.
             self._is_looking_at_users = True

@@ -10,19 +10,10 @@ cannot take.
 
 from __future__ import annotations
 
-import asyncio
-from collections import deque
 from collections.abc import Callable
-from typing import Any
-
-import grpc.aio
 
 # Messages up to this size are small.
 SMALL_SIZE_MAX = 1 << 16
-# A gRPC stream asks for this much before its first message, whose size is unknown: a usual batch.
-FIRST_SIZE = 1 << 20
-# A stream gives its room back if no message comes in this time: its client has nothing to write, or is slow.
-READ_TIME_MAX_S = 0.2
 
 
 class BudgetShare:
@@ -100,99 +91,3 @@ class WriteBudget:
     def share_of(self, size: int) -> BudgetShare:
         """Return where a message of `size` bytes is counted."""
         return self.small if size <= SMALL_SIZE_MAX else self.large
-
-
-class StreamBudget:
-    """The room that one gRPC call holds.
-
-    gRPC tells the size of a message only after it has received all of it, so a stream asks for as much as its last message had.
-    """
-
-    def __init__(
-        self,
-        room: WriteBudget,
-        first_size: int = FIRST_SIZE,
-        read_time_max_s: float | None = None,
-        *,
-        unanswered_count_max: float = float("inf"),
-        unanswered_size_max: float = float("inf"),
-    ) -> None:
-        """read_time_max_s: a message that has not come after this time gives its room back; None: READ_TIME_MAX_S.
-
-        unanswered_count_max, unanswered_size_max: `read` returns a message when it fits under these with all unanswered ones.  A larger
-        message goes alone.
-        """
-        self._room = room
-        self._read_time_max_s = READ_TIME_MAX_S if read_time_max_s is None else read_time_max_s
-        self._count_max = unanswered_count_max
-        self._size_max = unanswered_size_max
-        self._expected_size = first_size
-        # Bytes that are held for the message that is being read.
-        self._reserved_size = 0
-        # The sizes of unanswered messages, the oldest first, and their sum.
-        self._unanswered: deque[int] = deque()
-        self._unanswered_size = 0
-        # Set at each answer.
-        self._has_answered = asyncio.Event()
-
-    async def read(self, context: Any) -> Any:
-        """Return the next message of a call, or EOF, when there is room for it."""
-        while self._room.is_beyond_share(self._unanswered_size):
-            await self._next_answer()
-        await self._reserve()
-        timer = asyncio.get_running_loop().call_later(self._read_time_max_s, self._give_back)
-        try:
-            data = await context.read()
-            if data is grpc.aio.EOF:
-                return data
-            size = self._expected_size = len(data)
-            self._room.hold(size, is_first=not self._unanswered)
-            self._unanswered.append(size)
-            self._unanswered_size += size
-        finally:
-            timer.cancel()
-            self._give_back()
-        while len(self._unanswered) > 1 and (
-            len(self._unanswered) > self._count_max or self._unanswered_size > self._size_max
-        ):
-            await self._next_answer()
-        return data
-
-    def answered(self) -> None:
-        """Release the oldest message."""
-        size = self._unanswered.popleft()
-        self._unanswered_size -= size
-        self._room.release(size, is_last=not self._unanswered)
-        self._has_answered.set()
-
-    def close(self) -> None:
-        """Release everything: the call is over."""
-        while self._unanswered:
-            self.answered()
-
-    async def _next_answer(self) -> None:
-        self._has_answered.clear()
-        await self._has_answered.wait()
-
-    async def _reserve(self) -> None:
-        size = self._expected_size
-        share = self._room.share_of(size)
-        granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-        def grant() -> None:
-            if not granted.done():
-                granted.set_result(None)
-
-        if not share.ask(size, grant):
-            try:
-                await granted
-            except asyncio.CancelledError:
-                if not share.withdraw(grant):
-                    share.release(size)
-                raise
-        self._reserved_size = size
-
-    def _give_back(self) -> None:
-        size, self._reserved_size = self._reserved_size, 0
-        if size:
-            self._room.share_of(size).release(size)

@@ -32,6 +32,7 @@ from distlog.errors import DistlogError, InternalError, NoLeader, Overloaded, Sh
 from distlog.security.operations import On, Operation
 from distlog.server.common.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S, expire_now
 from distlog.server.common.gate import CANCELLED, DONE, Access, Gate
+from distlog.server.grpc.login import admit
 from distlog.server.grpc.requests import check_count, check_topic, parse
 from distlog.server.grpc.rpc_operations import (
     GROUP_TOPICS,
@@ -225,7 +226,7 @@ class Calls:
     async def _admit(
         self, method: str, request: Any, context: Any, *, is_stream: bool
     ) -> Access | None:
-        """As `Gate.admit`.  Before an administrative call the node catches up, so that it decides by the present rules and users."""
+        """As `admit`.  Before an administrative call the node catches up, so that it decides by the present rules and users."""
         operation = operation_of(method, request)
         if operation.is_administrative:
             gives_up_at_s = self._now() + LEAVE_WAIT_S
@@ -245,7 +246,7 @@ class Calls:
             with contextlib.suppress(DistlogError, TimeoutError):
                 async with asyncio.timeout(FIRST_CATCH_UP_S):
                     await self._catch_up()
-        return await self._gate.admit(method, operation, context, is_stream=is_stream)
+        return await admit(self._gate, method, operation, context, is_stream=is_stream)
 
     async def _refuse(self, context: Any, error: DistlogError) -> None:
         self.refused[error.reason] += 1

@@ -19,11 +19,11 @@ from distlog.cluster.replica.status import (
     TopicDescription,
 )
 from distlog.errors import InvalidRequest, NoLeader
-from distlog.server.common.access import PolicyCalls, UserCalls
 from distlog.server.common.deadlines import read_deadline, write_deadline
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.about import NOTHING_KNOWN, About
+from distlog.server.grpc.access_calls import PolicyCalls, UserCalls
 from distlog.server.grpc.requests import check_topic, partition_of
 from distlog.state.settings import NO_SETTINGS, SettingsChange, TopicSettings
 

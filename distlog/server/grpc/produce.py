@@ -43,7 +43,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import confirmed_refusal, not_confirmed
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import MIB, ServerLimits
-from distlog.server.common.write_budget import SMALL_SIZE_MAX, StreamBudget, WriteBudget
+from distlog.server.common.write_budget import SMALL_SIZE_MAX, WriteBudget
 from distlog.server.grpc.blocks import (
     LeaderTime,
     block_of,
@@ -59,6 +59,7 @@ from distlog.server.grpc.requests import (
     partition_of,
     several_partitions,
 )
+from distlog.server.grpc.stream_budget import StreamBudget
 from distlog.server.grpc.traced import OK, PRODUCE_BATCH, PRODUCE_STREAM, RequestSpans, note_topic
 from distlog.state.commands import ProducerStamp
 from distlog.state.results import AppendResult

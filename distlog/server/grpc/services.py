@@ -18,12 +18,12 @@ from distlog.base.version import __version__
 from distlog.cluster.discovery.view import NOTHING_SEEN, DiscoveredNode, DiscoverySnapshot
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.security.authorizer import Authorizer
-from distlog.server.common.access import PolicyCalls
 from distlog.server.common.deadlines import catch_up
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.about import NOTHING_KNOWN, About
+from distlog.server.grpc.access_calls import PolicyCalls
 from distlog.server.grpc.calls import Calls, CallStats, OpenStreams
 from distlog.server.grpc.cluster_service import ClusterService
 from distlog.server.grpc.group_service import GroupService

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.server.common import write_budget as write_budget
 from distlog.server.common.limits import MIB, ServerLimits
-from distlog.server.common.write_budget import BudgetShare, StreamBudget, WriteBudget
+from distlog.server.common.write_budget import BudgetShare, WriteBudget
+from distlog.server.grpc import stream_budget
+from distlog.server.grpc.stream_budget import StreamBudget
 from tests.support.grpc_server import Serving, serve
 from tests.unit.server.grpc.producing import answers, request, round_trips
 
@@ -70,7 +71,7 @@ class Silent:
 
 
 def test_idle_stream_returns_its_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(write_budget, "READ_TIME_MAX_S", 0)
+    monkeypatch.setattr(stream_budget, "READ_TIME_MAX_S", 0)
 
     async def run() -> None:
         room = WriteBudget(MIB, MIB)
