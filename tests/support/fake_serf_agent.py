@@ -109,4 +109,4 @@ class FakeAgent:
         writer.close()
 
 
-WITHOUT_BODY = ("members", "leave", "stats", "list-keys")
+WITHOUT_BODY = ("members", "leave", "stats")

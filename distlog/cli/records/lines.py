@@ -95,7 +95,6 @@ async def wait_until_readable(file: int) -> None:
 # --- Text files of Windows ------------------------------------------------------------------------
 
 
-MARK_SIZE_MAX = max(map(len, ENCODINGS_BY_MARK))
 KEEP_ALL = "--exact keeps every byte"
 
 

@@ -364,11 +364,6 @@ class Window:
     # --- Out -----------------------------------------------------------------------------------
 
     @property
-    def has_open_block(self) -> bool:
-        """Whether a block is still open."""
-        return bool(self._open)
-
-    @property
     def has_unsent(self) -> bool:
         """Whether cut blocks wait to be sent."""
         return self.in_flight_count < len(self._blocks)

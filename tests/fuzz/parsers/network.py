@@ -23,10 +23,8 @@ from distlog.base.tracing.spans import SpanKind
 from distlog.cluster.discovery.gossip_table import MalformedGossip, check_readable, decode_rows
 from distlog.cluster.discovery.serf.tags import TaggedNode, node_of, tags_of
 from distlog.cluster.discovery.serf.values import (
-    coordinate_of,
-    key_response_of,
+    event_of,
     members_of,
-    record_of,
     stats_of,
 )
 from distlog.cluster.discovery.serf.wire import MalformedResponse, ResponseDecoder
@@ -70,23 +68,12 @@ MEMBER = {
 BODIES: tuple[Any, ...] = (
     {"Members": [MEMBER, {**MEMBER, "Addr": b"\x7f\x00\x00\x01", "Status": "failed"}]},
     {"Event": "member-join", "Members": [MEMBER]},
-    {"Event": "user", "Name": "e", "Payload": b"p", "LTime": 3, "Coalesce": True},
-    {"Event": "query", "ID": 1, "Name": "q", "Payload": b"p", "LTime": 3},
-    {"Log": "a line"},
-    {"Type": "response", "From": "n1", "Payload": b"p"},
-    {"NumNodes": 2, "NumResp": 2, "NumErr": 0, "Messages": {"n1": ""}, "Keys": {"a2V5": 2}},
     {"agent": {"name": "n1"}, "runtime": {"arch": "amd64"}},
-    {
-        "Ok": True,
-        "Coord": {"Vec": [0.1] * 8, "Height": 0.1, "Error": 1.5, "Adjustment": 0.0},
-    },
 )
 READERS: tuple[Callable[[object], object], ...] = (
     members_of,
-    record_of,
-    key_response_of,
+    event_of,
     stats_of,
-    coordinate_of,
 )
 TRACER = tracer_of(TracerProvider(shutdown_on_exit=False))
 TRACE_CONTEXTS = [

@@ -1,4 +1,4 @@
-"""An asyncio client for the RPC of a Serf agent, with any number of concurrent requests and streams on one connection.
+"""An asyncio client for those commands of a Serf agent's RPC that discovery needs.  Requests may be concurrent.
 
 The agent handles the requests of one connection one after the other.  A slow command, such as a join of an absent member, delays those
 behind it.  Open a second connection for quick answers in the meantime.
@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Self, TypeVar, cast
 
@@ -26,17 +26,11 @@ from distlog.cluster.discovery.serf.errors import (
 )
 from distlog.cluster.discovery.serf.values import (
     AgentMember,
-    Coordinate,
     DroppedRecords,
-    KeyResponse,
     MapReader,
-    QueryAcknowledged,
-    QueryAnswered,
-    Record,
-    coordinate_of,
-    key_response_of,
+    MemberEvent,
+    event_of,
     members_of,
-    record_of,
     stats_of,
 )
 from distlog.cluster.discovery.serf.wire import (
@@ -56,14 +50,7 @@ TIMEOUT_S = 5.0
 SLOW_TIMEOUT_S = 30.0
 # Limit of unanswered requests, including those that have timed out.
 IN_FLIGHT_COUNT_MAX = 64
-# Limit of the streams that one connection ever opens.  Records of a stopped stream may still arrive, so none is forgotten.
-STREAM_COUNT_MAX = 1024
-WITH_BODY = frozenset(
-    {
-        "members", "members-filtered", "join", "stats", "get-coordinate",
-        "install-key", "use-key", "remove-key", "list-keys",
-    }
-)  # fmt: skip
+WITH_BODY = frozenset({"members", "join", "stats"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +86,7 @@ class SerfClient(asyncio.Protocol):
         self._last_seq = 0
         # Requests without an answer, by Seq.
         self._requests: dict[int, _Request] = {}
-        # Streams by Seq; None for those that have ended.
+        # Streams by Seq; None for those whose request has timed out.
         self._streams: dict[int, SerfStream | None] = {}
         # Why the connection is unusable.
         self._failure: DistlogError | None = None
@@ -142,16 +129,9 @@ class SerfClient(asyncio.Protocol):
     async def members(self) -> list[AgentMember]:
         return self._read(members_of, await self._call("members"))
 
-    async def members_filtered(
-        self, *, name: str = "", status: str = "", tags: Mapping[str, str] | None = None
-    ) -> list[AgentMember]:
-        """Return the members that match all regular expressions completely.  The agent closes the connection for an invalid one."""
-        body = {"Tags": dict(tags or {}), "Status": status, "Name": name}
-        return self._read(members_of, await self._call("members-filtered", body))
-
-    async def join(self, addresses: Iterable[str], *, replay: bool = False) -> int:
+    async def join(self, addresses: Iterable[str]) -> int:
         """Make the agent join the members at these HOST:PORT; return how many it reached.  Raises AgentRefused if none."""
-        body = {"Existing": list(addresses), "Replay": replay}
+        body = {"Existing": list(addresses), "Replay": False}
         response = await self._call("join", body, SLOW_TIMEOUT_S)
         return self._read(lambda body: MapReader(body).count("Num"), response)
 
@@ -162,99 +142,24 @@ class SerfClient(asyncio.Protocol):
         with contextlib.suppress(AgentUnreachable):
             await self._call("leave", None, SLOW_TIMEOUT_S)
 
-    async def force_leave(self, name: str, *, prune: bool = False) -> None:
-        """Mark a member as left, or with `prune` remove it.  A live member corrects this; an unknown one is no error.
-
-        Use `prune` only for members that have left everywhere.  If the agent sees the member as alive, it answers nobody for six seconds.
-        """
-        await self._call("force-leave", {"Node": name, "Prune": prune}, SLOW_TIMEOUT_S)
+    async def force_leave(self, name: str) -> None:
+        """Mark a member as left.  A live member corrects this; an unknown one is no error."""
+        await self._call("force-leave", {"Node": name, "Prune": False}, SLOW_TIMEOUT_S)
 
     async def set_tags(self, tags: Mapping[str, str], delete: Iterable[str] = ()) -> None:
         """Set and delete tags of the agent's own member.  The agent loses them when it exits."""
         await self._call("tags", {"Tags": dict(tags), "DeleteTags": list(delete)}, SLOW_TIMEOUT_S)
 
-    async def coordinate(self, name: str) -> Coordinate | None:
-        return self._read(coordinate_of, await self._call("get-coordinate", {"Node": name}))
-
     async def stats(self) -> dict[str, dict[str, str]]:
         return self._read(stats_of, await self._call("stats"))
 
-    # --- Events and queries ----------------------------------------------------------------------
-
-    async def send_event(self, name: str, payload: bytes = b"", *, coalesce: bool = True) -> None:
-        await self._call("event", {"Name": name, "Payload": payload, "Coalesce": coalesce})
-
-    async def stream(self, kinds: str = "*") -> SerfStream:
-        """Open a stream of events: "*", or a comma-separated list of member-join, member-failed, user:NAME, query and others."""
-        return await self._open("stream", {"Type": kinds})
-
-    async def monitor(self, level: str = "INFO") -> SerfStream:
-        """Open a stream of the agent's log."""
-        return await self._open("monitor", {"LogLevel": level})
-
-    async def query(
-        self,
-        name: str,
-        payload: bytes = b"",
-        *,
-        members: Iterable[str] = (),
-        tags: Mapping[str, str] | None = None,
-        acknowledge: bool = False,
-        timeout_s: float = 0.0,
-    ) -> SerfStream:
-        """Send a query to all or some members.  The stream ends after the timeout (0: the agent's default)."""
-        body = {
-            "FilterNodes": list(members),
-            "FilterTags": dict(tags or {}),
-            "RequestAck": acknowledge,
-            "RelayFactor": 0,
-            "Timeout": int(timeout_s * 1e9),
-            "Name": name,
-            "Payload": payload,
-        }
-        return await self._open("query", body)
-
-    async def respond(self, number: int, payload: bytes) -> None:
-        """Answer a QueryReceived."""
-        await self._call("respond", {"ID": number, "Payload": payload})
-
-    async def stop(self, seq: int) -> None:
-        """Close the stream with this number, like its `close`.  Closing the connection closes all streams."""
-        if self.is_open:
-            self._streams[seq] = None
-            await self._call("stop", {"Stop": seq})
-
-    # --- Keys of the gossip ----------------------------------------------------------------------
-
-    async def install_key(self, key: str) -> KeyResponse:
-        return await self._change_keys("install-key", key)
-
-    async def use_key(self, key: str) -> KeyResponse:
-        return await self._change_keys("use-key", key)
-
-    async def remove_key(self, key: str) -> KeyResponse:
-        return await self._change_keys("remove-key", key)
-
-    async def list_keys(self) -> KeyResponse:
-        return self._read(key_response_of, await self._call("list-keys", None, SLOW_TIMEOUT_S))
-
-    async def _change_keys(self, command: str, key: str) -> KeyResponse:
-        try:
-            response = await self._call(command, {"Key": key}, SLOW_TIMEOUT_S)
-        except AgentRefused as refused:
-            # The error may appear in logs, and a key must not.
-            problem = refused.problem.replace(key, "[key]") if key else refused.problem
-            raise AgentRefused(refused.address, command, problem) from None
-        return self._read(key_response_of, response)
+    async def stream(self, kinds: str) -> SerfStream:
+        """Open a stream of member events, until the connection closes.  kinds: member-join, member-failed and others, with commas."""
+        stream = SerfStream()
+        await self._call("stream", {"Type": kinds}, TIMEOUT_S, stream)
+        return stream
 
     # --- Requests and answers --------------------------------------------------------------------
-
-    async def _open(self, command: str, body: Mapping[str, object]) -> SerfStream:
-        if len(self._streams) >= STREAM_COUNT_MAX:
-            raise Overloaded("streams of a connection to the Serf agent", STREAM_COUNT_MAX)
-        stream = SerfStream(self._last_seq + 1, self.stop)
-        await self._call(command, body, TIMEOUT_S, stream)
-        return stream
 
     async def _call(
         self,
@@ -311,17 +216,8 @@ class SerfClient(asyncio.Protocol):
 
     def _stream_answered(self, response: Answer) -> None:
         stream = self._streams[response.seq]
-        if stream is None:
-            return
-        record = record_of(response.body)
-        if isinstance(record, QueryAcknowledged | QueryAnswered) and not record.member:
-            # When the time of a query is over, an agent may send answers of nobody until it says so.
-            return
-        if record is not None:
-            stream.put(record)
-            return
-        self._streams[response.seq] = None
-        stream.end()
+        if stream is not None:
+            stream.put(event_of(response.body))
 
     def _refusal(self, command: str, problem: str) -> DistlogError:
         if command == "auth" or problem == "Authentication required":
@@ -388,21 +284,17 @@ WAITING_COUNT_MAX = 1024
 class SerfStream:
     """An iterator over the records of a stream.  A slow reader gets a DroppedRecords in place of the records that it has missed."""
 
-    def __init__(self, seq: int, stop: Callable[[int], Awaitable[None]]) -> None:
-        """stop: tells the agent to stop sending, by the number of the request that opened the stream."""
-        self._seq = seq
-        self._stop = stop
-        self._records: deque[Record] = deque()
+    def __init__(self) -> None:
+        self._records: deque[MemberEvent] = deque()
         # Number of dropped records since the reader last took one.
         self._dropped_count = 0
-        self._has_ended = False
         self._failure: DistlogError | None = None
         self._woken = asyncio.Event()
 
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Record:
+    async def __anext__(self) -> MemberEvent | DroppedRecords:
         while True:
             if self._records:
                 return self._records.popleft()
@@ -411,24 +303,16 @@ class SerfStream:
                 return dropped
             if self._failure is not None:
                 raise self._failure
-            if self._has_ended:
-                raise StopAsyncIteration
             self._woken.clear()
             await self._woken.wait()
 
-    async def close(self) -> None:
-        """Tell the agent to stop sending.  The reader can still take the records that have arrived."""
-        if not self._has_ended:
-            self.end()
-            await self._stop(self._seq)
-
-    def put(self, record: Record) -> None:
+    def put(self, record: MemberEvent) -> None:
         if self._dropped_count or len(self._records) >= WAITING_COUNT_MAX:
             self._dropped_count += 1
         else:
             self._records.append(record)
         self._woken.set()
 
-    def end(self, failure: DistlogError | None = None) -> None:
-        self._has_ended, self._failure = True, failure
+    def end(self, failure: DistlogError) -> None:
+        self._failure = failure
         self._woken.set()

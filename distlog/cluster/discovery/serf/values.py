@@ -42,84 +42,10 @@ class MemberEvent:
 
 
 @dataclass(frozen=True, slots=True)
-class UserEvent:
-    name: str
-    payload: bytes
-    # Lamport time.
-    time: int
-    is_coalesced: bool
-
-
-@dataclass(frozen=True, slots=True)
-class QueryReceived:
-    """A query of another member.  Answer it with `respond`."""
-
-    number: int
-    name: str
-    payload: bytes
-    time: int
-
-
-@dataclass(frozen=True, slots=True)
-class QueryAcknowledged:
-    member: str
-
-
-@dataclass(frozen=True, slots=True)
-class QueryAnswered:
-    member: str
-    payload: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class AgentLogLine:
-    """A line of the agent's log."""
-
-    text: str
-
-
-@dataclass(frozen=True, slots=True)
 class DroppedRecords:
     """Stands for `count` records that the reader was too slow for."""
 
     count: int
-
-
-Record = (
-    MemberEvent
-    | UserEvent
-    | QueryReceived
-    | QueryAcknowledged
-    | QueryAnswered
-    | AgentLogLine
-    | DroppedRecords
-)
-
-
-@dataclass(frozen=True, slots=True)
-class KeyResponse:
-    """The answers of the members to a change or a listing of encryption keys.  `repr` shows no key."""
-
-    node_count: int
-    answer_count: int
-    error_count: int
-    # Errors by member.
-    problems: Mapping[str, str]
-    # How many members have each key.  Not part of `repr`, so that no log can show it.
-    counts: Mapping[str, int]
-
-    def __repr__(self) -> str:
-        return f"KeyAnswer({self.answer_count} of {self.node_count} answered, {self.error_count} with an error)"
-
-
-@dataclass(frozen=True, slots=True)
-class Coordinate:
-    """The network coordinate of a member, to estimate round trips in seconds."""
-
-    vector: tuple[float, ...]
-    height: float
-    error: float
-    adjustment: float
 
 
 class MapReader:
@@ -129,9 +55,6 @@ class MapReader:
         if not isinstance(raw, dict):
             raise MalformedResponse(f"a {type(raw).__name__} instead of a map")
         self._raw: dict[bytes, Any] = raw
-
-    def __contains__(self, name: str) -> bool:
-        return name.encode() in self._raw
 
     def value(self, name: str) -> Any:
         try:
@@ -156,15 +79,6 @@ class MapReader:
         if not isinstance(value, int) or isinstance(value, bool) or value < 0:
             raise MalformedResponse(f"{name} that is not a count")
         return value
-
-    def switch(self, name: str) -> bool:
-        value = self.value(name)
-        if not isinstance(value, bool):
-            raise MalformedResponse(f"{name} that is neither true nor false")
-        return value
-
-    def number(self, name: str) -> float:
-        return _number(self.value(name))
 
     def items(self, name: str) -> list[Any]:
         value = self.value(name)
@@ -216,79 +130,13 @@ def _host(raw: bytes) -> str:
     return str(mapped or address)
 
 
-def record_of(body: object) -> Record | None:
-    """Return a record of an event stream, a log or a query; None: the query is over."""
-    fields = MapReader(body)
-    if "Log" in fields:
-        return AgentLogLine(fields.text("Log"))
-    if "Type" in fields:
-        return _query_record(fields)
-    kind = fields.text("Event")
-    if kind.startswith("member-"):
-        return MemberEvent(kind, tuple(members_of(body)))
-    if kind == "user":
-        return UserEvent(
-            name=fields.text("Name"),
-            payload=fields.octets("Payload"),
-            time=fields.count("LTime"),
-            is_coalesced=fields.switch("Coalesce"),
-        )
-    if kind == "query":
-        return QueryReceived(
-            number=fields.count("ID"),
-            name=fields.text("Name"),
-            payload=fields.octets("Payload"),
-            time=fields.count("LTime"),
-        )
-    raise MalformedResponse("an unknown event")
-
-
-def _query_record(fields: MapReader) -> Record | None:
-    kind = fields.text("Type")
-    if kind == "done":
-        return None
-    if kind == "ack":
-        return QueryAcknowledged(fields.text("From"))
-    if kind == "response":
-        return QueryAnswered(fields.text("From"), fields.octets("Payload"))
-    raise MalformedResponse("an unknown kind of answer to a query")
-
-
-def key_response_of(body: object) -> KeyResponse:
-    fields = MapReader(body)
-    counts = fields.map("Keys")
-    for count in counts.values():
-        if not isinstance(count, int):
-            raise MalformedResponse("a key with an invalid count")
-    return KeyResponse(
-        node_count=fields.count("NumNodes"),
-        answer_count=fields.count("NumResp"),
-        error_count=fields.count("NumErr"),
-        problems=fields.texts("Messages"),
-        counts=counts,
-    )
+def event_of(body: object) -> MemberEvent:
+    kind = MapReader(body).text("Event")
+    if not kind.startswith("member-"):
+        raise MalformedResponse("an unknown event")
+    return MemberEvent(kind, tuple(members_of(body)))
 
 
 def stats_of(body: object) -> dict[str, dict[str, str]]:
     groups = MapReader({b"": body}).map("")
     return {name: MapReader({b"": group}).texts("") for name, group in groups.items()}
-
-
-def coordinate_of(body: object) -> Coordinate | None:
-    """Return the coordinate of a member; None if the agent does not know it."""
-    fields = MapReader(body)
-    if not fields.switch("Ok"):
-        return None
-    coordinate = MapReader(fields.value("Coord"))
-    return Coordinate(
-        vector=tuple(_number(each) for each in coordinate.items("Vec")),
-        height=coordinate.number("Height"),
-        error=coordinate.number("Error"),
-        adjustment=coordinate.number("Adjustment"),
-    )
-
-
-def _number(value: object) -> float:
-    if not isinstance(value, int | float) or isinstance(value, bool):
-        raise MalformedResponse("an invalid number")
-    return float(value)

@@ -21,7 +21,7 @@ from distlog.cluster.discovery.serf.errors import (
     AgentSilent,
     AgentUnreachable,
 )
-from distlog.cluster.discovery.serf.values import AgentLogLine, DroppedRecords, QueryAcknowledged
+from distlog.cluster.discovery.serf.values import DroppedRecords, MemberEvent
 from distlog.errors import InvalidRequest, Overloaded
 from tests.support.fake_serf_agent import HOST, MEMBER, FakeAgent, header, packed
 
@@ -62,13 +62,12 @@ def test_late_response_is_never_mismatched(monkeypatch: pytest.MonkeyPatch) -> N
     async def story(agent: FakeAgent) -> None:
         client = await agent.client()
         monkeypatch.setattr("distlog.cluster.discovery.serf.client.SLOW_TIMEOUT_S", 0.05)
-        with pytest.raises(AgentSilent, match="did not answer list-keys"):
-            await client.list_keys()
-        late = await agent.until_asked("list-keys")
+        with pytest.raises(AgentSilent, match="did not answer join"):
+            await client.join(["127.0.0.1:7946"])
+        late = await agent.until_asked("join")
         stats = asyncio.create_task(client.stats())
         seq = await agent.until_asked("stats")
-        keys = {"NumNodes": 1, "NumResp": 1, "NumErr": 0, "Messages": None, "Keys": None}
-        agent.say(header(late) + packed(keys) + header(seq) + STATS)
+        agent.say(header(late) + packed({"Num": 1}) + header(seq) + STATS)
         assert await stats == {"agent": {"name": "n1.1"}}
         assert client.is_open
         client.close()
@@ -111,7 +110,7 @@ def test_oversized_request_is_not_sent() -> None:
         agent.answer = answers
         client = await agent.client()
         with pytest.raises(InvalidRequest):
-            await client.send_event("x", b"y" * 100_000)
+            await client.set_tags({"x": "y" * 100_000})
         assert await client.members()
         client.close()
 
@@ -122,7 +121,7 @@ def test_lost_connection_fails_all_calls() -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda command, seq, body: header(seq) if command == "stream" else b""
         client = await agent.client()
-        stream = await client.stream()
+        stream = await client.stream("member-join")
         waiting = asyncio.create_task(client.members())
         await agent.until_asked("members")
         agent.hang_up()
@@ -196,54 +195,22 @@ def test_invalid_member_list_closes_connection() -> None:
 def test_unread_stream_is_bounded_and_counts_drops() -> None:
     async def story(agent: FakeAgent) -> None:
         agent.answer = lambda command, seq, body: (
-            header(seq) if command == "monitor" else answers(command, seq, body)
+            header(seq) if command == "stream" else answers(command, seq, body)
         )
         client = await agent.client()
-        stream = await client.monitor()
-        seq = await agent.until_asked("monitor")
+        stream = await client.stream("member-join")
+        seq = await agent.until_asked("stream")
         for number in range(WAITING_COUNT_MAX + 500):
-            agent.say(header(seq) + packed({"Log": str(number)}))
+            agent.say(header(seq) + packed({"Event": f"member-{number}", "Members": None}))
         # Once this call returns, all earlier messages have arrived.
         await client.members()
         read = [await anext(stream) for _ in range(WAITING_COUNT_MAX + 1)]
-        assert read[:-1] == [AgentLogLine(str(number)) for number in range(WAITING_COUNT_MAX)]
+        assert read[:-1] == [
+            MemberEvent(f"member-{number}", ()) for number in range(WAITING_COUNT_MAX)
+        ]
         assert read[-1] == DroppedRecords(500)
-        agent.say(header(seq) + packed({"Log": "next"}))
-        assert await anext(stream) == AgentLogLine("next")
-        client.close()
-
-    with_agent(story)
-
-
-def test_records_after_stream_stop_are_dropped() -> None:
-    async def story(agent: FakeAgent) -> None:
-        agent.answer = lambda command, seq, body: (
-            header(seq) if command in ("monitor", "stop") else answers(command, seq, body)
-        )
-        client = await agent.client()
-        stream = await client.monitor()
-        seq = await agent.until_asked("monitor")
-        await stream.close()
-        agent.say(header(seq) + packed({"Log": "late"}))
-        assert await client.members()
-        assert [record async for record in stream] == []
-        client.close()
-
-    with_agent(story)
-
-
-def test_anonymous_query_responses_are_dropped() -> None:
-    """A real agent sometimes sends them between the query's timeout and its "done" record."""
-
-    async def story(agent: FakeAgent) -> None:
-        agent.answer = lambda _command, seq, _body: header(seq)
-        client = await agent.client()
-        asked = await client.query("uptime", acknowledge=True)
-        seq = await agent.until_asked("query")
-        for kind, member in (("ack", "one"), ("ack", ""), ("response", ""), ("done", "")):
-            record = {"Type": kind, "From": member, "Payload": b""}
-            agent.say(header(seq) + packed(record))
-        assert [each async for each in asked] == [QueryAcknowledged("one")]
+        agent.say(header(seq) + packed({"Event": "member-join", "Members": None}))
+        assert await anext(stream) == MemberEvent("member-join", ())
         client.close()
 
     with_agent(story)
@@ -277,18 +244,6 @@ def test_unanswered_handshake_is_silent_error() -> None:
     asyncio.run(story())
 
 
-def test_errors_and_repr_hide_keys() -> None:
+def test_address_does_not_show_its_key() -> None:
     key = "c2VjcmV0"
-
-    async def story(agent: FakeAgent) -> None:
-        agent.answer = lambda command, seq, body: (
-            header(seq, f"cannot decode {key}") + packed({"Keys": None})
-        )
-        client = await agent.client()
-        with pytest.raises(AgentRefused) as raised:
-            await client.install_key(key)
-        assert key not in str(raised.value) + repr(raised.value)
-        assert key not in repr(AgentAddress(HOST, 1, key)) + str(AgentAddress(HOST, 1, key))
-        client.close()
-
-    with_agent(story)
+    assert key not in repr(AgentAddress(HOST, 1, key)) + str(AgentAddress(HOST, 1, key))

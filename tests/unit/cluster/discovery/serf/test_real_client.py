@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
-import secrets
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -19,13 +17,8 @@ from distlog.cluster.discovery.serf.errors import (
     AgentUnreachable,
 )
 from distlog.cluster.discovery.serf.values import (
-    AgentLogLine,
     AgentStatus,
     MemberEvent,
-    QueryAcknowledged,
-    QueryAnswered,
-    QueryReceived,
-    UserEvent,
 )
 from tests.support.real_serf_agents import RealAgent, needs_serf, real_agent, until
 
@@ -44,10 +37,6 @@ def with_agent(directory: Path, story: Story, **configuration: object) -> None:
     asyncio.run(run())
 
 
-def new_key() -> str:
-    return base64.b64encode(secrets.token_bytes(32)).decode()
-
-
 async def status_of(client: SerfClient, name: str) -> AgentStatus | None:
     return next((each.status for each in await client.members() if each.name == name), None)
 
@@ -58,13 +47,7 @@ def test_members_have_tags_and_addresses(tmp_path: Path) -> None:
         assert (member.name, member.status) == ("one", AgentStatus.ALIVE)
         assert f"{member.host}:{member.port}" == agent.gossip
         assert member.tags == {"role": "x"}
-        assert await client.members_filtered(tags={"role": "x|y"}, status="alive") == [member]
-        assert await client.members_filtered(name="two") == []
         assert (await client.stats())["agent"]["name"] == "one"
-        coordinate = await client.coordinate("one")
-        assert coordinate is not None
-        assert len(coordinate.vector) == 8
-        assert await client.coordinate("two") is None
 
     with_agent(tmp_path, story, tags={"role": "x"})
 
@@ -97,8 +80,6 @@ def test_join_leave_and_force_leave(tmp_path: Path) -> None:
             await until(lambda: is_(client, "three", AgentStatus.FAILED), "three is missed")
             await client.force_leave("three")
             await until(lambda: is_(client, "three", AgentStatus.LEFT), "three is forgotten")
-            await client.force_leave("three", prune=True)
-            await until(lambda: is_(client, "three", None), "three is gone")
             await client.force_leave("nobody")
 
     with_agent(tmp_path, story)
@@ -108,54 +89,13 @@ async def is_(client: SerfClient, name: str, status: AgentStatus | None) -> bool
     return await status_of(client, name) is status
 
 
-def test_events_stream_until_closed(tmp_path: Path) -> None:
+def test_member_events_arrive_on_a_stream(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
-        events, log = await client.stream(), await client.monitor("debug")
-        await client.send_event("deploy", b"\xff\x00", coalesce=False)
-        seen = [await anext(events), await anext(events)]
-        assert {type(each) for each in seen} == {MemberEvent, UserEvent}
-        (user,) = [each for each in seen if isinstance(each, UserEvent)]
-        assert (user.name, user.payload, user.is_coalesced) == ("deploy", b"\xff\x00", False)
-        assert isinstance(await anext(log), AgentLogLine)
-        await events.close()
-        await log.close()
-        await client.send_event("later")
-        assert await client.members()
-        assert [each async for each in events] == []
+        events = await client.stream("member-update")
+        await client.set_tags({"role": "y"})
+        assert await anext(events) == MemberEvent("member-update", tuple(await client.members()))
 
     with_agent(tmp_path, story)
-
-
-def test_queries_get_acks_responses_and_end(tmp_path: Path) -> None:
-    async def story(agent: RealAgent, client: SerfClient) -> None:
-        events = await client.stream("query")
-        asked = await client.query("uptime", b"\x01", acknowledge=True, timeout_s=2)
-        query = await anext(events)
-        assert isinstance(query, QueryReceived)
-        assert (query.name, query.payload) == ("uptime", b"\x01")
-        await client.respond(query.number, b"long")
-        answers = [each async for each in asked]
-        assert sorted(answers, key=repr) == [
-            QueryAcknowledged("one"),
-            QueryAnswered("one", b"long"),
-        ]
-
-    with_agent(tmp_path, story)
-
-
-def test_keys_rotate_without_interruption(tmp_path: Path) -> None:
-    first, second = new_key(), new_key()
-
-    async def story(agent: RealAgent, client: SerfClient) -> None:
-        assert (await client.list_keys()).counts == {first: 1}
-        assert (await client.install_key(second)).error_count == 0
-        assert (await client.use_key(second)).answer_count == 1
-        await client.remove_key(first)
-        assert (await client.list_keys()).counts == {second: 1}
-        with pytest.raises(AgentRefused):
-            await client.install_key("no key")
-
-    with_agent(tmp_path, story, encrypt_key=first)
 
 
 @pytest.mark.parametrize("key", ["wrong", ""])
@@ -168,15 +108,6 @@ def test_wrong_rpc_key_has_its_own_error(tmp_path: Path, key: str) -> None:
 
         with pytest.raises(AgentNotAuthenticated, match="--serf-rpc-auth-file"):
             await ask()
-
-    with_agent(tmp_path, story)
-
-
-def test_invalid_filter_closes_connection(tmp_path: Path) -> None:
-    async def story(agent: RealAgent, client: SerfClient) -> None:
-        with pytest.raises(AgentUnreachable):
-            await client.members_filtered(name="(")
-        assert (await (await agent.client()).members())[0].name == "one"
 
     with_agent(tmp_path, story)
 
@@ -209,7 +140,7 @@ def test_killed_agent_fails_pending_requests(
     tmp_path: Path,
 ) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
-        stream = await client.stream("user:never")
+        stream = await client.stream("member-reap")
         agent.kill()
         with pytest.raises(AgentUnreachable):
             await anext(stream)

@@ -13,12 +13,8 @@ from distlog.cluster.discovery.serf.values import (
     AgentMember,
     AgentStatus,
     MemberEvent,
-    QueryReceived,
-    UserEvent,
-    coordinate_of,
-    key_response_of,
+    event_of,
     members_of,
-    record_of,
     stats_of,
 )
 from distlog.cluster.discovery.serf.wire import (
@@ -125,7 +121,7 @@ def test_random_bytes_raise_only_known_errors(data: bytes) -> None:
     reading = decoder()
     try:
         for answer in reading.receive(data):
-            record_of(answer.body)
+            event_of(answer.body)
     except MalformedResponse:
         pass
 
@@ -135,9 +131,7 @@ ANY_BODY = st.recursive(
     lambda inner: (
         st.lists(inner, max_size=4)
         | st.dictionaries(
-            st.sampled_from(
-                b"Members Event Type Log Name Addr Port Tags Status Payload LTime ID Ok Coord".split()
-            ),
+            st.sampled_from(b"Members Event Name Addr Port Tags Status".split()),
             inner,
             max_size=8,
         )
@@ -148,7 +142,7 @@ ANY_BODY = st.recursive(
 
 @given(ANY_BODY)
 def test_body_of_wrong_shape_is_refused(body: object) -> None:
-    for read in (members_of, record_of, key_response_of, stats_of, coordinate_of):
+    for read in (members_of, event_of, stats_of):
         try:
             read(body)
         except MalformedResponse:
@@ -193,15 +187,12 @@ def test_nil_means_no_members_or_tags() -> None:
     assert member(Tags=None).tags == {}
 
 
-def test_record_types_are_distinguished() -> None:
-    event = record_of(decoded({"Event": "member-join", "Members": [MEMBER]}))
+def test_only_member_events_are_read() -> None:
+    event = event_of(decoded({"Event": "member-join", "Members": [MEMBER]}))
     expected = AgentMember("n1.1", "127.0.0.1", 7946, {"distlog.id": "n1"}, AgentStatus.ALIVE)
     assert event == MemberEvent("member-join", (expected,))
-    user = {"Event": "user", "Name": "x", "Payload": None, "LTime": 3, "Coalesce": True}
-    assert record_of(decoded(user)) == UserEvent("x", b"", 3, True)
-    query = {"Event": "query", "ID": 9, "Name": "q", "Payload": b"\x00", "LTime": 4}
-    assert record_of(decoded(query)) == QueryReceived(9, "q", b"\x00", 4)
-    assert record_of(decoded({"Type": "done", "From": "", "Payload": None})) is None
+    with pytest.raises(MalformedResponse):
+        event_of(decoded({"Event": "user", "Members": None}))
 
 
 def test_request_types_suit_older_agents() -> None:
@@ -216,10 +207,3 @@ def test_request_types_suit_older_agents() -> None:
 def test_oversized_request_is_not_sent() -> None:
     with pytest.raises(ValueError, match="limit"):
         encode_request("event", 1, {"Payload": b"x" * REQUEST_SIZE_MAX})
-
-
-def test_keys_response_hides_keys() -> None:
-    raw = {"NumNodes": 2, "NumResp": 2, "NumErr": 0, "Messages": None, "Keys": {"c2VjcmV0": 2}}
-    answer = key_response_of(decoded(raw))
-    assert answer.counts == {"c2VjcmV0": 2}
-    assert "c2VjcmV0" not in repr(answer) + str(answer)
