@@ -1,9 +1,7 @@
 """One small file of each format, written by the product's own code.
 
-    python -m tests.compat.golden
-
-writes them to tests/compat/data/golden.  That is right for a format that is new; a file that is there already changes only with a new
-version of its format.
+`python -m tests.compat.golden` writes them to tests/compat/data/golden.  Do that for a new format.  An existing file changes only with
+a new version of its format.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Write a data directory for the tests of releases, and a description of its contents.
 
-    python -m tests.compat.write_release NAME
+Run `python -m tests.compat.write_release NAME`, where NAME is a key of `LEVELS`.
 
-NAME is a key of `LEVELS`.  NAME.json describes what was put in, not what can be read.  Random bytes and times are fixed, so the same code
-writes the same bytes.
+NAME.json describes the input, not the result of reading it back.  Random bytes and times are fixed, so the same code writes the same
+bytes.
 """
 
 from __future__ import annotations

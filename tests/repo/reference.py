@@ -27,7 +27,7 @@ DOCS = ROOT / "docs"
 # The page of limits, with the place of each limit in the code instead of its value.
 LIMITS = Path(__file__).with_name("limits.md")
 LIMIT = re.compile(r"\{([\w.]+)\}")
-# Each chapter of the settings begins with this one, in the order of distlog/node/config/table.py.
+# The first setting of each chapter, in the order of distlog/node/config/table.py.
 CHAPTERS = {
     "node_id": "The node and its addresses",
     "peers": "The members of the cluster",

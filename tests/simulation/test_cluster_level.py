@@ -162,7 +162,7 @@ def test_partitions_need_full_upgrade() -> None:
     simulated(story, released=("n3",))
 
 
-def test_nodes_of_level_3_are_replaced_under_load_and_both_versions_lead() -> None:
+def test_level_3_nodes_upgrade_under_load() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
         load = Load(cluster, pause_s=0.01)

@@ -78,7 +78,7 @@ def test_oversized_commits_are_refused_or_split() -> None:
     simulated(story)
 
 
-def test_many_large_commits_at_once_all_succeed_in_small_entries() -> None:
+def test_concurrent_large_commits_use_small_entries() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("wide", SegmentLimits(), partition_count=4000)
@@ -93,7 +93,7 @@ def test_many_large_commits_at_once_all_succeed_in_small_entries() -> None:
     simulated(story, names=("n1",))
 
 
-def test_commits_with_much_metadata_wait_instead_of_filling_the_queue() -> None:
+def test_large_commits_wait_for_room_in_queue() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.create_topic("wide", SegmentLimits(), partition_count=250)
@@ -105,7 +105,7 @@ def test_commits_with_much_metadata_wait_instead_of_filling_the_queue() -> None:
     simulated(story, names=("n1",), replicated_log=settings)
 
 
-def test_repeated_partitions_count_once_and_the_last_offset_wins() -> None:
+def test_last_offset_of_repeated_partition_wins() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.propose_append(DEFAULT, block(b"x"))
@@ -117,7 +117,7 @@ def test_repeated_partitions_count_once_and_the_last_offset_wins() -> None:
     simulated(story, names=("n1",))
 
 
-def test_a_long_member_id_from_outside_holds_up_nobody() -> None:
+def test_long_foreign_member_id_delays_nobody() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         offsets = [NewOffset("default", 0, 0)]
@@ -142,7 +142,7 @@ def test_commands_that_fit_no_entry_are_refused() -> None:
     simulated(story, names=("n1",))
 
 
-def test_appends_that_share_entries_succeed_as_they_would_alone() -> None:
+def test_appends_sharing_entries_all_succeed() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         # Together they exceed an entry, a batch and a segment.

@@ -45,7 +45,7 @@ async def restart_later(cluster: SimulatedCluster, duration_ms: int) -> Replicat
     return log
 
 
-def test_offsets_last_45_days_and_every_node_logs_their_end(
+def test_offsets_last_45_days_and_expiry_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
@@ -62,7 +62,7 @@ def test_offsets_last_45_days_and_every_node_logs_their_end(
     assert [each.levelno for each in lines] == [logging.WARNING] * 3
 
 
-def test_the_lifetime_survives_a_restart_and_applies_to_existing_groups() -> None:
+def test_lifetime_persists_and_covers_old_groups() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await log.groups.commit("yearly", OFFSETS)
@@ -76,7 +76,7 @@ def test_the_lifetime_survives_a_restart_and_applies_to_existing_groups() -> Non
     simulated(story)
 
 
-def test_a_group_without_members_and_offsets_goes_within_ten_minutes() -> None:
+def test_empty_group_expires_within_ten_minutes() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         joined = await groups.join("probe", JOINING)
@@ -89,7 +89,7 @@ def test_a_group_without_members_and_offsets_goes_within_ten_minutes() -> None:
     simulated(story, names=("n1",))
 
 
-def test_promised_member_ids_keep_no_group_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_member_ids_block_no_group(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_coordinator, "STORED", replace(STORED, group_count_max=2))
 
     async def story(cluster: SimulatedCluster) -> None:
@@ -105,7 +105,7 @@ def test_promised_member_ids_keep_no_group_out(monkeypatch: pytest.MonkeyPatch) 
     simulated(story, names=("n1",))
 
 
-def test_groups_work_at_level_3_until_the_last_node_is_upgraded() -> None:
+def test_groups_work_at_level_3_during_upgrade() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await asyncio.sleep(1.0)

@@ -174,7 +174,7 @@ def test_fault_in_one_group_is_contained(
     assert "consumer group was reset" in caplog.text
 
 
-def test_a_refused_commit_fails_no_other_in_its_batch() -> None:
+def test_refused_commit_fails_no_other_in_batch() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         groups = (await led(cluster)).groups
         static = replace(classic(), instance_id="one")

@@ -1,4 +1,4 @@
-"""Which nodes decide about permissions before they have caught up: restarted ones, and ones that join."""
+"""Whether restarted and joining nodes decide about permissions before they have caught up."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def cut_off(cluster: SimulatedCluster, machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("protection", ["rules", "users", "certificates", "none"])
-def test_restarted_node_decides_alone_only_in_an_open_cluster(protection: str) -> None:
+def test_restarted_node_decides_alone_only_if_open(protection: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)
         await asyncio.sleep(1)

@@ -132,7 +132,7 @@ def test_distrust_pauses_retention_by_age_but_not_by_size() -> None:
     simulated(story, ONE, replicated_log=SETTINGS)
 
 
-def test_suspended_laptop_accepts_the_time_after_ten_minutes() -> None:
+def test_suspended_laptop_accepts_time_after_10_min() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         laptop = await prepared(cluster)
         log = log_of(laptop)
@@ -179,7 +179,7 @@ def test_majority_confirms_a_jump_at_once() -> None:
 @pytest.mark.usefixtures("short_distrust")
 @pytest.mark.parametrize("error_ms", [YEAR_MS, -YEAR_MS])
 @pytest.mark.parametrize("is_third_up", [True, False], ids=["three up", "two up"])
-def test_new_leader_with_a_wrong_clock_uses_the_others(error_ms: int, is_third_up: bool) -> None:
+def test_new_leader_with_wrong_clock_uses_others(error_ms: int, is_third_up: bool) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = log_of(await prepared(cluster))
         wrong, third = followers(cluster)

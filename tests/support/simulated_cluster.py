@@ -53,13 +53,14 @@ class SimulatedCluster:
         released: Collection[str] = (),
         version: str = "0.1.0",
     ) -> None:
-        """names: the nodes that the cluster begins with; spares: machines for those that join later.
+        """Create machines for the initial nodes `names`, and for the `spares` that join later.
 
-        durabilities: of the machines, in turn.  power_cuts: if False every crash only ends the process.
-        is_fixed: they are given as a fixed set; otherwise the first one bootstraps, and the others join it.
-        expect: of how many nodes all of them, spares too, would form a cluster; 0: is_fixed says.
-        released: machines that begin with nodes of the release `version`.
-        discovery: of all of them.  With dns their name stands for the machines that are up, unless it `lacks_name_server`.
+        durabilities: assigned to the machines in turn.
+        power_cuts: if False, a crash only ends the process.
+        is_fixed: the nodes are a fixed set; otherwise the first one bootstraps, and the others join it.
+        expect: the --expect count of all nodes, including spares; with 0, `is_fixed` decides.
+        released: the machines that start with the release `version`.
+        discovery: the backend of all nodes.  With dns, the name resolves to the running machines, unless `lacks_name_server`.
         """
         self.loop = loop
         self.random = Random(seed)

@@ -4,20 +4,20 @@
     await network.host("n1").listen(factory, "n1", 8401)
     await network.host("n2").connect(factory, "n1", 8401)
 
-Every host has a name, which is also its address; rules are by (source, destination) host, each direction of a link by
-itself.  A connection is FIFO and loses nothing but its end, as TCP does:
+Every host has a name, which is also its address; rules apply to one direction of a link, by (source, destination) host.
+As in TCP, a connection is FIFO and can lose only its last bytes.  The faults are:
 
-    set_delay            how long bytes travel, at random between two limits
+    set_delay            delay bytes by a random time between two limits
     block / unblock      bytes and connection attempts wait, nothing breaks; `partition` and `heal` do it for many links
     pause / resume       the same for everything from and to one host
     refuse / allow       new connections are refused
-    break_connections    what is on its way is cut at random, and each end finds out in its own time, or never
+    break_connections    the bytes in flight are cut at random; each end notices at its own time, or never
     kill                 the process on a host dies; its kernel closes the connections, and the peers see that
     host_down / host_up  a host loses its power: its peers see nothing until they write to it after it is back
 
-What a transport cannot send because the far end does not read stays in its write buffer, as with a socket whose kernel
-buffers (`window_size` here) are full.  Acknowledgements take no time and are never blocked.  For a seed, a run is the same
-every time: each link draws from a generator of its own, so that traffic elsewhere does not change its delays.
+If the far end does not read, unsent bytes stay in the transport's write buffer, as with a socket whose kernel buffers
+(`window_size` here) are full.  Acknowledgements take no time and are never blocked.  The same seed gives the same run.
+Each link has its own random generator, so traffic elsewhere does not change its delays.
 """
 
 from __future__ import annotations

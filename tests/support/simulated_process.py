@@ -1,4 +1,4 @@
-"""A process on the shared event loop: whatever it started is known by its context, and can be paused or killed as a whole.
+"""A process on the shared event loop: its context identifies its tasks and callbacks, which pause or die together.
 
     process = Process()
     task = process.create_task(node.start())

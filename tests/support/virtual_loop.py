@@ -6,8 +6,8 @@
 A day of timeouts passes in milliseconds, and a run is the same every time: no threads, no sockets, no clock of the machine.
 When nothing is ready and no timer is set, nothing can ever happen again; that is an error and not a hang.
 
-What can still differ between two runs is the order of things that Python orders by address: sets of tasks (a TaskGroup
-cancels its children in that order).  Code that is to be simulated keeps dicts.
+Two runs can still differ where Python orders objects by address, as in a set of tasks (a TaskGroup cancels its children in
+that order).  So simulated code uses dicts instead of sets.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""What must never be seen inside a cluster, looked at whenever it could happen.
+"""A cluster's internal invariants, checked at every event that could violate them.
 
 - A term has one leader.
-- Two journals that have an entry of the same index and term have the same entries up to it (log matching): for each index and term,
-  payload and the term before are the same, wherever it is added.
-- What is applied at an index is the same everywhere, and when the first node applies it, it is on the disks of a majority: synced, or
-  written where the node promises what is written.
-- Nothing that any node has applied is cut from a journal.
+- Two journals with an entry of the same index and term have the same entries up to it (log matching).  The check: each index and
+  term has the same payload and the same previous term in every journal.
+- All nodes apply the same entry at an index.  When the first node applies it, a majority has it on disk: synced, or only written
+  on nodes with durability OS.
+- No journal truncates an entry that any node has applied.
 - One wrong clock does not move the replicated time into the future.
 """
 

@@ -1,9 +1,9 @@
-"""A member of a consumer group in a process of its own, which a test may kill.
+"""A consumer group member in its own process, which a test may kill.
 
-    python -m tests.system.kafka_group_member CLIENT ADDRESS GROUP TOPIC SESSION_MS
+Usage: python -m tests.system.kafka_group_member CLIENT ADDRESS GROUP TOPIC SESSION_MS
 
-It commits what it has read, and says all that it does, each with the time: `assigned`, `read PARTITION OFFSET VALUE`, and
-`committed PARTITION OFFSET` when the cluster has said so.  SIGTERM has it leave the group in order.
+It commits the records that it reads, and prints each event with its time: `assigned`, `read PARTITION OFFSET VALUE`, and `committed
+PARTITION OFFSET` once the cluster confirms.  On SIGTERM it leaves the group cleanly.
 """
 
 from __future__ import annotations

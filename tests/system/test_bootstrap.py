@@ -220,7 +220,7 @@ def test_leave_on_stop_removes_member(make_alike: MakeAlike) -> None:
         await cluster.terminate(leader)
         left = sorted({"n1", "n2", "n3"} - {leader})
         await all_vote(cluster, *left)
-        # Of two both are needed: the second stays a member.
+        # Of the two remaining voters, the one that keeps running stays a member.
         await cluster.terminate(left[0])
         await all_vote(cluster, left[1])
 

@@ -115,7 +115,7 @@ class Reader:
         assert bool(status) == fails, f"{shlex.join(arguments)}: {output.read_text()}"
         return output.read_text()
 
-    # --- What the sections promise ---
+    # --- Checks for each section ------------------------------------------------------------------
 
     def check_passwords(self) -> None:
         assert self.distlog("consume", "--topic", "orders") == "first order\nsecond order\n"

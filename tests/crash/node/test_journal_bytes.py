@@ -78,7 +78,7 @@ def check(small: Small, disk: SimulatedDisk, path: str, position: int, *, is_cut
     files = files_of(disk, DIRECTORY)
     lost = operation
     if operation is None and is_cut:
-        # What follows in the file is gone as well.
+        # The rest of the file is gone too.
         file_sequence = int(path.rpartition("/")[2].partition(".")[0])
         lost = next(
             (

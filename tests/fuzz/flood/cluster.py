@@ -38,7 +38,7 @@ from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import Machine, SimulatedWorker
 
 KAFKA_PORT = 9092
-# The first may do everything, and the second nothing.  The third is there to be removed, like the topic of that name.
+# The admin may do everything, and the guest nothing.  The spare user and the spare topic exist to be removed.
 ADMIN, GUEST, SPARE = "admin", "guest", "spare"
 PASSWORD = "password"
 _SALT, _SHA_256 = bytes(8), Mechanism.SCRAM_SHA_256
@@ -115,7 +115,9 @@ class ServedCluster:
         return self.nodes[self.cluster.leader().name]
 
     async def restore(self, metadata: str = "") -> None:
-        """Create what the generators name and requests may have deleted.  metadata: of the idle group's offsets."""
+        """Recreate the objects that the generators name, which requests may have deleted.  `metadata` goes with the idle group's
+        offsets.
+        """
 
         async def restore(log: Any) -> None:
             for topic, count in ((SPARE, 1), (WIDE_TOPIC, self.partition_count)):
@@ -136,7 +138,7 @@ class Prepared(NamedTuple):
     """An encoded request."""
 
     name: str
-    # Of Kafka's protocol; 0 for gRPC.
+    # The Kafka request's version; 0 for gRPC.
     version: int
     # One frame of Kafka's protocol, or the messages of a gRPC call.
     messages: Sequence[bytes]
@@ -156,7 +158,7 @@ class Client:
             self._streams = None
 
     async def prepare(self, name: str, draw: Draw, version: int | None = None) -> Prepared:
-        """Do what has to precede a request, and encode the request.  version: None: any."""
+        """Run a request's prerequisites, and encode the request.  A `version` of None picks any."""
         if self._user == ADMIN and (
             name in OF_MEMBERS or (name in OF_MEMBERS_OR_OTHERS and draw.flag())
         ):

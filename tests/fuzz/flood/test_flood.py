@@ -52,7 +52,7 @@ class Flood:
         self.served = served
         self.random = Random(seed)
         self._caplog = caplog
-        # The first of each kind.  The flood goes on after one, so that it hides no other.
+        # The first error of each kind.  The flood continues after an error, so that it hides no other.
         self.internal_errors: dict[str, str] = {}
         # The bystander's acknowledged records, and the time of the last one.
         self._written: list[bytes] = []

@@ -1,23 +1,23 @@
-"""The language of the scenario files: what happens to a cluster, and below a line of dashes what is then to be seen.
+"""The language of the scenario files: commands for a cluster, a line of dashes, and the expected output.
 
-    # A sentence that says what is promised.
+    # A sentence that states the guarantee.
     nodes a b c ; produce 20 ; settle
     ----
     produce 20: offsets [0, 20)
     leader a | up a b c | logs identical [0, 20)
 
-Blocks are separated by an empty line.  Commands are separated by semicolons; their words are these, and no others:
+Blocks are separated by an empty line.  Commands are separated by semicolons; these are all of them:
 
     nodes NAME...                   start a cluster of these nodes; the first one leads.  Always the first command, and only there
-    produce COUNT [of SIZE] [within SECONDS]    as a client: to whoever leads, again after a refusal
+    produce COUNT [of SIZE] [within SECONDS]    as a client: send to the leader, and retry refusals
     try NODE                        one append at one node, once
     read NODE OFFSET                one record at one node
     power-cut NODE... | kill NODE... | stop NODE... | start NODE... | wipe NODE
     pause NODE... | resume NODE... | cut-off NODE... | heal | fill NODE... | free NODE... | slow NODE...
-    join NAME...                    start new nodes with --join, or wiped ones; remove NODE: as an operator, whoever leads
-    transfer [NODE]                 hand leadership over
+    join NAME...                    start new nodes with --join, or wiped ones; remove NODE: ask the leader to remove it
+    transfer [NODE]                 transfer leadership
     wait SECONDS                    let time pass
-    settle                          until all nodes that run have applied the same
+    settle                          wait until all running nodes have applied the same entries
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The program that measures the growth of requests runs.  This test says nothing about time."""
+"""The request growth benchmark runs.  No timings are asserted."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The chart as Helm renders it: for some values, kept beside the tests, so that they need no Helm.
+"""The chart as Helm renders it for several sets of values.  The output is checked in, so the tests need no Helm.
 
-    python -m tests.system.deploy.charts      renders them again; needs Helm 3.  `make chart` does it.
+`make chart` renders it again with `python -m tests.system.deploy.charts`, which needs Helm 3.
 
-Each file begins with what the chart was when it was rendered, so that a test sees when it has changed since.
+Each file begins with a stamp of the chart that it came from, so a test notices when the chart has changed.
 """
 
 from __future__ import annotations

@@ -100,7 +100,7 @@ def test_keyless_records_are_spread_in_batches() -> None:
     run(scenario())
 
 
-def test_few_records_without_a_key_reach_all_partitions() -> None:
+def test_few_keyless_records_reach_all_partitions() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             for topic in "many", "concurrent", "first", "second":

@@ -17,7 +17,7 @@ allocator.keep_buffers()
 
 async def main():
     buffers = [bytes(1 << 20) for _ in range(300)]
-    # What is still in use lies above the rest, so nothing shrinks by itself.
+    # The memory still in use lies above the freed part, so the heap does not shrink by itself.
     last = bytes(1 << 20)
     del buffers
     held = resident_mb(os.getpid())

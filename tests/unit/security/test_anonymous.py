@@ -83,7 +83,7 @@ def test_every_call_of_both_protocols_is_denied() -> None:
         (AuthorizationSettings(), (), True),
     ],
 )
-def test_only_a_rule_or_the_setting_admits_anonymous_clients(
+def test_anonymous_clients_need_rule_or_setting(
     settings: AuthorizationSettings, rules: tuple[Permission, ...], is_allowed: bool
 ) -> None:
     async def body() -> None:

@@ -107,7 +107,7 @@ def test_nonce_may_be_repeated_but_not_replaced() -> None:
 # --- Plain passwords, as in PLAIN and gRPC --------------------------------------------------------
 
 
-def test_local_user_hides_the_cluster_s_and_needs_no_leader() -> None:
+def test_local_user_shadows_cluster_user() -> None:
     async def body() -> None:
         users, local = FakeUsers(), user_with("root", "local")
         logins = Logins(users, Worker(), bytes, local_users=[local])  # type: ignore[arg-type]

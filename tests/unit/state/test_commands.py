@@ -315,7 +315,7 @@ def test_large_block_round_trips() -> None:
 
 
 @pytest.mark.parametrize(("kind", "size"), [(16, 3), (16, 5), (17, 7), (17, 9)])
-def test_a_lifetime_command_of_the_wrong_size_is_corrupt(kind: int, size: int) -> None:
+def test_lifetime_command_of_wrong_size_is_corrupt(kind: int, size: int) -> None:
     payload = bytes.fromhex(HEADER) + struct.pack("<BBHI", kind, 0, 0, size) + bytes(size)
     with pytest.raises(EntryCorrupt, match="consumer group"):
         decode_entry(payload)

@@ -78,7 +78,7 @@ DENIED = NotAuthorized(subject="alice", action="describe", resource="*", request
 
 
 @pytest.mark.parametrize("error", [DENIED, NotAuthenticated("unknown user or wrong password")])
-def test_status_fails_with_the_denial_if_no_node_shows_it(error: DistlogError) -> None:
+def test_status_fails_if_all_nodes_deny_it(error: DistlogError) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             for node in cluster.nodes:

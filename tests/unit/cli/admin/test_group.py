@@ -200,7 +200,7 @@ def test_bad_arguments_fail_before_connecting(
     assert problem in capsys.readouterr().err
 
 
-def test_the_lifetime_of_offsets_is_shown_and_changed(
+def test_offset_lifetime_is_shown_and_changed(
     distlog: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert said(distlog, capsys, "lifetime").endswith("keep their offsets for 45d\n")

@@ -130,7 +130,7 @@ def test_ordinary_file_is_read(name: str) -> None:
         ("1,2\n3,4", "--header-line 0", {"header_line": 0}, ["column_1", "column_2"]),
     ],
 )
-def test_ambiguous_file_is_refused_with_the_flag_that_reads_it(
+def test_ambiguous_file_is_refused_with_flag_hint(
     text: str, flag: str, flags: dict[str, Any], headings: list[str]
 ) -> None:
     reader = CsvReader(None, (), told.append)
@@ -146,7 +146,7 @@ def test_header_line_beyond_the_file_is_refused() -> None:
         table("a,b", "1,2", header_line=5)
 
 
-def test_rows_are_held_back_until_a_pause_or_a_whole_sample() -> None:
+def test_rows_wait_for_pause_or_full_sample() -> None:
     slow, fast = CsvReader(None, (), told.append), CsvReader(None, (), told.append)
     assert slow.records([b"a,b", b"1,2"]) == []
     assert len(slow.records([])) == len(slow.records([b"3,4"])) == 1

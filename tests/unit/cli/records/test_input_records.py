@@ -1,4 +1,4 @@
-"""What lines become: keys and values, and the JSON of `distlog consume`."""
+"""Parsing input lines into records: keys and values, and the JSON of `distlog consume`."""
 
 from __future__ import annotations
 

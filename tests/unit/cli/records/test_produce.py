@@ -223,7 +223,7 @@ def test_topic_in_place_of_a_file_shows_the_command(
     run(scenario())
 
 
-def test_csv_file_of_windows_keeps_line_ends_in_quotes(tmp_path: Path) -> None:
+def test_windows_csv_keeps_quoted_line_ends(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
             path = file_of(tmp_path, 'Title\r\na:b\r\n"1\r\n2":3\r\n'.encode("utf-16"))

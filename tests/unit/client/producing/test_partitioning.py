@@ -33,18 +33,18 @@ def test_partition_matches_other_client(key: bytes, partition_count: int) -> Non
     assert partition_of_key(key, partition_count) == expected
 
 
-def test_producer_ids_in_equal_steps_begin_at_all_partitions() -> None:
+def test_evenly_spaced_ids_start_at_all_partitions() -> None:
     for step in 1, 2, 4, 8:
         firsts = {Turns().choose(run * step << 16, 8, 0) for run in range(1, 65)}
         assert firsts == set(range(8))
 
 
-def test_turns_stay_within_the_partitions_that_a_producer_may_use() -> None:
+def test_turns_stay_within_allowed_partitions() -> None:
     turns = Turns()
     assert len({turns.choose(7, 5000, 0) for _ in range(5000)}) == SPREAD_COUNT_MAX
 
 
-def test_wide_topic_gets_few_blocks_from_a_burst_and_even_shares_from_a_file() -> None:
+def test_wide_topic_batches_bursts_and_spreads_files() -> None:
     turns, counts = Turns(), Counter[int]()
     for number in range(5000):
         counts[turns.choose(7, 100, len(counts))] += 1

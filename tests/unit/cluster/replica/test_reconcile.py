@@ -1,5 +1,4 @@
-"""What a leader would do about the members, case by case; tests/unit/cluster/replica/test_reconcile_schedules.py lets it do so for a
-while."""
+"""The membership changes that a leader plans, case by case.  test_reconcile_schedules.py runs whole schedules."""
 
 from __future__ import annotations
 

@@ -115,7 +115,7 @@ def test_each_node_in_process_has_own_metrics() -> None:
     monitored(body)
 
 
-def test_a_jump_of_the_clock_shows_on_its_node_only() -> None:
+def test_clock_jump_shows_only_on_its_node() -> None:
     async def body(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
         clock: Any = nodes["n2"].place.log.clock._clock
         clock.wall_start_ms += 7_200_000

@@ -239,7 +239,7 @@ def test_member_is_shown_with_its_address(peer: str, host: str) -> None:
     "faulty",
     [("jobs", -1), ("jobs", -9), ("jobs", 4), ("jobs", 0), ("jobs:1", 0), ("none", -2), ("\0", 0)],
 )
-def test_a_faulty_assignment_shows_only_existing_partitions(faulty: tuple[str, int]) -> None:
+def test_faulty_assignment_shows_existing_partitions(faulty: tuple[str, int]) -> None:
     async def body(server: Serving) -> None:
         await create(server)
         assignment = encode_assignment([TopicPartition("jobs", 0), TopicPartition(*faulty)])

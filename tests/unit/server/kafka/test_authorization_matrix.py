@@ -1,6 +1,6 @@
-"""Every request of Kafka's protocol, by every kind of user, with the right and without: who gets through and who does not.
+"""The authorization matrix of Kafka's protocol: every request, by every kind of user, with and without the right.
 
-The table is written by hand, as that of gRPC's calls is (tests/unit/server/grpc/test_authorization_matrix.py).
+Like the table for gRPC's calls, this one is independent of the product's code.
 """
 
 from __future__ import annotations

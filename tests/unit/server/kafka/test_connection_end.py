@@ -152,7 +152,7 @@ def test_requests_that_wait_for_room_are_stored(run: Any, end: Callable[[Client]
     run(body, limits=KafkaLimits(), room=WriteBudget(1, 1))
 
 
-def test_answers_that_cannot_be_sent_stop_no_later_request(run: Any) -> None:
+def test_unsendable_response_stops_no_later_request(run: Any) -> None:
     async def body(server: Serving, client: Client) -> None:
         others = API_VERSIONS * 3 + LONG_FETCH * 2
         client.writer.write(produce(BATCHES[0]) + others + b"".join(map(produce, BATCHES[1:])))
@@ -175,7 +175,7 @@ def test_refused_produce_stops_no_later_request(run: Any) -> None:
     run(body)
 
 
-def test_stop_of_the_node_stores_what_it_has_read(run: Any) -> None:
+def test_stopping_node_stores_received_requests(run: Any) -> None:
     async def body(server: Serving, client: Client) -> None:
         client.writer.write(b"".join(map(produce, BATCHES)))
         await server.fake.until(lambda: len(server.fake.held) == 1)

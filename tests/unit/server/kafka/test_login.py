@@ -27,7 +27,7 @@ from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 
 
-def test_user_removed_while_the_node_lagged_changes_nothing() -> None:
+def test_user_removed_during_lag_changes_nothing() -> None:
     async def body(server: Guarded) -> None:
         fake = server.fake
         fake.policy.put(Policy([Permission("alice", "*", "*")]))

@@ -72,7 +72,7 @@ def test_fetch_answers_the_last_mention_of_a_partition() -> None:
     serve(body)
 
 
-def test_commit_for_more_partitions_than_can_exist_is_refused() -> None:
+def test_commit_for_too_many_partitions_is_refused() -> None:
     async def body(served: Serving) -> None:
         client, most = await served.connect(), SESSIONS.named_count_max
         offset = {"partition_index": 0, "committed_offset": 0, "committed_metadata": ""}

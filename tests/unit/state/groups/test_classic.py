@@ -251,7 +251,7 @@ def test_unstorable_group_ends_with_last_member() -> None:
     assert leader.group.is_idle
 
 
-def test_a_promised_id_ends_after_five_minutes_and_protocols_are_limited() -> None:
+def test_pending_id_expires_and_protocols_are_limited() -> None:
     group, answers = Leader().group, list[JoinResponse]()
     request = JoinRequest("", "", "test", "/::1", 1800.0, 5.0, "consumer", (("range", b""),), True)
     group.join(replace(request, protocols=request.protocols * 101), 0.0, answers.append)

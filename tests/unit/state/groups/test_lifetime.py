@@ -39,7 +39,7 @@ def test_expiry_checks_each_group_again() -> None:
     assert node.machine.groups.names() == ["busy", "workers"]
 
 
-def test_the_checkpoint_keeps_the_lifetime_and_the_rules() -> None:
+def test_checkpoint_keeps_lifetime_and_rules() -> None:
     node = replica()
     node.apply(RaiseLevel(4), SetOffsetLifetime(0), commit(1))
     assert refusal(node, SetOffsetLifetime((1 << 62) + 1)) is InvalidRequest
@@ -57,7 +57,7 @@ def test_level_3_reports_the_groups_that_it_expires() -> None:
     assert deleted == [("workers", "expired", 1, 8 * DAY_MS)]
 
 
-def test_a_full_table_evicts_unused_groups_and_then_the_longest_idle() -> None:
+def test_full_table_evicts_unused_then_longest_idle() -> None:
     table, deleted = table_of(group_count_max=3)
     table.commit("b old", offsets(2), 1)
     table.commit("a recent", offsets(1), 2)

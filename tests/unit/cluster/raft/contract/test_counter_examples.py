@@ -1,7 +1,7 @@
-"""What the library does wrong by itself: one schedule for each rule around it, on connections that lose nothing but their end.
+"""Bugs of the bare library: one schedule for each of our rules.  Connections lose only their last messages.
 
-A test that fails here says that the library does that no more: then look whether the rule that it names may go, and whether the others
-still fit.  The same schedules are harmless with the rules (tests/unit/cluster/raft/test_raft_rules.py and the simulation).
+If a test here fails, the library no longer has that bug.  Then check whether the named rule can go, and whether the other rules still
+fit.  With the rules, the same schedules are harmless (see tests/unit/cluster/raft/test_raft_rules.py and the simulation).
 """
 
 from __future__ import annotations

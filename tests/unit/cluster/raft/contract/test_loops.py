@@ -101,7 +101,7 @@ def test_entry_of_the_batch_size_is_pickled(cluster):
     assert "entries" not in pickle.loads(cluster.queues["a", "b"][0])
 
 
-def test_acknowledgement_raises_the_match_index_and_rewinds_the_next_index(cluster):
+def test_ack_raises_match_and_rewinds_next_index(cluster):
     """The adapter therefore sets the next index before each send loop."""
     leader = cluster["a"]
     propose(cluster, b"x", b"y", b"z")
