@@ -34,6 +34,7 @@ class Part:
         self.journal = Journal.open(SimulatedDisk(), "journal")
         self.journal.append(b"", 1, 0)
         self.state_machine = self
+        self.producers = SimpleNamespace(now_ms=0)
         # Its configuration has three members, including itself.
         directory_id = f"directory-of-{name}"
         self.configuration = Configuration(
