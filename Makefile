@@ -80,6 +80,7 @@ check: $(VENV)/installed-dev ## lint, types, and whether the generated code is u
 	lint-imports --no-cache
 	mypy
 	python proto/generate.py --check
+	python proto/kafka_messages.py --check
 
 fix: $(VENV)/installed-dev ## format, and repair what the linter can
 	ruff check --fix
@@ -97,8 +98,9 @@ metrics: $(VENV)/installed-dev ## write docs/operate/metrics.md from the table o
 reference: $(VENV)/installed-dev ## write docs/operate/settings.md and docs/use/errors.md from the code
 	@exec python -m tests.repo.reference
 
-proto: $(VENV)/installed-dev ## generate the code of distlog/api from proto/
+proto: $(VENV)/installed-dev ## generate distlog/api from proto/, and Kafka's messages from kio
 	python proto/generate.py
+	python proto/kafka_messages.py
 
 kafka-tools: $(BIN)/python ## fetch Kafka's own command line tools for the tests; needs Java and Maven
 	mvn --quiet --batch-mode --file tests/system/java/pom.xml dependency:copy-dependencies \

@@ -9,7 +9,7 @@ from tests.repo.tidy.checks import Source, problems_of
 from tests.support.paths import ROOT
 
 # Generated, or somebody else's words.
-EXEMPT = ("distlog/api/log/", "LICENSE")
+EXEMPT = ("distlog/api/log/", "distlog/server/kafka/messages/", "LICENSE")
 TEXT = (
     ".py",
     ".pyi",
