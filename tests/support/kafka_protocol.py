@@ -6,33 +6,36 @@ import struct
 from collections.abc import Callable, Mapping
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
+from enum import IntEnum
 from functools import cache
 from typing import Any, get_args
 
 from kio.index import load_request_schema, load_response_schema
 from kio.schema.errors import ErrorCode
+from kio.schema.index import api_key_map
 from kio.serial import entity_reader, entity_writer
-
-from distlog.server.kafka.apis import API_VERSIONS, APIS
 
 SIZE = struct.Struct(">i")
 HEADER = struct.Struct(">hhih")
 CLIENT_ID = b"test"
+# The key of each API, as in `Key.DELETE_TOPICS`.
+Key: Any = IntEnum("Key", {name.upper(): key for key, name in api_key_map.items()})
 
 
 def request(key: int, version: int, values: dict[str, Any], correlation_id: int = 1) -> bytes:
     """Return a request with its size prefix.  `values` holds its fields under kio's names."""
-    encoded = Written(HEADER.pack(key, version, correlation_id, len(CLIENT_ID)) + CLIENT_ID)
-    encoded += b"\0" if APIS[key].is_flexible(version) else b""
     schema = load_request_schema(key, version)
+    encoded = Written(HEADER.pack(key, version, correlation_id, len(CLIENT_ID)) + CLIENT_ID)
+    encoded += b"\0" if schema.__flexible__ else b""
     entity_writer(schema)(encoded, entity(schema, values))
     return SIZE.pack(len(encoded)) + bytes(encoded)
 
 
-def read_answer(key: int, version: int, frame: bytes) -> Any:
+def read_response(key: int, version: int, frame: bytes) -> Any:
     """Parse a whole response, without its size prefix, into kio's object."""
-    position = 4 + (APIS[key].is_flexible(version) and key != API_VERSIONS)
-    answer, size = entity_reader(load_response_schema(key, version))(frame, position)
+    schema = load_response_schema(key, version)
+    position = 4 + (schema.__flexible__ and key != Key.API_VERSIONS)
+    answer, size = entity_reader(schema)(frame, position)
     assert position + size == len(frame), "there is more behind the answer"
     return answer
 

@@ -16,7 +16,7 @@ from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.listen import KafkaListener
-from tests.support.kafka_protocol import SIZE, read_answer, request
+from tests.support.kafka_protocol import SIZE, read_response, request
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import SimulatedWorker
 from tests.support.stories import led, log_of, simulated
@@ -84,7 +84,7 @@ class Port:
 
     def error_counts(self) -> Counter[int]:
         """Return how many responses the metrics have counted for each error."""
-        stats = self.listener.answered_by_api.values()
+        stats = self.listener.stats.by_api.values()
         return sum((each.errors for each in stats), Counter())
 
 
@@ -108,7 +108,7 @@ class Recorder:
         """Send a request to the leader without recording it; return the response as kio reads it."""
         connection = await self.ports[LEADER].connect()
         data = await connection.call(request(key, version, values))
-        return read_answer(key, version, data)
+        return read_response(key, version, data)
 
     async def record(self, client: str = LEADER, **values: Any) -> None:
         """Record the response to a request with these fields, by kio's names."""

@@ -13,11 +13,10 @@ from distlog.errors import DistlogError
 from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.write_budget import WriteBudget
-from distlog.server.kafka.apis import PRODUCE
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.listen import KafkaListener
 from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.support.kafka_protocol import SIZE, produce_values, read_answer, request
+from tests.support.kafka_protocol import SIZE, Key, produce_values, read_response, request
 
 INCIDENT_BYTES = bytes.fromhex("00112233445566778899")
 TIMEOUT_S = 20
@@ -44,7 +43,7 @@ class Client:
             (size,) = SIZE.unpack(await self.reader.readexactly(4))
             frame = await self.reader.readexactly(size)
         assert correlation_id in (None, SIZE.unpack_from(frame)[0])
-        return read_answer(key, version, frame)
+        return read_response(key, version, frame)
 
     async def call(self, key: int, version: int, values: dict[str, Any]) -> Any:
         """Send a request and return its response."""
@@ -62,7 +61,7 @@ class Client:
 
     async def produce(self, topic: str, batch: bytes | None, **values: Any) -> Any:
         """Produce one batch to partition 0; return its result."""
-        answer = await self.call(PRODUCE, 9, produce_values({topic: {0: batch}}, **values))
+        answer = await self.call(Key.PRODUCE, 9, produce_values({topic: {0: batch}}, **values))
         return answer.responses[0].partition_responses[0]
 
 

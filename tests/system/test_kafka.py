@@ -13,7 +13,6 @@ from confluent_kafka.admin import AdminClient
 
 from distlog.cli.main import main
 from distlog.client import Client
-from distlog.server.kafka.apis import FETCH
 from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_clients import (
     CLIENTS,
@@ -24,7 +23,7 @@ from tests.support.kafka_clients import (
     confluent_read,
     confluent_write,
 )
-from tests.support.kafka_protocol import fetch_values
+from tests.support.kafka_protocol import Key, fetch_values
 from tests.support.kafka_server import Client as RawClient
 from tests.support.process_cluster import ProcessCluster, until
 from tests.system.conftest import MakeCluster
@@ -140,7 +139,7 @@ def test_leader_changes_while_many_fetches_wake(make_cluster: MakeCluster) -> No
 
     async def fetch_until_sent_away(consumer: RawClient) -> int:
         while True:
-            answer = await consumer.call(FETCH, 12, values)
+            answer = await consumer.call(Key.FETCH, 12, values)
             if code := answer.responses[0].partitions[0].error_code:
                 return code
 
@@ -152,7 +151,7 @@ def test_leader_changes_while_many_fetches_wake(make_cluster: MakeCluster) -> No
                     RawClient(*await asyncio.open_connection(leader.host, leader.kafka_port))
                     for _ in range(50)
                 ]
-                await asyncio.gather(*(each.call(FETCH, 12, values) for each in consumers))
+                await asyncio.gather(*(each.call(Key.FETCH, 12, values) for each in consumers))
                 _, *codes = await asyncio.gather(
                     client.transfer_leadership(), *map(fetch_until_sent_away, consumers)
                 )

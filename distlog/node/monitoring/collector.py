@@ -34,7 +34,7 @@ from distlog.node.node import Node
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import Calls, CallStats
-from distlog.server.kafka.connection import ApiStats
+from distlog.server.kafka.context import KafkaStats
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.state.commands import HIGHEST_LEVEL
@@ -74,19 +74,11 @@ class KafkaCounters(Protocol):
     """The counters of the port for Kafka clients, which a `KafkaListener` has."""
 
     @property
-    def answered_by_api(self) -> Mapping[str, ApiStats]: ...
-    @property
-    def refusals(self) -> Mapping[str, int]: ...
+    def stats(self) -> KafkaStats: ...
     @property
     def limits(self) -> KafkaLimits: ...
     @property
     def connection_count(self) -> int: ...
-    @property
-    def received_size(self) -> int: ...
-    @property
-    def sent_size(self) -> int: ...
-    @property
-    def unread_size(self) -> int: ...
 
 
 class CertificateState(Protocol):
@@ -281,17 +273,18 @@ def _calls(samples: MetricSamples, listener: CallCounters) -> None:
 
 
 def _kafka(samples: MetricSamples, listener: KafkaCounters) -> None:
-    for api, answered in listener.answered_by_api.items():
-        for error, count in answered.errors.items():
+    stats = listener.stats
+    for api, responses in stats.by_api.items():
+        for error, count in responses.errors.items():
             samples.put("kafka_requests_total", count, api, Code(error).name)
-        samples.put("kafka_request_duration_seconds", answered.durations, api)
-    samples.put("kafka_bytes_total", listener.received_size, "received")
-    samples.put("kafka_bytes_total", listener.sent_size, "sent")
+        samples.put("kafka_request_duration_seconds", responses.durations, api)
+    samples.put("kafka_bytes_total", stats.received_size, "received")
+    samples.put("kafka_bytes_total", stats.sent_size, "sent")
     samples.put("kafka_connections", listener.connection_count)
     samples.put("kafka_connections_max", listener.limits.connection_count_max)
-    for reason, count in listener.refusals.items():
+    for reason, count in stats.refusals.items():
         samples.put("kafka_disconnections_total", count, reason)
-    samples.put("kafka_unread_bytes", listener.unread_size)
+    samples.put("kafka_unread_bytes", stats.unread_size)
     samples.put("kafka_unread_max_bytes", listener.limits.unread_size_max)
 
 

@@ -8,18 +8,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 from distlog.errors import DistlogError, NotAuthenticated
 from distlog.security.certificates import names_in
 from distlog.security.operations import Operation
+from distlog.security.scram import ServerExchange
 from distlog.security.subject import ADDRESSES, ALTERNATIVE_NAMES, COMMON_NAME, subject_of
 from distlog.security.users import StoredUser
 from distlog.server.common.gate import LOGGED_OUT, Access, Gate
-from distlog.server.kafka.apis import Api
-
-if TYPE_CHECKING:
-    from distlog.server.kafka.login import Login
 
 KINDS = {
     "URI": (ALTERNATIVE_NAMES,),
@@ -28,6 +25,21 @@ KINDS = {
     "IP": (ALTERNATIVE_NAMES, ADDRESSES),
     "CN": (COMMON_NAME,),
 }
+
+
+@dataclass(slots=True)
+class Login:
+    """A login that is under way."""
+
+    mechanism: str
+    # The node closes the connection then.
+    expires_at_s: float
+    # The node accepts no more requests.
+    is_refused: bool = False
+    # For SCRAM: the name in the first message, the user with that name, and the exchange that checks the last message.
+    name: str = ""
+    user: StoredUser | None = None
+    exchange: ServerExchange | None = None
 
 
 class Caller:
@@ -43,7 +55,7 @@ class Caller:
         self.login: Login | None = None
         self.user: StoredUser | None = None
         certificate = None if encrypted is None else encrypted.getpeercert(True)
-        self._names = names_as_grpc_has_them(names_in(certificate))
+        self._names = auth_context_of(names_in(certificate))
         # Why the last `catch_up` failed; None: it succeeded.
         self._unconfirmed: DistlogError | None = None
 
@@ -66,10 +78,10 @@ class Caller:
         except DistlogError as error:
             self._unconfirmed = error
 
-    def enter(self, api: Api, operation: Operation | None = None) -> Access | None:
-        """Return what checks a request; None: it needs no check.  operation: None: that of the API."""
-        access = self._gate.enter(api.method, operation or api.operation, self, is_stream=False)
-        if access is not None and api.operation.is_administrative:
+    def enter(self, method: str, operation: Operation, is_administrative: bool) -> Access | None:
+        """Return what checks a request; None: it needs no check.  is_administrative: it began with `begin_administration`."""
+        access = self._gate.enter(method, operation, self, is_stream=False)
+        if access is not None and is_administrative:
             access.unconfirmed = self._unconfirmed
         return access
 
@@ -96,7 +108,7 @@ class Caller:
         return self.address
 
 
-def names_as_grpc_has_them(names: Sequence[str]) -> dict[str, list[bytes]]:
+def auth_context_of(names: Sequence[str]) -> dict[str, list[bytes]]:
     """Convert the names in a certificate, from `names_in`, to the form that gRPC has and `subject_of` expects."""
     found: dict[str, list[bytes]] = {}
     for name in names:

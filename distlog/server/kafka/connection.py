@@ -1,10 +1,10 @@
-"""The connection of one client: it reads requests, and answers them in the same order.
+"""The connection of one client: it reads requests, and sends their responses in the same order.
 
-    socket -> shared buffer, or an own one for a request that is not complete -> header -> service -> answers, in order -> socket
+    socket -> shared buffer, or an own one for a request that is not complete -> header -> handler -> responses, in order -> socket
 
 Produce and OffsetCommit requests are pipelined: they begin as they arrive, and wait for the majority together.  Every other request begins
-after the answers of all earlier ones, and the next request begins after its answer.  So the result is the same as if the client had waited
-for each answer, and a long Fetch delays only the requests behind it.
+after the responses to all earlier ones, and the next request begins after its response.  So the result is the same as if the client had
+waited for each response, and a long Fetch delays only the requests behind it.
 
 While a connection waits for anything, the node does not read it, and TCP makes the client wait.
 
@@ -16,46 +16,23 @@ its login, and when a time limit has passed.
 from __future__ import annotations
 
 import asyncio
-import struct
-from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from collections import deque
+from collections.abc import Coroutine
+from typing import Any, cast
 
 import numpy as np
 
-from distlog.base.histogram import DURATIONS_S, Histogram
-from distlog.base.tracing.spans import Span
 from distlog.security.network import take_received
-from distlog.server.common.write_budget import SMALL_SIZE_MAX
-from distlog.server.kafka import traced
-from distlog.server.kafka.apis import (
-    API_VERSIONS,
-    APIS,
-    FETCH,
-    JOIN_GROUP,
-    OF_LOGIN,
-    OFFSET_COMMIT,
-    PRODUCE,
-    SYNC_GROUP,
-)
+from distlog.server.common.write_budget import SMALL_SIZE_MAX, WriteBudget
 from distlog.server.kafka.caller import Caller
-from distlog.server.kafka.encoding import (
-    HEADER,
-    INT32,
-    Classic,
-    Encoding,
-    Flexible,
-    MalformedRequest,
-    skip_tagged_fields,
-)
-from distlog.server.kafka.pacing import READ_AT_ONCE_SIZE_MAX
-from distlog.server.kafka.reading import read_body
-
-if TYPE_CHECKING:
-    from distlog.server.kafka.listen import KafkaListener
+from distlog.server.kafka.codec import INT32, MalformedRequest
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.dispatch import dispatch, end_span
+from distlog.server.kafka.request import HEADER, Request
+from distlog.server.kafka.table import APIS
 
 SIZE = INT32.size
+SCRATCH_SIZE = 1 << 16
 # Up to this size, one write of the joined parts is cheaper than a write for each.
 JOINED_SIZE_MAX = 1 << 16
 # The room that small requests wait for: the size of one read.
@@ -63,136 +40,43 @@ TURN_SIZE = SMALL_SIZE_MAX
 # The buffer for the rest of a request has at least this size, so that one read gets more than the size field.
 REST_SIZE_MIN = 1 << 10
 # The first bytes of other protocols, and the errors for their clients.
-TLS, SPEAKS_TLS = (
-    b"\x16\x03",
-    (
-        "the client speaks TLS and this port does not: set security.protocol=PLAINTEXT there, or start the node with --tls-cert"
-    ),
-)
+TLS = b"\x16\x03"
+SPEAKS_TLS = "the client speaks TLS and this port does not: set security.protocol=PLAINTEXT there, or start the node with --tls-cert"
 HTTP = (b"GET ", b"POST", b"PUT ", b"HEAD", b"OPTI", b"PRI ")
-ENDS_EARLY = "a request ends within its header"
 SPEAKS_HTTP = "the client speaks HTTP, and this port is for Kafka clients"
-# Requests that begin before the earlier ones are answered.
-PIPELINED = (PRODUCE, OFFSET_COMMIT)
-# Requests that may wait for other clients for minutes.
-LONG = (JOIN_GROUP, SYNC_GROUP)
-# Requests that wait, and are useless without their answer.  They are dropped when their client has gone.
-WAITING = (FETCH, *LONG)
 
 
-class Request:
-    """A request, until its answer is sent."""
+class Connections:
+    """The open connections of a port, and the memory that they share."""
 
-    __slots__ = (
-        "_flush",
-        "api",
-        "began_at_s",
-        "body",
-        "body_position",
-        "caller",
-        "closes_connection",
-        "correlation_id",
-        "encoding",
-        "error",
-        "expire",
-        "expires_at_s",
-        "is_known",
-        "parts",
-        "size",
-        "span",
-        "version",
-    )
+    def __init__(self, room: WriteBudget) -> None:
+        self.room = room
+        # Every connection reads into this buffer, unless it holds a part of a request.
+        self.scratch = np.empty(SCRATCH_SIZE, np.uint8).data
+        self.open: set[KafkaConnection] = set()
+        # Set when the last connection closes.
+        self.emptied = asyncio.Event()
 
-    def __init__(
-        self, frame: memoryview, caller: Caller, began_at_s: float, flush: Callable[[], None]
-    ) -> None:
-        """Read the header.  Raises MalformedRequest.
+    def add(self, connection: KafkaConnection) -> None:
+        self.open.add(connection)
+        self.emptied.clear()
 
-        flush(): sends all answers that are next in order.
-        """
-        try:
-            key, version, self.correlation_id, id_size = HEADER.unpack_from(frame)
-        except struct.error:
-            raise MalformedRequest(ENDS_EARLY) from None
-        position = HEADER.size + max(id_size, 0)
-        if position > len(frame) or id_size < -1:
-            raise MalformedRequest(ENDS_EARLY)
-        api = APIS.get(key)
-        if api is None:
-            raise MalformedRequest(f"API {key} is not supported, and was not announced")
-        is_flexible = version >= api.flexible_from
-        # This node supports the version.
-        self.is_known = api.first <= version <= api.last
-        if not self.is_known:
-            # A client may ask for the supported versions in any version.
-            if key != API_VERSIONS:
-                problem = f"version {version} of {api.name} is not supported, and was not announced"
-                raise MalformedRequest(problem)
-        elif is_flexible:
-            try:
-                # Usually there are no tagged fields.
-                has_none = not frame[position]
-                position = position + 1 if has_none else skip_tagged_fields(frame, position)
-            except IndexError:
-                raise MalformedRequest(ENDS_EARLY) from None
-        self.api, self.version = api, version
-        self.encoding: Encoding = Flexible if is_flexible else Classic
-        self.body_position = position
-        # From `reading.py`; its type depends on the API.
-        self.body: Any = None
-        self.caller = caller
-        self.size = len(frame)
-        self.began_at_s = began_at_s
-        self._flush = flush
-        # The answer, with its size in front; None: there is none yet; empty: the client wants none.
-        self.parts: Sequence[bytes | memoryview] | None = None
-        # The connection closes after the answer.
-        self.closes_connection = False
-        # None: the request is not traced.
-        self.span: Span | None = None
-        # The first error in the answer, for metrics.
-        self.error = 0
-        # If there is no answer at this time, `expire` is called.
-        self.expires_at_s = float("inf")
-        self.expire: Callable[[], None] = _never
-
-    def note(self, error: int) -> int:
-        """Remember the first error of the answer; return `error`."""
-        if error and not self.error:
-            self.error = error
-        return error
-
-    def answer(self, parts: Sequence[bytes | memoryview]) -> None:
-        """Send the answer after all earlier ones.  parts: without the size; empty: the client wants no answer."""
-        self.parts = (INT32.pack(sum(map(len, parts))), *parts) if parts else parts
-        # `expire` refers to the request: without this cycle, both are freed at once.
-        self.expires_at_s, self.expire = float("inf"), _never
-        self._flush()
-
-
-def _never() -> None:
-    raise AssertionError("a request without a deadline does not expire")
-
-
-class ApiStats:
-    """Answered requests of one API: how many by their first error, and how long they took."""
-
-    def __init__(self) -> None:
-        # By the number of the error; 0: there was none.
-        self.errors: Counter[int] = Counter()
-        self.durations = Histogram(DURATIONS_S)
+    def discard(self, connection: KafkaConnection) -> None:
+        self.open.discard(connection)
+        if not self.open:
+            self.emptied.set()
 
 
 class KafkaConnection(asyncio.BufferedProtocol):
     """The connection of one client."""
 
-    def __init__(self, listener: KafkaListener) -> None:
-        """listener: shared by all connections of a node."""
-        self._listener = listener
-        self._limits = listener.limits
-        self._room = listener.room
+    def __init__(self, context: KafkaContext, connections: Connections) -> None:
+        self._context = context
+        self._connections = connections
+        self._limits, self._stats = context.limits, context.stats
+        self._room, self._scratch = connections.room, connections.scratch
         self._loop = asyncio.get_running_loop()
-        # None after the connection is lost: requests may still run, but nobody gets their answers.
+        # None after the connection is lost: requests may still run, but nobody gets their responses.
         self._transport: asyncio.Transport | None = None
         # The `ssl_object` of the transport; None: there is no TLS.
         self._tls: Any = None
@@ -205,24 +89,24 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._awaits_room = False
         # This connection may begin small requests although others wait for room.
         self._has_turn = False
-        # Unanswered requests in their order, and their size in bytes.
+        # Requests without a response in their order, and their size in bytes.
         self._requests: deque[Request] = deque()
         self._in_flight_size = 0
         # The Produce requests among them.  While there are any, the connection counts as a holder of room.
         self._produce_count = 0
-        # The next request begins after the answer to the last one.
-        self._awaits_answers = False
+        # The next request begins after the response to the last one.
+        self._awaits_responses = False
         # The next request begins after its end.
         self._task: asyncio.Task[None] | None = None
         # The request ends if its client disconnects, so the node reads the connection until the next bytes come.
         self._is_watched = False
-        # Guards `_take_all` against calls from within.
-        self._is_taking = False
+        # Guards `_begin_all` against calls from within.
+        self._is_parsing = False
         self._is_reading = True
-        # Since when the client does not read its answers, and their size; None: it has read all of them.
+        # Since when the client does not read its responses, and their size; None: it has read all of them.
         self._unread_since_s: float | None = None
         self._unread_size = 0
-        # The node reads no more, and closes the connection after it has answered the complete requests in `_rest`, or at this time.
+        # The node reads no more, and closes the connection after it has responded to the complete requests in `_rest`, or at this time.
         self._is_ending = False
         self._ends_at_s = float("inf")
         # No more requests begin.
@@ -238,39 +122,41 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # With 0, `resume_writing` is called when everything is sent, and not as soon as there is room for more.
         self._transport.set_write_buffer_limits(JOINED_SIZE_MAX, 0)
         self._tls = transport.get_extra_info("ssl_object")
-        self._caller = self._listener.caller_of(transport)
-        if not self._listener.opened(self):
-            limit = self._limits.connection_count_max
+        self._caller = Caller(self._context.gate, transport)
+        limit = self._limits.connection_count_max
+        if len(self._connections.open) < limit:
+            self._connections.add(self)
+        else:
             self._refuse("too_many", f"{limit} connections are open, which is the limit")
 
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
-        self._has_read()
+        self._drained()
         if self._is_closed:
             self._release()
             return
-        if self._task is not None and self._requests and self._requests[0].api.key in WAITING:
+        if self._task is not None and self._requests and self._requests[0].api.waits:
             self._task.cancel()
             self._requests.clear()
-            self._in_flight_size, self._awaits_answers = 0, False
+            self._in_flight_size, self._awaits_responses = 0, False
         self.end()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         if self._rest is None or self._is_ending:
-            return self._listener.scratch
+            return self._scratch
         return self._rest[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
         if self._is_closed or self._is_ending:
             return
         if self._rest is None:
-            self._take_all(self._listener.scratch, nbytes)
+            self._begin_all(self._scratch, nbytes)
         else:
             self._filled += nbytes
-            self._take_all(self._rest, self._filled)
+            self._begin_all(self._rest, self._filled)
 
     def eof_received(self) -> bool:
-        # A client that closes its sending side may still wait for answers.  The TLS of the event loop does not support that.
+        # A client that closes its sending side may still wait for responses.  The TLS of the event loop does not support that.
         self.end()
         return self._tls is None and not self._is_watched
 
@@ -278,15 +164,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._unread_since_s = self._loop.time()
 
     def resume_writing(self) -> None:
-        self._has_read()
-        self._go_on()
+        self._drained()
+        self._resume()
 
     # --- Requests --------------------------------------------------------------------------------
 
-    def _may_take(self) -> bool:
+    def _may_begin(self) -> bool:
         """Tell whether the next request may begin now."""
         if (
-            self._awaits_answers
+            self._awaits_responses
             or self._task is not None
             or self._unread_since_s is not None
             or self._is_closed
@@ -305,30 +191,30 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # A large request that has its own room goes on.
         return not self._room.small.is_full or self._has_turn or self._rest_room > 0
 
-    def _take_all(self, data: memoryview, end: int) -> None:
+    def _begin_all(self, data: memoryview, end: int) -> None:
         """Begin the complete requests in `data[:end]` that may begin now, and keep the rest."""
         position, needed = 0, SIZE
-        is_kept = data is not self._listener.scratch
-        self._is_taking = True
+        is_kept = data is not self._scratch
+        self._is_parsing = True
         try:
-            while end - position >= SIZE and self._may_take():
+            while end - position >= SIZE and self._may_begin():
                 size = INT32.unpack_from(data, position)[0]
                 if not HEADER.size <= size <= self._limits.request_size_max:
-                    raise self._no_request(bytes(data[position : position + SIZE]), size)
+                    raise self._size_error(bytes(data[position : position + SIZE]), size)
                 needed = SIZE + size
                 if end - position < needed:
                     break
-                if not self._take(data[position + SIZE : position + needed], is_kept=is_kept):
+                if not self._begin(data[position + SIZE : position + needed], is_kept=is_kept):
                     break
                 position, needed = position + needed, SIZE
         except MalformedRequest as error:
             self._refuse("malformed", str(error))
         except Exception as error:
-            self._listener.failed(error)
+            self._context.failed(error)
             self.abort()
         finally:
-            self._is_taking = False
-        if position == end and self._rest is None and self._is_reading and self._may_take():
+            self._is_parsing = False
+        if position == end and self._rest is None and self._is_reading and self._may_begin():
             # Nothing is left, and reading goes on.
             return
         if self._is_closed:
@@ -338,7 +224,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         else:
             self._keep(data, position, end, needed)
 
-    def _no_request(self, beginning: bytes, size: int) -> MalformedRequest:
+    def _size_error(self, beginning: bytes, size: int) -> MalformedRequest:
         """Return the error for an impossible size of a request."""
         if beginning.startswith(TLS):
             return MalformedRequest(SPEAKS_TLS)
@@ -347,60 +233,37 @@ class KafkaConnection(asyncio.BufferedProtocol):
         limit = self._limits.request_size_max
         return MalformedRequest(f"a request of {size} bytes, and {limit} is the limit")
 
-    def _take(self, frame: memoryview, *, is_kept: bool) -> bool:
-        """Begin one request; return False if it has to wait for earlier answers.
+    def _begin(self, frame: memoryview, *, is_kept: bool) -> bool:
+        """Begin one request; return False if it has to wait for earlier responses.
 
         is_kept: nothing overwrites the frame later.
         """
         assert self._caller is not None, "a connection that is not made sends nothing"
-        request = Request(frame, self._caller, self._loop.time(), self.flush)
+        request = Request(frame, APIS, self._caller, self._loop.time(), self.flush)
         api, size, requests = request.api, request.size, self._requests
-        if requests and api.key not in PIPELINED:
-            self._awaits_answers = True
+        if requests and api.handle is not None:
+            self._awaits_responses = True
             return False
-        if api.key != PRODUCE and size > self._limits.plain_request_size_max:
+        if not api.has_records and size > self._limits.plain_request_size_max:
             limit = self._limits.plain_request_size_max
             raise MalformedRequest(f"a {api.name} of {size} bytes, and {limit} is the limit")
         login = self._caller.login
-        if login is not None and (login.is_refused or api.key not in OF_LOGIN):
+        if login is not None and (login.is_refused or not api.is_for_login):
             raise MalformedRequest(f"a {api.name} without the login that was begun")
         self._active_at_s, self._arriving_since_s = request.began_at_s, None
-        if api.key == PRODUCE:
+        if api.has_records:
             self._room.hold(size, is_first=not self._produce_count)
             self._produce_count += 1
-        elif self._transport is None and api.key in WAITING:
+        elif self._transport is None and api.waits:
             return True
-        elif size <= READ_AT_ONCE_SIZE_MAX:
-            request.body = read_body(request, frame, self._limits.element_count_max)
+        elif api.handle is not None:
+            self._awaits_responses, self._is_watched = True, api.waits_long
         requests.append(request)
         self._in_flight_size += size
-        if api.key == PRODUCE:
-            rest = self._listener.produce(request, frame, is_kept)
-        else:
-            if api.key != OFFSET_COMMIT:
-                self._awaits_answers = True
-                self._is_watched = api.key in LONG
-            is_read = size <= READ_AT_ONCE_SIZE_MAX
-            rest = self._begin(request) if is_read else self._read_in_turn(request, bytes(frame))
+        rest = dispatch(self._context, request, frame, is_kept)
         if rest is not None:
             self._begin_task(rest)
         return True
-
-    async def _read_in_turn(self, request: Request, frame: bytes) -> None:
-        read = partial(read_body, request, memoryview(frame), self._limits.element_count_max)
-        request.body = await self._listener.turns.run(read)
-        # A JoinGroup may wait for minutes.
-        del frame, read
-        if (rest := self._begin(request)) is not None:
-            await rest
-
-    def _begin(self, request: Request) -> Coroutine[Any, Any, None] | None:
-        """Begin a request whose body is read.  The returned coroutine must end before the next request begins."""
-        is_commit = request.api.key == OFFSET_COMMIT
-        return self._listener.commit(request) if is_commit else self._reply(request)
-
-    async def _reply(self, request: Request) -> None:
-        request.answer(await self._listener.reply(request))
 
     def _begin_task(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run `coroutine`, and begin no other request until it has ended."""
@@ -416,37 +279,37 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if isinstance(error, MalformedRequest):
             self._refuse("malformed", str(error))
         elif error is not None:
-            self._listener.failed(error)
+            self._context.failed(error)
             self.abort()
         else:
-            self._go_on()
+            self._resume()
 
     # --- Bytes that wait --------------------------------------------------------------------------
 
     def _keep(self, data: memoryview, position: int, end: int, needed: int) -> None:
         """Keep `data[position:end]`, in a buffer for `needed` bytes if reading goes on."""
-        left, may_take = end - position, self._may_take()
+        left, may_begin = end - position, self._may_begin()
         if not left:
             self._replace_rest(None, 0)
         elif data is not self._rest or position or needed > len(data):
-            size = max(left, needed, REST_SIZE_MIN) if may_take else left
+            size = max(left, needed, REST_SIZE_MIN) if may_begin else left
             # The system provides memory when it is written, so the announced size alone costs nothing.
             rest = np.empty(size, np.uint8).data
             rest[:left] = data[position:end]
             self._replace_rest(rest, left)
-        if left and may_take and self._arriving_since_s is None:
+        if left and may_begin and self._arriving_since_s is None:
             self._arriving_since_s = self._loop.time()
-        self._read_if((may_take and not self._awaits_room) or (self._is_watched and not left))
-        self._ask_turn()
+        self._read_if((may_begin and not self._awaits_room) or (self._is_watched and not left))
+        self._request_turn()
 
     def _keep_last(self, left: memoryview) -> None:
         """Keep the bytes that are left of a connection that ends, unless they are only a part of a request."""
-        if not left or self._may_take():
+        if not left or self._may_begin():
             self._replace_rest(None, 0)
-            self._go_on()
+            self._resume()
         else:
             self._rest, self._filled = left, len(left)
-            self._ask_turn()
+            self._request_turn()
 
     def _replace_rest(self, rest: memoryview | None, filled: int) -> None:
         room = self._room.large
@@ -456,33 +319,33 @@ class KafkaConnection(asyncio.BufferedProtocol):
         size = 0 if rest is None else len(rest)
         if size <= SMALL_SIZE_MAX:
             return
-        if room.ask(size, self._has_room):
+        if room.ask(size, self._room_granted):
             self._rest_room = size
         else:
             self._awaits_room = True
 
-    def _has_room(self) -> None:
+    def _room_granted(self) -> None:
         """The node has room for the large request that was announced."""
         assert self._rest is not None, "the connection waits for the rest of a request"
         self._rest_room = len(self._rest)
         self._awaits_room = False
         self._arriving_since_s = self._loop.time()
-        # It may be complete already, if the connection had too many unanswered requests to begin it.
-        self._loop.call_soon(self._go_on)
+        # It may be complete already, if the connection had too many requests in flight to begin it.
+        self._loop.call_soon(self._resume)
 
-    def _ask_turn(self) -> None:
+    def _request_turn(self) -> None:
         """Wait for room for small requests, if there is none."""
-        if not self._has_room_for_small and self._room.small.ask(TURN_SIZE, self._take_turn):
-            self._take_turn()
+        if not self._has_room_for_small and self._room.small.ask(TURN_SIZE, self._turn_granted):
+            self._turn_granted()
 
-    def _take_turn(self) -> None:
+    def _turn_granted(self) -> None:
         """The node has room for the next small requests."""
-        # Later, since answers of this connection could give room to the next one, and so on.
+        # Later, since responses of this connection could give room to the next one, and so on.
         self._loop.call_soon(self._use_turn)
 
     def _use_turn(self) -> None:
         self._has_turn = True
-        self._go_on()
+        self._resume()
         self._has_turn = False
         self._room.small.release(TURN_SIZE)
 
@@ -494,25 +357,25 @@ class KafkaConnection(asyncio.BufferedProtocol):
             else:
                 self._transport.pause_reading()
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Begin the requests that wait, if they may begin now."""
-        if self._is_taking or self._is_closed:
+        if self._is_parsing or self._is_closed:
             return
         if self._is_ending and self._rest is None:
             if self.is_idle:
                 self._close()
-        elif self._may_take() and not self._awaits_room:
+        elif self._may_begin() and not self._awaits_room:
             if self._rest is None:
                 self._read_if(True)
             else:
-                self._take_all(self._rest, self._filled)
+                self._begin_all(self._rest, self._filled)
         else:
-            self._ask_turn()
+            self._request_turn()
 
-    # --- Answers ---------------------------------------------------------------------------------
+    # --- Responses -------------------------------------------------------------------------------
 
     def flush(self) -> None:
-        """Send the answers that are next in order."""
+        """Send the responses that are next in order."""
         requests, transport = self._requests, self._transport
         if self._is_closed:
             return
@@ -522,26 +385,26 @@ class KafkaConnection(asyncio.BufferedProtocol):
             request = requests.popleft()
             ready += parts
             size += request.size
-            if request.api.key == PRODUCE:
+            if request.api.has_records:
                 self._release_produce(request)
-            stats = self._listener.answered_by_api[request.api.name]
+            stats = self._stats.by_api[request.api.name]
             stats.errors[request.error] += 1
             stats.durations.add(self._loop.time() - request.began_at_s)
             if request.span is not None:
-                traced.end(request.span, request)
+                end_span(request.span, request)
             if request.closes_connection:
-                # Later, because `_take_all` may be running.
+                # Later, because `_begin_all` may be running.
                 self._loop.call_soon(self.end)
         if not size:
             return
         self._in_flight_size -= size
-        self._listener.received_size += size
+        self._stats.received_size += size
         if ready and transport is not None and not transport.is_closing():
             self._send(transport, ready)
         if not requests:
-            self._awaits_answers = False
+            self._awaits_responses = False
         if self._rest is not None or self._is_ending or not self._is_reading:
-            self._go_on()
+            self._resume()
 
     def _release_produce(self, request: Request) -> None:
         self._produce_count -= 1
@@ -553,14 +416,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
             transport.write(b"".join(parts))
         else:
             transport.writelines(parts)
-        self._listener.sent_size += size
+        self._stats.sent_size += size
         if self._unread_since_s is not None:
             self._unread_size += size
-            self._listener.unread_size += size
+            self._stats.unread_size += size
 
-    def _has_read(self) -> None:
-        """The client has read all answers."""
-        self._listener.unread_size -= self._unread_size
+    def _drained(self) -> None:
+        """The client has read all responses."""
+        self._stats.unread_size -= self._unread_size
         self._unread_since_s, self._unread_size = None, 0
 
     # --- The end ---------------------------------------------------------------------------------
@@ -570,20 +433,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return not self._requests and self._task is None
 
     def end(self) -> None:
-        """Read no more, answer the complete requests that have arrived, and close."""
+        """Read no more, respond to the complete requests that have arrived, and close."""
         if not self._is_ending and not self._is_closed:
             self._is_ending = True
             self._ends_at_s = self._loop.time() + self._limits.request_timeout_s
             self._read_if(False)
             # The bytes are in memory already, and no more come, so they need no room.
-            self._room.large.withdraw(self._has_room)
+            self._room.large.withdraw(self._room_granted)
             self._awaits_room = False
             left = b"" if self._rest is None else bytes(self._rest[: self._filled])
             left += b"" if self._tls is None else take_received(self._tls)
             self._replace_rest(None, 0)
             if left:
                 self._rest, self._filled = memoryview(left), len(left)
-        self._go_on()
+        self._resume()
 
     def abort(self) -> None:
         """Close at once, and drop the requests that have not begun."""
@@ -594,7 +457,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._transport.abort()
 
     def _close(self) -> None:
-        """Close after the last answer."""
+        """Close after the last response."""
         self._is_closed = True
         if self._transport is None:
             self._loop.call_soon(self._release)
@@ -605,20 +468,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Give back all that a closed connection holds."""
         if self._task is not None:
             self._task.cancel()
-        self._room.small.withdraw(self._take_turn)
-        self._room.large.withdraw(self._has_room)
+        self._room.small.withdraw(self._turn_granted)
+        self._room.large.withdraw(self._room_granted)
         self._replace_rest(None, 0)
         while self._requests:
             request = self._requests.popleft()
-            if request.api.key == PRODUCE:
+            if request.api.has_records:
                 self._release_produce(request)
-        self._listener.closed(self)
+        self._connections.discard(self)
 
-    def _refuse(self, why: str, problem: str) -> None:
-        self._listener.refused(self._caller, why, problem)
+    def _refuse(self, reason: str, problem: str) -> None:
+        self._context.refused(self._caller, reason, problem)
         self.abort()
 
-    def look(self, now_s: float) -> None:
+    def check_timeouts(self, now_s: float) -> None:
         """Close the connection if its client is too slow, and end requests that have waited too long for a majority."""
         if self._is_closed:
             return
@@ -640,7 +503,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._refuse("late", problem)
         elif self._unread_since_s is not None and self._transport is not None:
             if now_s - self._unread_since_s >= limits.unread_timeout_s:
-                self._listener.refused(caller, "unread", "the client does not read its answers")
+                self._context.refused(caller, "unread", "the client does not read its responses")
                 self._transport.abort()
         elif since_s is not None and self._is_reading and now_s - since_s >= timeout_s:
             self._refuse("late", f"no complete request came within {timeout_s:g} s")

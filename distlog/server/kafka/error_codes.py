@@ -16,7 +16,7 @@ from distlog.records.kafka import BatchRefused
 
 
 class Code(IntEnum):
-    """The Kafka errors in answers of a node, by Kafka's names."""
+    """The Kafka errors in responses of a node, by Kafka's names."""
 
     UNKNOWN_SERVER_ERROR = -1
     NONE = 0
@@ -77,6 +77,14 @@ class Code(IntEnum):
     UNKNOWN_TOPIC_ID = 100
 
 
+class TopicRefused(Exception):
+    """The change that a client asks for is impossible."""
+
+    def __init__(self, code: Code, problem: str) -> None:
+        super().__init__(problem)
+        self.code = code
+
+
 @dataclass(frozen=True, slots=True)
 class ErrorRow:
     """The codes of one error: for a partition, for requests to the controller, for a producer id, and for a group.
@@ -90,7 +98,7 @@ class ErrorRow:
     group: Code | None = None
 
 
-LEADS_ELSEWHERE = ErrorRow(
+NOT_LEADER = ErrorRow(
     # The client asks for metadata again, and goes to the leader in it.
     Code.NOT_LEADER_OR_FOLLOWER,
     Code.NOT_CONTROLLER,
@@ -122,9 +130,9 @@ CODES: dict[type[DistlogError], ErrorRow] = {
     errors.NotAuthenticated: ErrorRow(Code.SASL_AUTHENTICATION_FAILED),
     errors.OffsetOutOfRange: ErrorRow(Code.OFFSET_OUT_OF_RANGE),
     errors.OffsetMismatch: NEVER,
-    errors.NotLeader: LEADS_ELSEWHERE,
-    errors.NoLeader: LEADS_ELSEWHERE,
-    errors.ShuttingDown: LEADS_ELSEWHERE,
+    errors.NotLeader: NOT_LEADER,
+    errors.NoLeader: NOT_LEADER,
+    errors.ShuttingDown: NOT_LEADER,
     errors.LeadershipNotTransferred: NEVER,
     errors.Overloaded: TRY_LATER,
     errors.StorageFull: DISK,
@@ -185,6 +193,12 @@ def code_of(error: DistlogError) -> Code:
     if isinstance(error, BatchRefused):
         return Code(error.kafka_error)
     return CODES[type(error)].topic
+
+
+def metadata_code_of(error: DistlogError) -> Code:
+    """Return the code for a topic that the client describes.  Metadata has its own code for an unknown leader."""
+    code = code_of(error)
+    return Code.LEADER_NOT_AVAILABLE if code == Code.NOT_LEADER_OR_FOLLOWER else code
 
 
 def controller_code_of(error: DistlogError) -> Code:

@@ -19,7 +19,7 @@ class KafkaLimits:
     batch_unpacked_size_max: int = 64 * MIB
     # A request.  The node closes the connection, and logs it.
     request_size_max: int = 32 * MIB
-    # Unanswered Produce requests of one connection, and their bytes.  At the limit, the node does not read the connection.
+    # Produce requests in flight on one connection, and their bytes.  At the limit, the node does not read the connection.
     in_flight_count_max: int = 1000
     in_flight_size_max: int = 16 * MIB
     # Open connections.  The node closes further ones.
@@ -33,11 +33,11 @@ class KafkaLimits:
     login_timeout_s: float = 30.0
     # Without a request.  The node closes the connection, and clients open another one when they need it.
     idle_timeout_s: float = 600.0
-    # An answer that the client does not read.  The node closes the connection.
+    # A response that the client does not read.  The node closes the connection.
     unread_timeout_s: float = 30.0
-    # The records in one answer to a Fetch.  Its first batch may be larger.
+    # The records in one response to a Fetch.  Its first batch may be larger.
     fetch_size_max: int = 8 * MIB
-    # Answers that clients have not read, of all connections.  Above this, answers to Fetch are small.
+    # Responses that clients have not read, of all connections.  Above this, responses to Fetch are small.
     unread_size_max: int = 64 * MIB
     # A Fetch waits at most this long for new records, whatever the client asks for.
     fetch_wait_max_s: float = 30.0

@@ -1,15 +1,17 @@
-"""Spreads large requests, and the elements of each, over several steps of the event loop.
+"""Keeps large requests from holding up the node.
 
 A request may have 100,000 elements, and a permission check takes 0.1 ms.  In one step, that would hold up heartbeats until an election.
+A short name can stand for a large response, as that of a topic with 10,000 partitions does, so handlers merge repeated names.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
-from typing import TypeVar
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+from typing import Any, TypeVar
 
 Element = TypeVar("Element")
+Key = TypeVar("Key")
 Result = TypeVar("Result")
 ELEMENTS_PER_STEP = 100
 # Larger requests without records take turns in being read.  An element can be a single byte, and takes a microsecond or two.
@@ -40,3 +42,33 @@ async def paced(elements: Iterable[Element]) -> AsyncIterator[Element]:
         yield element
         if count % ELEMENTS_PER_STEP == 0:
             await asyncio.sleep(0)
+
+
+async def together(
+    act: Callable[[Element], Coroutine[Any, Any, Result]], elements: Sequence[Element]
+) -> list[Result]:
+    """Call `act` for up to `ELEMENTS_PER_STEP` elements at the same time, and return all results in their order.  `act` raises nothing.
+
+    Calls that wait for the cluster at the same moment share an entry, and its syncs.
+    """
+    results: list[Result] = []
+    for first in range(0, len(elements), ELEMENTS_PER_STEP):
+        some = elements[first : first + ELEMENTS_PER_STEP]
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(act(each)) for each in some]
+        results += [task.result() for task in tasks]
+    return results
+
+
+def merged(
+    pairs: Iterable[tuple[Key, Iterable[Element] | None]],
+) -> dict[Key, list[Element] | None]:
+    """Join the lists of equal keys.  None stands for all elements, so it replaces any list."""
+    found: dict[Key, list[Element] | None] = {}
+    for key, elements in pairs:
+        known = found.setdefault(key, [])
+        if known is None or elements is None:
+            found[key] = None
+        else:
+            known += elements
+    return found

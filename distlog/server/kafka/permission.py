@@ -1,7 +1,4 @@
-"""Checks the names and the permissions in a request, before the node looks for the topics.
-
-Names of topics have no colon, since the log of a partition has a name with one, and no client may use that.
-"""
+"""Checks the names and the permissions in a request, before the node looks for the topics."""
 
 from __future__ import annotations
 
@@ -11,18 +8,13 @@ from typing import NamedTuple
 
 from distlog.errors import DistlogError, NotAuthorized
 from distlog.server.common.gate import Access
-from distlog.server.kafka.connection import Request
 from distlog.server.kafka.error_codes import Code, code_of, controller_code_of
+from distlog.server.kafka.request import Request
 
 TOPIC_NAME = re.compile(r"(?!\.{1,2}\Z)[A-Za-z0-9._-]{1,249}")
 RULE = "a name is 1 to 249 of the characters A-Z a-z 0-9 . _ - and neither '.' nor '..'"
 # Returns the error code of a topic for an error of distlog.
 CodeOf = Callable[[DistlogError], Code]
-
-
-def is_topic_name(name: str) -> bool:
-    """Tell whether a topic can have this name."""
-    return TOPIC_NAME.fullmatch(name) is not None
 
 
 class KafkaRefusal(NamedTuple):
@@ -32,11 +24,15 @@ class KafkaRefusal(NamedTuple):
     problem: str
 
 
+# The code and the text of a result without a refusal.
+NO_ERROR = (Code.NONE, None)
+
+
 def refusal_of(
     topic: str, access: Access | None, code_of_error: CodeOf = code_of
 ) -> KafkaRefusal | None:
     """Return the refusal for a topic; None: its name is valid, and the policy allows the request."""
-    if not is_topic_name(topic):
+    if not TOPIC_NAME.fullmatch(topic):
         return KafkaRefusal(Code.INVALID_TOPIC, RULE)
     if access is not None:
         try:
@@ -46,9 +42,18 @@ def refusal_of(
     return None
 
 
+def topic_code(topic: str, access: Access | None) -> int:
+    """As `refusal_of`, for requests of consumers; 0: there is no error.  They expect INVALID_TOPIC only from Metadata."""
+    refusal = refusal_of(topic, access)
+    if refusal is None:
+        return 0
+    is_invalid = refusal.code == Code.INVALID_TOPIC
+    return Code.UNKNOWN_TOPIC_OR_PARTITION if is_invalid else refusal.code
+
+
 def check_group(request: Request, group: str) -> Access | None:
     """Check a request about a consumer group, and return its access.  Raises NotAuthorized, and NoLeader while the policy is unknown."""
-    access = request.caller.enter(request.api)
+    access = request.access()
     if access is not None:
         access.check_group(group)
     return access

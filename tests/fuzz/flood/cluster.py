@@ -32,7 +32,7 @@ from distlog.server.kafka.listen import KafkaListener
 from tests.fuzz.flood.draw import IDLE_GROUP, WIDE_TOPIC, Draw, Member
 from tests.fuzz.flood.grpc_requests import METHODS, grpc_messages
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, kafka_frame, versions_of
-from tests.support.kafka_protocol import SIZE, read_answer, request
+from tests.support.kafka_protocol import SIZE, read_response, request
 from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import Machine, SimulatedWorker
@@ -206,7 +206,7 @@ class Client:
     async def ask(self, name: str, version: int, fields: dict[str, Any]) -> Any:
         """Send a request with these fields, and return the decoded response."""
         (frame,) = await self.send(Prepared(name, version, [request(KEYS[name], version, fields)]))
-        return read_answer(KEYS[name], version, frame)
+        return read_response(KEYS[name], version, frame)
 
     async def join(self, group: str, *, syncs: bool = True) -> Member | None:
         """Join a new group as its only member; None if the node refuses."""

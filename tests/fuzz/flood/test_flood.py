@@ -18,14 +18,14 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.cluster.replica.status import SegmentLimits
-from distlog.server.kafka.apis import APIS
 from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.table import APIS
 from distlog.state.groups.limits import STORED
 from tests.fuzz.flood.cluster import ADMIN, GUEST, Client, ServedCluster
 from tests.fuzz.flood.draw import PADDING, TEXT_SIZE_MAX, Draw, Names
 from tests.fuzz.flood.grpc_requests import GRPC, METHODS
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, LIMITS, versions_of
-from tests.support.kafka_protocol import read_answer
+from tests.support.kafka_protocol import read_response
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import THREE, records_of, simulated
 
@@ -72,7 +72,7 @@ class Flood:
         responses = await client.send(prepared)
         client.close()
         if name in KAFKA and len(responses[0]) <= DECODED_SIZE_MAX:
-            read_answer(KEYS[name], prepared.version, responses[0])
+            read_response(KEYS[name], prepared.version, responses[0])
         return sum(map(len, responses))
 
     async def wave(self, what: str, *requests: Awaitable[object]) -> None:
@@ -106,8 +106,8 @@ class Flood:
                 self.internal_errors.setdefault(kind, f"during {what}: {text}")
         self._caplog.clear()
         for node in self.served.nodes.values():
-            assert not node.kafka.refusals["malformed"], f"a request of {what} is not valid"
-            for name, stats in node.kafka.answered_by_api.items():
+            assert not node.kafka.stats.refusals["malformed"], f"a request of {what} is not valid"
+            for name, stats in node.kafka.stats.by_api.items():
                 assert not stats.errors[Code.UNKNOWN_SERVER_ERROR], f"{name} during {what}"
 
     async def write_for_ever(self) -> None:
@@ -184,7 +184,7 @@ def test_every_generator_makes_requests_that_succeed(run: Run) -> None:
                 await flood.served.restore()
             node = await flood.served.leader()
             version = 3 if name == "JoinGroup" else versions_of(name)[-1] if name in KAFKA else 0
-            stats = node.kafka.answered_by_api[name].errors if name in KAFKA else {}
+            stats = node.kafka.stats.by_api[name].errors if name in KAFKA else {}
             before = stats.get(0, 0)
             size = await flood.send(name, flood.draw(1, Names.KNOWN), version=version)
             codes = node.grpc.calls.ended[name].codes if name in GRPC else {}

@@ -15,12 +15,12 @@ from distlog.errors import NoLeader, NotAuthorized
 from distlog.security.operations import On, Operation
 from distlog.security.policy import Permission, Policy
 from distlog.server.grpc.rpc_operations import OPERATIONS
-from distlog.server.kafka import apis
 from distlog.server.kafka.acl_view import AclOperation
-from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.table import APIS
 from distlog.state.groups.stored import CommittedOffset, GroupTable
 from tests.support import kafka_server as kafka_serving
 from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.kafka_protocol import Key
 from tests.unit.server.grpc.matrix import outcome
 from tests.unit.server.kafka.requests import creation, wanted
 from tests.unit.server.kafka.samples import REFUSALS, codes_in, sample
@@ -45,13 +45,13 @@ NAMING = {
 }
 # Kafka requests that would change something, where a sample would be invalid.
 CHANGING: dict[int, dict[str, Any]] = {
-    apis.CREATE_ACLS: {"creations": [creation(AclOperation.ALL)]},
-    apis.DELETE_ACLS: {"filters": [wanted(principal_filter="User:root")]},
-    apis.OFFSET_COMMIT: {
-        **sample(load_request_schema(apis.OFFSET_COMMIT, 9)),
+    Key.CREATE_ACLS: {"creations": [creation(AclOperation.ALL)]},
+    Key.DELETE_ACLS: {"filters": [wanted(principal_filter="User:root")]},
+    Key.OFFSET_COMMIT: {
+        **sample(load_request_schema(Key.OFFSET_COMMIT, 9)),
         "generation_id_or_member_epoch": -1,
     },
-    apis.INCREMENTAL_ALTER_CONFIGS: {
+    Key.INCREMENTAL_ALTER_CONFIGS: {
         "resources": [
             {
                 "resource_type": 2,
@@ -81,8 +81,8 @@ class Call:
 
 ALL_TOPICS = Call(
     Operation.FIND_TOPICS,
-    apis.METADATA,
-    {**sample(load_request_schema(apis.METADATA, 12)), "topics": None},
+    Key.METADATA,
+    {**sample(load_request_schema(Key.METADATA, 12)), "topics": None},
     True,
 )
 
@@ -95,7 +95,7 @@ def all_calls() -> Iterator[Call]:
     for key, api in APIS.items():
         if api.operation.needs_permission:
             values = CHANGING.get(key) or sample(load_request_schema(key, api.last))
-            is_list = key == apis.LIST_CONFIG_RESOURCES
+            is_list = key == Key.LIST_CONFIG_RESOURCES
             yield Call(api.operation, key, {"resource_types": [2]} if is_list else values, is_list)
     at_end = log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION], begin_at_end=True)
     yield Call(Operation.COMMIT_OFFSETS, "FetchOffsets", at_end)
@@ -103,7 +103,7 @@ def all_calls() -> Iterator[Call]:
         Operation.READ_OFFSETS, "FetchOffsets", log_pb2.FetchOffsetsRequest(group=NAME), True
     )
     whole_group = {"groups": [{"group_id": NAME, "topics": None}]}
-    yield Call(Operation.READ_OFFSETS, apis.OFFSET_FETCH, whole_group, True)
+    yield Call(Operation.READ_OFFSETS, Key.OFFSET_FETCH, whole_group, True)
     yield ALL_TOPICS
 
 

@@ -17,12 +17,12 @@ from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.grpc import calls
 from distlog.server.grpc.rpc_operations import OPERATIONS
-from distlog.server.kafka import apis
-from distlog.server.kafka.apis import APIS
 from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.table import APIS
 from tests.support import grpc_server as grpc_serving
 from tests.support import kafka_server as kafka_serving
 from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.kafka_protocol import Key
 from tests.support.paths import ROOT
 from tests.unit.security.operation_calls import (
     ALL_TOPICS,
@@ -168,7 +168,7 @@ def test_topic_name_cannot_borrow_other_rights(topic: str) -> None:
 CATCHING_UP = [
     call
     for call in CALLS
-    if call.operation.is_administrative or call.method == apis.INIT_PRODUCER_ID
+    if call.operation.is_administrative or call.method == Key.INIT_PRODUCER_ID
 ]
 
 

@@ -219,7 +219,7 @@ def logged() -> list[tuple[str, str, ast.Call]]:
 OTHERS = ("exception", "log")
 # Their second field gives the remedy, as a refusal's reason always does.
 REASON_SAYS = (
-    "Kafka client disconnected",
+    "closed a Kafka connection",
     "this node was refused by a peer",
     "peer refused",
     "%s not secured",

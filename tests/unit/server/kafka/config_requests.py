@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from distlog.server.kafka import apis
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client
 
 TOPIC, BROKER, GROUP = 2, 4, 32
@@ -20,7 +20,7 @@ async def describe(
         "include_synonyms": True,
         "include_documentation": True,
     }
-    (found,) = (await client.call(apis.DESCRIBE_CONFIGS, version, asked)).results
+    (found,) = (await client.call(Key.DESCRIBE_CONFIGS, version, asked)).results
     assert (found.resource_type, found.resource_name) == (kind, name)
     return found
 
@@ -41,5 +41,5 @@ async def alter_by(
 ) -> Any:
     resource = {"resource_type": TOPIC, "resource_name": name, "configs": configs, **values}
     asked = {"resources": [resource], "validate_only": values.get("validate_only", False)}
-    (found,) = (await client.call(apis.INCREMENTAL_ALTER_CONFIGS, 1, asked)).responses
+    (found,) = (await client.call(Key.INCREMENTAL_ALTER_CONFIGS, 1, asked)).responses
     return found

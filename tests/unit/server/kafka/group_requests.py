@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.state.groups.consumer_protocol import encode_subscription
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client
 
 SUBSCRIPTION = encode_subscription(["default"])
@@ -45,10 +45,10 @@ def member(group: str, member_id: str, generation: int, **values: Any) -> dict[s
 
 async def join(client: Client, group: str = "workers", version: int = 9, **values: Any) -> Any:
     """Join as clients do: from version 4 on, they get their member id first."""
-    answer = await client.call(apis.JOIN_GROUP, version, joining(group, **values))
+    answer = await client.call(Key.JOIN_GROUP, version, joining(group, **values))
     if answer.error_code == Code.MEMBER_ID_REQUIRED:
         values["member_id"] = answer.member_id
-        answer = await client.call(apis.JOIN_GROUP, version, joining(group, **values))
+        answer = await client.call(Key.JOIN_GROUP, version, joining(group, **values))
     return answer
 
 
@@ -80,14 +80,14 @@ OUTSIDE = member("workers", "", -1)
 async def commit(client: Client, topics: dict[str, dict[int, int]], **values: Any) -> list[int]:
     """Commit offsets, and return the code of each partition."""
     who = values.pop("who", OUTSIDE)
-    answer = await client.call(apis.OFFSET_COMMIT, 9, committing(topics, who, **values))
+    answer = await client.call(Key.OFFSET_COMMIT, 9, committing(topics, who, **values))
     return [each.error_code for topic in answer.topics for each in topic.partitions]
 
 
 async def committed(client: Client, group: str = "workers") -> tuple[int, dict[Any, int]]:
     """Return a group's error code and all its committed offsets."""
     wanted = {"group_id": group, "member_id": None, "member_epoch": -1, "topics": None}
-    answer = await client.call(apis.OFFSET_FETCH, 9, {"groups": [wanted], "require_stable": False})
+    answer = await client.call(Key.OFFSET_FETCH, 9, {"groups": [wanted], "require_stable": False})
     (found,) = answer.groups
     offsets = {
         (topic.name, each.partition_index): each.committed_offset

@@ -19,9 +19,9 @@ from distlog.security.policy import Permission, Policy
 from distlog.security.tls import Credentials
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
-from distlog.server.kafka import apis
 from distlog.server.kafka.limits import KafkaLimits
 from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import INCIDENT_BYTES, Client, Serving, serving
 from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit
 from tests.unit.server.kafka.secured import write
@@ -94,4 +94,4 @@ def run(body: Callable[[Guarded], Awaitable[None]], *arguments: Any, **settings:
 
 
 async def said(client: Client, message: bytes, version: int = 2) -> Any:
-    return await client.call(apis.SASL_AUTHENTICATE, version, {"auth_bytes": message})
+    return await client.call(Key.SASL_AUTHENTICATE, version, {"auth_bytes": message})

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from distlog.server.kafka import apis
 from distlog.server.kafka.acl_view import AclOperation as Operation
 from distlog.server.kafka.acl_view import AclResource as Resource
 from distlog.server.kafka.acl_view import Pattern
-from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.table import APIS
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client
 
 
@@ -31,7 +31,7 @@ async def metadata(client: Client, *names: str | None, creates: bool = True) -> 
         "allow_auto_topic_creation": creates,
         "include_topic_authorized_operations": False,
     }
-    answer = await client.call(apis.METADATA, 12, values)
+    answer = await client.call(Key.METADATA, 12, values)
     return {topic.name: topic for topic in answer.topics}
 
 

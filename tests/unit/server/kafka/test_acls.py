@@ -29,10 +29,10 @@ from kafka.admin import ACLResourcePatternType as PythonPattern
 from kafka.admin import ResourceType as PythonResource
 
 from distlog.security.policy import Permission, Policy
-from distlog.server.kafka import apis
 from distlog.server.kafka.acl_view import AclOperation as Operation
 from distlog.server.kafka.acl_view import AclResource as Resource
 from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import TIMEOUT_S, Client, Serving, serve
 from tests.unit.server.kafka.requests import creation, wanted
 
@@ -41,13 +41,13 @@ versions = pytest.mark.parametrize("version", range(1, 4))
 
 
 async def created(client: Client, *creations: dict[str, Any], version: int = 3) -> Sequence[Any]:
-    answer = await client.call(apis.CREATE_ACLS, version, {"creations": creations})
+    answer = await client.call(Key.CREATE_ACLS, version, {"creations": creations})
     found: Sequence[Any] = answer.results
     return found
 
 
 async def deleted(client: Client, *filters: dict[str, Any], version: int = 3) -> Sequence[Any]:
-    answer = await client.call(apis.DELETE_ACLS, version, {"filters": filters})
+    answer = await client.call(Key.DELETE_ACLS, version, {"filters": filters})
     found: Sequence[Any] = answer.filter_results
     return found
 
@@ -63,7 +63,7 @@ def test_acls_are_created_described_and_deleted(version: int) -> None:
         rules = [Permission("alice", "orders", each) for each in ("produce", "describe", "create")]
         assert list(server.fake.policy.current.rules) == [ROOT, *rules]
         values = wanted(principal_filter="User:alice")
-        answer = await client.call(apis.DESCRIBE_ACLS, version, values)
+        answer = await client.call(Key.DESCRIBE_ACLS, version, values)
         (place,) = answer.resources
         assert (place.resource_type, place.resource_name, place.pattern_type) == (2, "orders", 3)
         assert [(each.principal, each.host, each.operation) for each in place.acls] == [

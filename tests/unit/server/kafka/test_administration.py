@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client, Serving, serve
 from tests.unit.server.kafka.requests import new_topic
 
@@ -17,7 +17,7 @@ SECOND = timedelta(seconds=1)
 
 async def create(client: Client, *topics: dict[str, Any], validate_only: bool = False) -> Any:
     values = {"topics": topics, "timeout": SECOND, "validate_only": validate_only}
-    return (await client.call(apis.CREATE_TOPICS, 7, values)).topics
+    return (await client.call(Key.CREATE_TOPICS, 7, values)).topics
 
 
 def setting(name: str, value: str | None) -> dict[str, Any]:
@@ -88,7 +88,7 @@ def test_delete_by_topic_id_is_refused() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         values = {"topics": [{"name": None, "topic_id": None}], "timeout": SECOND}
-        answer = await client.call(apis.DELETE_TOPICS, 6, values)
+        answer = await client.call(Key.DELETE_TOPICS, 6, values)
         assert answer.responses[0].error_code == Code.UNKNOWN_TOPIC_ID
 
     serve(body)
@@ -100,5 +100,29 @@ def test_follower_redirects_topic_changes() -> None:
         server.fake.change_role(is_leader=False, has_leader=True)
         (refused,) = await create(client, new_topic("orders"))
         assert refused.error_code == Code.NOT_CONTROLLER
+
+    serve(body)
+
+
+def test_new_partitions_with_an_assignment_are_refused() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        topics = [{"name": "default", "count": 2, "assignments": [{"broker_ids": (1,)}]}]
+        values = {"topics": topics, "timeout": SECOND, "validate_only": False}
+        (refused,) = (await client.call(Key.CREATE_PARTITIONS, 3, values)).results
+        assert refused.error_code == Code.INVALID_REPLICA_ASSIGNMENT
+        assert server.fake.partition_count("default") == 1
+
+    serve(body)
+
+
+def test_negative_partition_is_not_trimmed() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        topics = [{"name": "default", "partitions": [{"partition_index": -1, "offset": 0}]}]
+        response = await client.call(Key.DELETE_RECORDS, 2, {"topics": topics, "timeout": SECOND})
+        (refused,) = response.topics[0].partitions
+        assert (refused.error_code, refused.low_watermark) == (Code.UNKNOWN_TOPIC_OR_PARTITION, -1)
+        assert not server.fake.asked["trim_topic"]
 
     serve(body)

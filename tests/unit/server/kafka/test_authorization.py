@@ -12,11 +12,10 @@ import pytest
 
 from distlog.security.policy import Permission, Policy
 from distlog.security.subject import subject_of
-from distlog.server.kafka import apis
-from distlog.server.kafka.caller import names_as_grpc_has_them
+from distlog.server.kafka.caller import auth_context_of
 from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_batches import kafka_batch
-from tests.support.kafka_protocol import fetch_values, produce_values
+from tests.support.kafka_protocol import Key, fetch_values, produce_values
 from tests.support.kafka_server import TIMEOUT_S, Client
 from tests.unit.server.kafka.group_requests import commit, committed, join, member
 from tests.unit.server.kafka.requests import metadata, new_topic
@@ -49,12 +48,12 @@ def test_requests_need_same_rights_as_grpc(tmp_path: Path) -> None:
 
 async def code_of_produce(client: Client, topic: str) -> int:
     values = produce_values({topic: {0: BATCH}})
-    answer = await client.call(apis.PRODUCE, 9, values)
+    answer = await client.call(Key.PRODUCE, 9, values)
     return int(answer.responses[0].partition_responses[0].error_code)
 
 
 async def code_of_fetch(client: Client, topic: str) -> int:
-    answer = await client.call(apis.FETCH, 12, fetch_values({topic: {0: 0}}))
+    answer = await client.call(Key.FETCH, 12, fetch_values({topic: {0: 0}}))
     return int(answer.responses[0].partitions[0].error_code)
 
 
@@ -66,7 +65,7 @@ def test_metadata_lists_and_creates_by_rights(
         admin = await server.client("admin")
         values: dict[str, Any] = {"topics": None, "include_topic_authorized_operations": False}
         seen = [
-            [topic.name for topic in (await client.call(apis.METADATA, 12, values)).topics]
+            [topic.name for topic in (await client.call(Key.METADATA, 12, values)).topics]
             for client in (reader, writer, admin)
         ]
         assert seen == [["orders-1"], ["orders-1", "orders-2"], ["default", "orders-1", "orders-2"]]
@@ -93,11 +92,11 @@ def test_topic_changes_need_administrator(tmp_path: Path) -> None:
         codes = []
         for client in (writer, admin):
             values: dict[str, Any] = {"topics": [new_topic("new")], "timeout": timedelta(seconds=1)}
-            created = await client.call(apis.CREATE_TOPICS, 7, values)
+            created = await client.call(Key.CREATE_TOPICS, 7, values)
             values["topics"] = [{"name": "new", "count": 2, "assignments": None}]
-            grown = await client.call(apis.CREATE_PARTITIONS, 3, {**values, "validate_only": False})
+            grown = await client.call(Key.CREATE_PARTITIONS, 3, {**values, "validate_only": False})
             values["topics"] = [{"name": "new", "topic_id": None}]
-            deleted = await client.call(apis.DELETE_TOPICS, 6, values)
+            deleted = await client.call(Key.DELETE_TOPICS, 6, values)
             answers = (created.topics, grown.results, deleted.responses)
             codes.append([each.error_code for (each,) in answers])
         assert codes == [[Code.TOPIC_AUTHORIZATION_FAILED] * 3, [Code.NONE] * 3]
@@ -111,7 +110,7 @@ def test_producer_id_needs_any_produce_right(tmp_path: Path) -> None:
         for subject in ("writer", "reader"):
             client = await server.client(subject)
             values = {"transactional_id": None, "transaction_timeout": timedelta(seconds=1)}
-            codes.append((await client.call(apis.INIT_PRODUCER_ID, 4, values)).error_code)
+            codes.append((await client.call(Key.INIT_PRODUCER_ID, 4, values)).error_code)
         assert codes == [Code.NONE, Code.CLUSTER_AUTHORIZATION_FAILED]
 
     serve(tmp_path, body)
@@ -125,7 +124,7 @@ def test_list_offsets_needs_any_right_to_topic(tmp_path: Path) -> None:
             for name in ("orders-1", "orders-2")
         ]
         values = {"replica_id": -1, "isolation_level": 0, "topics": topics}
-        answer = await reader.call(apis.LIST_OFFSETS, 6, values)
+        answer = await reader.call(Key.LIST_OFFSETS, 6, values)
         codes = [topic.partitions[0].error_code for topic in answer.topics]
         assert codes == [Code.NONE, Code.TOPIC_AUTHORIZATION_FAILED]
 
@@ -158,12 +157,12 @@ def test_groups_need_a_group_rule(tmp_path: Path) -> None:
         joined = [(await join(client)).error_code for client in (writer, reader)]
         assert joined == [Code.GROUP_AUTHORIZATION_FAILED, Code.NONE]
         listed = [
-            [group.group_id for group in (await client.call(apis.LIST_GROUPS, 0, {})).groups]
+            [group.group_id for group in (await client.call(Key.LIST_GROUPS, 0, {})).groups]
             for client in (reader, writer, admin)
         ]
         assert listed == [["workers"], ["workers"], ["others", "workers"]]
         deleted = [
-            (await client.call(apis.DELETE_GROUPS, 0, {"groups_names": ["others"]})).results[0]
+            (await client.call(Key.DELETE_GROUPS, 0, {"groups_names": ["others"]})).results[0]
             for client in (reader, admin)
         ]
         assert [each.error_code for each in deleted] == [Code.GROUP_AUTHORIZATION_FAILED, Code.NONE]
@@ -179,11 +178,11 @@ def test_waiting_fetch_obeys_revoked_right(
 ) -> None:
     async def body(server: Secured) -> None:
         reader, fake = await server.client("reader"), server.server.fake
-        reader.send(apis.FETCH, 12, fetch_values({"orders-1": {0: 0}}, max_wait_s=TIMEOUT_S))
+        reader.send(Key.FETCH, 12, fetch_values({"orders-1": {0: 0}}, max_wait_s=TIMEOUT_S))
         await fake.until(lambda: bool(fake.waiting))
         fake.policy.put(Policy(RULES[:2]))
         fake.append(b"a secret", topic="orders-1")
-        answer = await reader.receive(apis.FETCH, 12)
+        answer = await reader.receive(Key.FETCH, 12)
         (found,) = answer.responses[0].partitions
         assert (found.error_code, found.records) == (Code.TOPIC_AUTHORIZATION_FAILED, b"")
 
@@ -205,7 +204,7 @@ def test_waiting_fetch_obeys_revoked_right(
     ],
 )
 def test_certificate_subject_matches_grpc(names: Sequence[str], subject: str) -> None:
-    assert subject_of(names_as_grpc_has_them(names)) == subject
+    assert subject_of(auth_context_of(names)) == subject
 
 
 def test_missing_certificate_or_tls_is_logged(
@@ -215,7 +214,7 @@ def test_missing_certificate_or_tls_is_logged(
         reader, writer = await asyncio.open_connection("127.0.0.1", server.server.port)
         client = Client(reader, writer)
         server.server.clients.append(client)
-        client.send(apis.API_VERSIONS, 0, {})
+        client.send(Key.API_VERSIONS, 0, {})
         assert await client.is_closed()
 
     serve(tmp_path, body)
@@ -228,7 +227,7 @@ def test_client_without_certificate_is_refused(tmp_path: Path) -> None:
     async def body(server: Secured) -> None:
         # With TLS 1.3, the client notices the refusal only when it reads.
         client = await server.client(None)
-        client.send(apis.API_VERSIONS, 0, {})
+        client.send(Key.API_VERSIONS, 0, {})
         assert await client.is_closed()
 
     serve(tmp_path, body)

@@ -13,9 +13,9 @@ import pytest
 from kio.index import load_request_schema
 
 from distlog.security.policy import Permission, Policy
-from distlog.server.kafka import apis
-from distlog.server.kafka.apis import APIS
 from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.table import APIS
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client
 from tests.support.secured_server import AUTHORITY, END, NOW
 from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
@@ -53,7 +53,7 @@ async def connect(server: Guarded, directory: Path, name: str) -> Client:
     client = Client(*await asyncio.open_connection("127.0.0.1", server.server.port, ssl=context))
     server.server.clients.append(client)
     if name in ("alice", "bob"):
-        await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+        await client.call(Key.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
         message = f"\0{name}\0{PASSWORD}".encode()
         assert (await said(client, message)).error_code == Code.NONE
     return client
@@ -66,7 +66,7 @@ def test_every_request_follows_table(name: str, tmp_path: Path) -> None:
         server.fake.policy.put(Policy(RULES))
         client = await connect(server, tmp_path, name)
         for api in APIS.values():
-            if api.key in (apis.SASL_HANDSHAKE, apis.SASL_AUTHENTICATE):
+            if api.key in (Key.SASL_HANDSHAKE, Key.SASL_AUTHENTICATE):
                 continue
             values = sample(load_request_schema(api.key, api.last))
             answer = await client.call(api.key, api.last, values)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distlog.cluster.replica.status import ClusterNodes, KnownNode
-from distlog.server.kafka.metadata import BROKER_ID_MAX, NOBODY, broker_ids, brokers_of
+from distlog.server.kafka.brokers import BROKER_ID_MAX, NO_BROKER_ID, broker_ids, brokers_of
 
 
 @pytest.mark.parametrize(
@@ -57,13 +57,13 @@ def test_member_without_address_is_unreachable() -> None:
 
 
 def test_unreachable_leader_is_reported_as_none() -> None:
-    assert brokers_of(nodes("h1:9092", "", leader="n2"), "n1").leader_id == NOBODY
-    assert brokers_of(nodes("h1:9092", leader=""), "n1").leader_id == NOBODY
+    assert brokers_of(nodes("h1:9092", "", leader="n2"), "n1").leader_id == NO_BROKER_ID
+    assert brokers_of(nodes("h1:9092", leader=""), "n1").leader_id == NO_BROKER_ID
 
 
 def test_remote_loopback_is_not_advertised() -> None:
     everybody_on_loopback = nodes("127.0.0.1:9092", "127.0.0.1:9092", leader="n2")
-    for node_id, broker_id, leader_id in (("n1", 1, NOBODY), ("n2", 2, 2)):
+    for node_id, broker_id, leader_id in (("n1", 1, NO_BROKER_ID), ("n2", 2, 2)):
         brokers = brokers_of(everybody_on_loopback, node_id)
         assert [each.broker_id for each in brokers.reachable] == [broker_id]
         assert brokers.leader_id == leader_id

@@ -32,7 +32,7 @@ def test_client_reads_back_its_records(client: KafkaClient) -> None:
             assert list(written) == list(range(len(VALUES)))
             read = await asyncio.to_thread(client.read, server.address, topic, len(VALUES))
             assert list(read) == VALUES
-        assert server.listener.refusals == {}
+        assert server.listener.stats.refusals == {}
 
     serve(body)
 

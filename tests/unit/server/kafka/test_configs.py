@@ -8,10 +8,10 @@ import pytest
 
 from distlog.cluster.replica.status import KEEP_ALL, Retention, SegmentLimits
 from distlog.errors import NoLeader
-from distlog.server.kafka import apis
 from distlog.server.kafka.configs import CONFIGS, IGNORED
 from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client, Serving, serve
 from tests.unit.server.kafka.config_requests import (
     APPEND,
@@ -43,7 +43,7 @@ async def values_of(client: Client, name: str = "default", *, are_stated: bool =
     return {each.name: each.value for each in configs if not are_stated or each.config_source == 1}
 
 
-@versions_of(apis.DESCRIBE_CONFIGS)
+@versions_of(Key.DESCRIBE_CONFIGS)
 def test_new_topic_has_default_configs(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
@@ -94,7 +94,7 @@ def test_grpc_settings_are_shown_as_set() -> None:
     serve(body)
 
 
-@versions_of(apis.ALTER_CONFIGS)
+@versions_of(Key.ALTER_CONFIGS)
 def test_legacy_alter_resets_unnamed_configs(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
@@ -103,7 +103,7 @@ def test_legacy_alter_resets_unnamed_configs(version: int) -> None:
         resource = {"resource_type": TOPIC, "resource_name": "default", "configs": configs}
         for validate_only, expected in ((True, Retention(6, 5)), (False, Retention(0, 7))):
             asked = {"resources": [resource], "validate_only": validate_only}
-            (found,) = (await client.call(apis.ALTER_CONFIGS, version, asked)).responses
+            (found,) = (await client.call(Key.ALTER_CONFIGS, version, asked)).responses
             assert (found.error_code, found.resource_name) == (Code.NONE, "default")
             assert server.fake.topic("default").retention == expected
 
@@ -174,7 +174,7 @@ def test_duplicate_topic_or_config_is_refused() -> None:
         group = resource | {"resource_type": GROUP}
         node = resource | {"resource_type": BROKER, "resource_name": "1"}
         asked = {"resources": [resource, resource, group, node], "validate_only": False}
-        found = (await client.call(apis.INCREMENTAL_ALTER_CONFIGS, 1, asked)).responses
+        found = (await client.call(Key.INCREMENTAL_ALTER_CONFIGS, 1, asked)).responses
         assert {each.error_code for each in found} == {Code.INVALID_REQUEST}
         assert "distlog serve" in found[3].error_message
         twice = await alter_by(client, [change, change])

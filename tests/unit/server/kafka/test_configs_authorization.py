@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 from pathlib import Path
 
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Serving
 from tests.support.kafka_server import serve as serve_openly
 from tests.unit.server.kafka.config_requests import BROKER, alter, describe
@@ -32,11 +32,11 @@ def test_users_describe_and_admins_alter_configs(
         topics = [{"name": "orders-1", "partitions": partitions}]
         codes = []
         for client in (writer, admin):
-            answer = await client.call(apis.DELETE_RECORDS, 2, {"topics": topics, **TIMEOUT})
+            answer = await client.call(Key.DELETE_RECORDS, 2, {"topics": topics, **TIMEOUT})
             codes.append(answer.topics[0].partitions[0].error_code)
         assert codes == [DENIED, Code.NONE]
         sizes = [
-            await client.call(apis.DESCRIBE_LOG_DIRS, 4, {"topics": None})
+            await client.call(Key.DESCRIBE_LOG_DIRS, 4, {"topics": None})
             for client in (writer, admin)
         ]
         expected = [Code.CLUSTER_AUTHORIZATION_FAILED, Code.NONE]
@@ -59,7 +59,7 @@ def test_request_for_1000_topics_ends_in_time() -> None:
         names = [f"missing-{number}" for number in range(1000)]
         resources = [{"resource_type": 2, "resource_name": name, "configs": ()} for name in names]
         asked = {"resources": resources, "validate_only": False}
-        answer = await client.call(apis.INCREMENTAL_ALTER_CONFIGS, 1, asked)
+        answer = await client.call(Key.INCREMENTAL_ALTER_CONFIGS, 1, asked)
         assert [each.resource_name for each in answer.responses] == names
         # No time was left for any of them.
         assert {each.error_code for each in answer.responses} == {Code.REQUEST_TIMED_OUT}

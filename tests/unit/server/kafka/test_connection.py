@@ -11,16 +11,16 @@ from random import Random
 import pytest
 
 from distlog.server.common.write_budget import WriteBudget
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
+from distlog.server.kafka.table import APIS
 from tests.support.kafka_batches import kafka_batch
-from tests.support.kafka_protocol import fetch_values, produce_values, request
+from tests.support.kafka_protocol import Key, fetch_values, produce_values, request
 from tests.support.kafka_server import TIMEOUT_S, Client, Serving, serve, until
 from tests.unit.server.kafka.group_requests import OUTSIDE, committing
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1"}
-API_VERSIONS = request(apis.API_VERSIONS, 3, SOFTWARE)
+API_VERSIONS = request(Key.API_VERSIONS, 3, SOFTWARE)
 
 
 def produce(value: bytes, **values: object) -> dict[str, object]:
@@ -28,7 +28,7 @@ def produce(value: bytes, **values: object) -> dict[str, object]:
 
 
 async def base_offset(client: Client) -> int:
-    answer = await client.receive(apis.PRODUCE, 9)
+    answer = await client.receive(Key.PRODUCE, 9)
     return int(answer.responses[0].partition_responses[0].base_offset)
 
 
@@ -44,7 +44,7 @@ def test_requests_may_be_split_or_coalesced() -> None:
             await client.writer.drain()
             await asyncio.sleep(0)
         for _ in range(3):
-            await client.receive(apis.API_VERSIONS, 3)
+            await client.receive(Key.API_VERSIONS, 3)
 
     serve(body)
 
@@ -54,7 +54,7 @@ def test_request_may_exceed_shared_buffer() -> None:
         client = await server.connect()
         values = [b"x" * 300_000, b"y" * 900_000, b"z"]
         for value in values:
-            client.send(apis.PRODUCE, 9, produce(value))
+            client.send(Key.PRODUCE, 9, produce(value))
         assert [await base_offset(client) for _ in values] == [0, 1, 2]
         stored = [each.frames[8:] for each in server.fake.topics["default"].batches]
         assert stored == [kafka_batch([value]) for value in values]
@@ -67,7 +67,7 @@ def test_pipelined_produces_are_answered_in_order() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
-        ids = [client.send(apis.PRODUCE, 9, produce(b"%d" % each)) for each in range(20)]
+        ids = [client.send(Key.PRODUCE, 9, produce(b"%d" % each)) for each in range(20)]
         await server.fake.until(lambda: len(server.fake.held) == 20)
         # The last ones are settled first.
         for held in reversed(server.fake.held[10:]):
@@ -75,7 +75,7 @@ def test_pipelined_produces_are_answered_in_order() -> None:
         del server.fake.held[10:]
         server.fake.release()
         for each in ids:
-            await client.receive(apis.PRODUCE, 9, each)
+            await client.receive(Key.PRODUCE, 9, each)
 
     serve(body)
 
@@ -85,7 +85,7 @@ def test_large_and_small_batches_keep_order() -> None:
         client = await server.connect()
         values = [bytes([each]) * (200_000 if each % 2 else 10) for each in range(10)]
         for value in values:
-            client.send(apis.PRODUCE, 9, produce(value))
+            client.send(Key.PRODUCE, 9, produce(value))
         assert [await base_offset(client) for _ in values] == list(range(10))
         stored = [each.frames[8:] for each in server.fake.topics["default"].batches]
         assert stored == [kafka_batch([value]) for value in values]
@@ -96,15 +96,15 @@ def test_large_and_small_batches_keep_order() -> None:
 def test_long_fetch_delays_only_later_requests() -> None:
     async def body(server: Serving) -> None:
         client, other = await server.connect(), await server.connect()
-        before = client.send(apis.PRODUCE, 9, produce(b"a"))
-        fetch = client.send(apis.FETCH, 12, fetch_values({"default": {0: 1}}, max_wait_s=20))
-        behind = client.send(apis.API_VERSIONS, 3, SOFTWARE)
-        await client.receive(apis.PRODUCE, 9, before)
+        before = client.send(Key.PRODUCE, 9, produce(b"a"))
+        fetch = client.send(Key.FETCH, 12, fetch_values({"default": {0: 1}}, max_wait_s=20))
+        behind = client.send(Key.API_VERSIONS, 3, SOFTWARE)
+        await client.receive(Key.PRODUCE, 9, before)
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         await other.produce("default", kafka_batch([b"b"]))
-        answer = await client.receive(apis.FETCH, 12, fetch)
+        answer = await client.receive(Key.FETCH, 12, fetch)
         assert answer.responses[0].partitions[0].high_watermark == 2
-        await client.receive(apis.API_VERSIONS, 3, behind)
+        await client.receive(Key.API_VERSIONS, 3, behind)
 
     serve(body)
 
@@ -113,12 +113,12 @@ def test_request_sees_effects_of_earlier_ones() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
-        client.send(apis.PRODUCE, 9, produce(b"a"))
-        client.send(apis.FETCH, 12, fetch_values({"default": {0: 0}}))
+        client.send(Key.PRODUCE, 9, produce(b"a"))
+        client.send(Key.FETCH, 12, fetch_values({"default": {0: 0}}))
         await server.fake.until(lambda: len(server.fake.held) == 1)
         server.fake.release()
         assert await base_offset(client) == 0
-        answer = await client.receive(apis.FETCH, 12)
+        answer = await client.receive(Key.FETCH, 12)
         assert answer.responses[0].partitions[0].high_watermark == 1
 
     serve(body)
@@ -128,7 +128,7 @@ def test_half_closed_client_gets_responses() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
-        client.send(apis.PRODUCE, 9, produce(b"a"))
+        client.send(Key.PRODUCE, 9, produce(b"a"))
         client.writer.write_eof()
         await server.fake.until(lambda: len(server.fake.held) == 1)
         server.fake.release()
@@ -152,14 +152,14 @@ TLS_HELLO = bytes.fromhex("16030100c8010000c4")
         (TLS_HELLO, "the client speaks TLS and this port does not"),
         (b"GET / HTTP/1.1\r\n\r\n", "the client speaks HTTP"),
         (struct.pack(">ihhih", 10, 999, 0, 1, -1), "API 999 is not supported"),
-        (struct.pack(">ihhih", 10, apis.FETCH, 99, 1, -1), "version 99 of Fetch is not"),
-        (struct.pack(">ihhih", 10, apis.FETCH, 3, 1, -1), "version 3 of Fetch is not"),
-        (struct.pack(">ihhih", 10, apis.METADATA, 1, 1, 50), "ends within its header"),
-        (struct.pack(">ihhih", 10, apis.METADATA, 12, 1, -1), "ends within its header"),
-        (struct.pack(">ihhih", 10, apis.METADATA, 4, 1, -1), "the request is malformed"),
-        (struct.pack(">ihhih", 10, apis.PRODUCE, 3, 1, -1), "the request is malformed"),
+        (struct.pack(">ihhih", 10, Key.FETCH, 99, 1, -1), "version 99 of Fetch is not"),
+        (struct.pack(">ihhih", 10, Key.FETCH, 3, 1, -1), "version 3 of Fetch is not"),
+        (struct.pack(">ihhih", 10, Key.METADATA, 1, 1, 50), "ends within its header"),
+        (struct.pack(">ihhih", 10, Key.METADATA, 12, 1, -1), "ends within its header"),
+        (struct.pack(">ihhih", 10, Key.METADATA, 4, 1, -1), "the request is malformed"),
+        (struct.pack(">ihhih", 10, Key.PRODUCE, 3, 1, -1), "the request is malformed"),
         (
-            struct.pack(">ihhih", (2 << 20) + 10, apis.METADATA, 4, 1, -1) + bytes(2 << 20),
+            struct.pack(">ihhih", (2 << 20) + 10, Key.METADATA, 4, 1, -1) + bytes(2 << 20),
             "a Metadata of 2097162 bytes",
         ),
     ],
@@ -172,13 +172,13 @@ def test_invalid_request_closes_and_is_logged(
         client = await server.connect()
         client.writer.write(data)
         assert await client.is_closed()
-        assert server.listener.refusals == {"malformed": 1}
+        assert server.listener.stats.refusals == {"malformed": 1}
         assert server.listener.room.size == 0
 
     with caplog.at_level(logging.WARNING):
         serve(body)
     (line,) = [each.getMessage() for each in caplog.records]
-    assert line.startswith("Kafka client disconnected address=127.0.0.1:")
+    assert line.startswith("closed a Kafka connection address=127.0.0.1:")
     assert problem in line
 
 
@@ -186,11 +186,11 @@ def test_too_new_api_versions_gets_version_0() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         for _ in range(2):
-            frame = struct.pack(">hhih", apis.API_VERSIONS, 99, 5, -1) + b"\0\xff\xff"
+            frame = struct.pack(">hhih", Key.API_VERSIONS, 99, 5, -1) + b"\0\xff\xff"
             client.writer.write(struct.pack(">i", len(frame)) + frame)
-            answer = await client.receive(apis.API_VERSIONS, 0, 5)
+            answer = await client.receive(Key.API_VERSIONS, 0, 5)
             assert answer.error_code == Code.UNSUPPORTED_VERSION
-            assert len(answer.api_keys) == len(apis.APIS)
+            assert len(answer.api_keys) == len(APIS)
 
     serve(body)
 
@@ -201,14 +201,14 @@ def test_too_new_api_versions_gets_version_0() -> None:
 def test_excess_connections_are_closed() -> None:
     async def body(server: Serving) -> None:
         first = await server.connect()
-        await first.call(apis.API_VERSIONS, 3, SOFTWARE)
+        await first.call(Key.API_VERSIONS, 3, SOFTWARE)
         second = await server.connect()
         assert await second.is_closed()
-        assert server.listener.refusals == {"too_many": 1}
+        assert server.listener.stats.refusals == {"too_many": 1}
         first.writer.close()
         await first.writer.wait_closed()
         await until(lambda: not server.listener.connection_count)
-        await (await server.connect()).call(apis.API_VERSIONS, 3, SOFTWARE)
+        await (await server.connect()).call(Key.API_VERSIONS, 3, SOFTWARE)
 
     serve(body, limits=KafkaLimits(connection_count_max=1))
 
@@ -217,7 +217,7 @@ def test_excess_connections_are_closed() -> None:
     "limits",
     [
         KafkaLimits(in_flight_count_max=3),
-        KafkaLimits(in_flight_size_max=2 * len(request(apis.PRODUCE, 9, produce(b"0"))) - 7),
+        KafkaLimits(in_flight_size_max=2 * len(request(Key.PRODUCE, 9, produce(b"0"))) - 7),
     ],
 )
 def test_produces_in_flight_are_limited(limits: KafkaLimits) -> None:
@@ -225,10 +225,10 @@ def test_produces_in_flight_are_limited(limits: KafkaLimits) -> None:
         server.fake.holding = True
         client = await server.connect()
         for each in range(10):
-            client.send(apis.PRODUCE, 9, produce(b"%d" % each))
+            client.send(Key.PRODUCE, 9, produce(b"%d" % each))
         await server.fake.until(lambda: len(server.fake.held) == 3)
         # The node has handled a later request, and still has not accepted more produces.
-        await (await server.connect()).call(apis.API_VERSIONS, 3, SOFTWARE)
+        await (await server.connect()).call(Key.API_VERSIONS, 3, SOFTWARE)
         assert len(server.fake.held) == 3
         server.fake.holding = False
         server.fake.release()
@@ -239,14 +239,14 @@ def test_produces_in_flight_are_limited(limits: KafkaLimits) -> None:
 
 def test_only_large_requests_wait_for_memory() -> None:
     async def body(server: Serving) -> None:
-        large = request(apis.PRODUCE, 9, produce(b"x" * 600_000))
+        large = request(Key.PRODUCE, 9, produce(b"x" * 600_000))
         first, second, third = [await server.connect() for _ in range(3)]
-        await first.call(apis.API_VERSIONS, 3, SOFTWARE)
+        await first.call(Key.API_VERSIONS, 3, SOFTWARE)
         first.writer.write(large[:200_000])
         await until(lambda: server.listener.room.size)
         second.writer.write(large)
         await until(lambda: server.listener.room.large.is_full)
-        await third.call(apis.API_VERSIONS, 3, SOFTWARE)
+        await third.call(Key.API_VERSIONS, 3, SOFTWARE)
         assert len(server.fake.proposed) == 0
         first.writer.write(large[200_000:])
         assert [await base_offset(first), await base_offset(second)] == [0, 1]
@@ -257,7 +257,7 @@ def test_only_large_requests_wait_for_memory() -> None:
 
 def test_closed_connection_frees_its_memory() -> None:
     async def body(server: Serving) -> None:
-        large = request(apis.PRODUCE, 9, produce(b"x" * 600_000))
+        large = request(Key.PRODUCE, 9, produce(b"x" * 600_000))
         first, second = await server.connect(), await server.connect()
         first.writer.write(large[:200_000])
         await until(lambda: server.listener.room.size)
@@ -276,7 +276,7 @@ def test_tiny_memory_budget_starves_no_request(seed: int) -> None:
 
     async def write(client: Client, sizes: list[int]) -> None:
         for size in sizes:
-            client.send(apis.PRODUCE, 9, produce(bytes(size)))
+            client.send(Key.PRODUCE, 9, produce(bytes(size)))
         for _ in sizes:
             await base_offset(client)
 
@@ -291,8 +291,8 @@ def test_tiny_memory_budget_starves_no_request(seed: int) -> None:
 @pytest.mark.parametrize("order", ["pc", "cp", "pcp", "cpc"])
 def test_pipelined_commits_leave_no_holder_of_room(order: str) -> None:
     requests = {
-        "p": (apis.PRODUCE, 9, produce(b"a")),
-        "c": (apis.OFFSET_COMMIT, 9, committing({"default": {0: 0}}, OUTSIDE)),
+        "p": (Key.PRODUCE, 9, produce(b"a")),
+        "c": (Key.OFFSET_COMMIT, 9, committing({"default": {0: 0}}, OUTSIDE)),
     }
 
     async def body(server: Serving) -> None:
@@ -328,9 +328,9 @@ def test_silent_connection_is_closed(
         client = await server.connect()
         client.writer.write(data)
         if data:
-            await client.receive(apis.API_VERSIONS, 3)
+            await client.receive(Key.API_VERSIONS, 3)
         assert await client.is_closed()
-        assert server.listener.refusals == refusals
+        assert server.listener.stats.refusals == refusals
 
     serve(body, limits=limits)
 
@@ -343,11 +343,11 @@ def test_client_that_never_reads_is_disconnected() -> None:
         client.writer.transport.pause_reading()  # type: ignore[attr-defined]
         for _ in range(10):
             client.send(
-                apis.FETCH, 12, fetch_values({"default": {0: 0}}, partition_max_bytes=8 << 20)
+                Key.FETCH, 12, fetch_values({"default": {0: 0}}, partition_max_bytes=8 << 20)
             )
         await until(lambda: not server.listener.connection_count)
-        assert server.listener.refusals == {"unread": 1}
-        assert server.listener.unread_size == 0
+        assert server.listener.stats.refusals == {"unread": 1}
+        assert server.listener.stats.unread_size == 0
 
     serve(body, limits=replace(KafkaLimits(), unread_timeout_s=0))
 
@@ -359,18 +359,18 @@ def test_stop_answers_accepted_requests() -> None:
     async def body(server: Serving) -> None:
         # An earlier client has come and gone.
         before = await server.connect()
-        await before.call(apis.API_VERSIONS, 3, SOFTWARE)
+        await before.call(Key.API_VERSIONS, 3, SOFTWARE)
         before.writer.close()
         await until(lambda: not server.listener.connection_count)
         server.fake.holding = True
         producer, consumer, idle = [await server.connect() for _ in range(3)]
-        await idle.call(apis.API_VERSIONS, 3, SOFTWARE)
-        producer.send(apis.PRODUCE, 9, produce(b"a"))
-        consumer.send(apis.FETCH, 12, fetch_values({"default": {0: 0}}, max_wait_s=20))
+        await idle.call(Key.API_VERSIONS, 3, SOFTWARE)
+        producer.send(Key.PRODUCE, 9, produce(b"a"))
+        consumer.send(Key.FETCH, 12, fetch_values({"default": {0: 0}}, max_wait_s=20))
         await server.fake.until(lambda: len(server.fake.held) == len(server.fake.waiting) == 1)
         stopping = asyncio.create_task(server.listener.stop(TIMEOUT_S))
         assert await idle.is_closed()
-        await consumer.receive(apis.FETCH, 12)
+        await consumer.receive(Key.FETCH, 12)
         assert await consumer.is_closed()
         server.fake.release()
         assert await base_offset(producer) == 0
@@ -384,7 +384,7 @@ def test_stop_has_a_timeout() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
-        client.send(apis.PRODUCE, 9, produce(b"a"))
+        client.send(Key.PRODUCE, 9, produce(b"a"))
         await server.fake.until(lambda: len(server.fake.held) == 1)
         await server.listener.stop(0.01)
         assert await client.is_closed()

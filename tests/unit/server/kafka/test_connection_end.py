@@ -19,17 +19,16 @@ from distlog.security.files import DiskFileReader
 from distlog.security.network import KAFKA, TlsNetwork
 from distlog.security.tls import Credentials
 from distlog.server.common.write_budget import WriteBudget
-from distlog.server.kafka import apis
 from distlog.server.kafka.limits import KafkaLimits
 from tests.support.kafka_batches import GZIP, kafka_batch
-from tests.support.kafka_protocol import fetch_values, produce_values, request
+from tests.support.kafka_protocol import Key, fetch_values, produce_values, request
 from tests.support.kafka_server import TIMEOUT_S, Client, Serving, serving, until
 from tests.support.secured_server import AUTHORITY, END, NOW
 from tests.unit.server.kafka.secured import write
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1"}
-API_VERSIONS = request(apis.API_VERSIONS, 3, SOFTWARE)
-LONG_FETCH = request(apis.FETCH, 12, fetch_values({"quiet": {0: 0}}, max_wait_s=30))
+API_VERSIONS = request(Key.API_VERSIONS, 3, SOFTWARE)
+LONG_FETCH = request(Key.FETCH, 12, fetch_values({"quiet": {0: 0}}, max_wait_s=30))
 # With this, all requests but the first wait in buffers while the log holds the first.
 ONE_AT_A_TIME = KafkaLimits(in_flight_count_max=1)
 BATCHES = [kafka_batch([b"%d" % number * 20]) for number in range(30)]
@@ -38,7 +37,7 @@ Body = Callable[[Serving, Client], Awaitable[None]]
 
 
 def produce(batch: bytes, topic: str = "default") -> bytes:
-    return request(apis.PRODUCE, 9, produce_values({topic: {0: batch}}, acks=0))
+    return request(Key.PRODUCE, 9, produce_values({topic: {0: batch}}, acks=0))
 
 
 def stored(server: Serving) -> list[bytes]:
@@ -67,7 +66,7 @@ def run(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[..., None]:
             await server.fake.create_topic_by_leader("quiet")
             client = Client(*await asyncio.open_connection("127.0.0.1", server.port, ssl=context))
             server.clients.append(client)
-            await client.call(apis.API_VERSIONS, 3, SOFTWARE)
+            await client.call(Key.API_VERSIONS, 3, SOFTWARE)
             server.fake.holding = True
             await body(server, client)
             await until(lambda: not server.listener.connection_count)
@@ -117,7 +116,7 @@ def test_requests_before_the_end_are_stored(run: Any, end: Callable[[Client], No
         let_through(server)
         await until(lambda: not server.listener.connection_count)
         assert stored(server) == BATCHES
-        assert not server.listener.refusals
+        assert not server.listener.stats.refusals
 
     run(body)
 
@@ -196,7 +195,7 @@ def test_nothing_runs_behind_a_malformed_request(run: Any) -> None:
         let_through(server)
         await until(lambda: not server.listener.connection_count)
         assert stored(server) == BATCHES[:2]
-        assert server.listener.refusals == {"malformed": 1}
+        assert server.listener.stats.refusals == {"malformed": 1}
 
     run(body)
 
@@ -204,11 +203,11 @@ def test_nothing_runs_behind_a_malformed_request(run: Any) -> None:
 def test_last_requests_have_a_time_limit(run: Any) -> None:
     async def body(server: Serving, client: Client) -> None:
         await send(server, client, *map(produce, BATCHES[1:]))
-        (connection,) = server.listener._connections
+        (connection,) = server.listener._connections.open
         connection.end()
-        connection.refresh(asyncio.get_running_loop().time() + 10)
-        assert not server.listener.refusals
-        connection.refresh(asyncio.get_running_loop().time() + 21)
-        assert server.listener.refusals == {"late": 1}
+        connection.check_timeouts(asyncio.get_running_loop().time() + 10)
+        assert not server.listener.stats.refusals
+        connection.check_timeouts(asyncio.get_running_loop().time() + 21)
+        assert server.listener.stats.refusals == {"late": 1}
 
     run(body, limits=KafkaLimits(in_flight_count_max=1, request_timeout_s=20))

@@ -10,10 +10,9 @@ import pytest
 from distlog.errors import NotLeader
 from distlog.records.block import Block
 from distlog.records.partitions import log_name
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_batches import kafka_batch
-from tests.support.kafka_protocol import fetch_values
+from tests.support.kafka_protocol import Key, fetch_values
 from tests.support.kafka_server import Client, Serving, serve, until
 
 BATCH = kafka_batch([b"a", b"b"])
@@ -21,7 +20,7 @@ BATCH = kafka_batch([b"a", b"b"])
 
 async def fetch(client: Client, offset: int = 0, **values: Any) -> Any:
     """Fetch from partition 0 of the default topic; return that partition's response."""
-    answer = await client.call(apis.FETCH, 12, fetch_values({"default": {0: offset}}, **values))
+    answer = await client.call(Key.FETCH, 12, fetch_values({"default": {0: offset}}, **values))
     assert answer.error_code == Code.NONE
     return answer.responses[0].partitions[0]
 
@@ -72,7 +71,7 @@ def test_request_limit_spans_all_partitions() -> None:
             for _ in range(3):
                 server.fake.append_block(Block.from_kafka(BATCH), log_name("default", partition))
         values = fetch_values({"default": {0: 0, 1: 0, 2: 0}}, max_bytes=4 * len(BATCH))
-        answer = await client.call(apis.FETCH, 12, values)
+        answer = await client.call(Key.FETCH, 12, values)
         sizes = [len(each.records or b"") for each in answer.responses[0].partitions]
         assert sizes == [3 * len(BATCH), len(BATCH), 0]
 
@@ -108,9 +107,9 @@ def test_responses_shrink_while_much_is_unread() -> None:
         for _ in range(3):
             await client.produce("default", kafka_batch([b"x" * 50_000]))
         assert len((await fetch(client)).records) > 150_000
-        server.listener.unread_size = server.listener.limits.unread_size_max
+        server.listener.stats.unread_size = server.listener.limits.unread_size_max
         assert len((await fetch(client)).records) < 60_000
-        server.listener.unread_size = 0
+        server.listener.stats.unread_size = 0
 
     serve(body)
 
@@ -121,11 +120,11 @@ def test_responses_shrink_while_much_is_unread() -> None:
 def test_a_fetch_at_the_end_waits_for_more() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
-        client.send(apis.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
+        client.send(Key.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         other = await server.connect()
         await other.produce("default", BATCH)
-        answer = await client.receive(apis.FETCH, 12)
+        answer = await client.receive(Key.FETCH, 12)
         assert len(answer.responses[0].partitions[0].records) == len(BATCH)
 
     serve(body)
@@ -135,13 +134,13 @@ def test_fetch_awaits_min_bytes_and_reads_once() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         values = fetch_values({"default": {0: 0}}, max_wait_s=20, min_bytes=3 * len(BATCH))
-        client.send(apis.FETCH, 12, values)
+        client.send(Key.FETCH, 12, values)
         other = await server.connect()
         for count in range(1, 3):
             await until(lambda: server.fake.asked["wait_for_any"] == count)  # noqa: B023
             assert server.fake.asked["read"] == count
             await other.produce("default", BATCH)
-        answer = await client.receive(apis.FETCH, 12)
+        answer = await client.receive(Key.FETCH, 12)
         assert len(answer.responses[0].partitions[0].records) == 3 * len(BATCH)
 
     serve(body)
@@ -174,10 +173,10 @@ def test_a_fetch_waits_for_any_of_its_partitions() -> None:
         await server.fake.add_partitions("default", 50)
         client = await server.connect()
         values = fetch_values({"default": dict.fromkeys(range(50), 0)}, max_wait_s=20)
-        client.send(apis.FETCH, 12, values)
+        client.send(Key.FETCH, 12, values)
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         server.fake.append(b"x", topic="default:49")
-        answer = await client.receive(apis.FETCH, 12)
+        answer = await client.receive(Key.FETCH, 12)
         found = [each.partition_index for each in answer.responses[0].partitions if each.records]
         assert found == [49]
 
@@ -206,10 +205,10 @@ def test_out_of_range_needs_confirmed_leader() -> None:
 def test_follower_redirects_new_and_waiting_fetches() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
-        client.send(apis.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
+        client.send(Key.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         server.fake.change_role(is_leader=False, has_leader=True)
-        answer = await client.receive(apis.FETCH, 12)
+        answer = await client.receive(Key.FETCH, 12)
         codes = [answer.responses[0].partitions[0].error_code]
         # The follower lags, so the client's offset is beyond its end.
         codes += [(await fetch(client, offset)).error_code for offset in (0, 2, 99)]
@@ -224,13 +223,13 @@ def test_role_may_change_while_fetch_wakes(turn_count: int) -> None:
 
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
-        client.send(apis.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
+        client.send(Key.FETCH, 12, fetch_values({"default": {0: 2}}, max_wait_s=20))
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         server.fake.change_role(is_leader=False, has_leader=False)
         for _ in range(turn_count):
             await asyncio.sleep(0)
         server.fake.change_role(is_leader=False, has_leader=True)
-        (found,) = (await client.receive(apis.FETCH, 12)).responses[0].partitions
+        (found,) = (await client.receive(Key.FETCH, 12)).responses[0].partitions
         assert found.error_code == Code.NOT_LEADER_OR_FOLLOWER
 
     serve(body)
@@ -240,10 +239,10 @@ def test_deposed_leader_sends_error_without_records() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         values = fetch_values({"default": {0: 0}}, max_wait_s=20, min_bytes=1 << 20)
-        client.send(apis.FETCH, 12, values)
+        client.send(Key.FETCH, 12, values)
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         server.fake.change_role(is_leader=False, has_leader=True)
-        (found,) = (await client.receive(apis.FETCH, 12)).responses[0].partitions
+        (found,) = (await client.receive(Key.FETCH, 12)).responses[0].partitions
         assert (found.error_code, found.records) == (Code.NOT_LEADER_OR_FOLLOWER, b"")
 
     serve(body)
@@ -253,12 +252,12 @@ def test_topic_deleted_during_fetch_is_missing() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         await server.fake.create_topic_by_leader("orders")
-        client.send(apis.FETCH, 12, fetch_values({"orders": {0: 0}}, max_wait_s=20))
+        client.send(Key.FETCH, 12, fetch_values({"orders": {0: 0}}, max_wait_s=20))
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         topic = server.fake.topics.pop("orders")
         for future in list(server.fake.waiting):
             future.set_result(None)
-        answer = await client.receive(apis.FETCH, 12)
+        answer = await client.receive(Key.FETCH, 12)
         code = answer.responses[0].partitions[0].error_code
         assert (topic.name, code) == ("orders", Code.UNKNOWN_TOPIC_OR_PARTITION)
 
@@ -272,11 +271,11 @@ def test_fetch_sessions_are_not_offered() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         answer = await client.call(
-            apis.FETCH, 12, fetch_values({"default": {0: 0}}, session_id=0, session_epoch=0)
+            Key.FETCH, 12, fetch_values({"default": {0: 0}}, session_id=0, session_epoch=0)
         )
         assert (answer.error_code, answer.session_id) == (Code.NONE, 0)
         values = fetch_values({}, session_id=5, session_epoch=1)
-        answer = await client.call(apis.FETCH, 12, values)
+        answer = await client.call(Key.FETCH, 12, values)
         assert answer.error_code == Code.FETCH_SESSION_ID_NOT_FOUND
 
     serve(body)
@@ -295,8 +294,8 @@ def test_many_partitions_yield_to_other_tasks() -> None:
                 await asyncio.sleep(0)
 
         counting = asyncio.create_task(count_turns())
-        client.send(apis.FETCH, 12, fetch_values({"default": dict.fromkeys(range(3000), 0)}))
-        answer = await client.receive(apis.FETCH, 12)
+        client.send(Key.FETCH, 12, fetch_values({"default": dict.fromkeys(range(3000), 0)}))
+        answer = await client.receive(Key.FETCH, 12)
         counting.cancel()
         assert len(answer.responses[0].partitions) == 3000
         assert turns > 30

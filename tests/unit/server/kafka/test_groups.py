@@ -9,10 +9,11 @@ import pytest
 
 from distlog.errors import InvalidRequest, NoLeader
 from distlog.records.partitions import TopicPartition
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.table import APIS
 from distlog.state.groups.consumer_protocol import encode_assignment
 from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client, Serving, serve, until
 from tests.unit.server.kafka.group_requests import (
     OUTSIDE,
@@ -35,7 +36,7 @@ async def join_alone(client: Client, group: str = "workers", **values: Any) -> A
     assert joined.error_code == Code.NONE
     share = [{"member_id": joined.member_id, "assignment": ASSIGNMENT}]
     values = member(group, joined.member_id, joined.generation_id, assignments=share)
-    synced = await client.call(apis.SYNC_GROUP, 5, values)
+    synced = await client.call(Key.SYNC_GROUP, 5, values)
     assert (synced.error_code, synced.assignment) == (Code.NONE, ASSIGNMENT)
     return joined
 
@@ -43,14 +44,14 @@ async def join_alone(client: Client, group: str = "workers", **values: Any) -> A
 # --- Every version ---
 
 
-@versions_of(apis.FIND_COORDINATOR)
+@versions_of(Key.FIND_COORDINATOR)
 def test_the_leader_coordinates_every_group(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
 
         async def find(key_type: int) -> list[Any]:
             values = {"key": "a", "key_type": key_type, "coordinator_keys": ("a", "b")}
-            answer = await client.call(apis.FIND_COORDINATOR, version, values)
+            answer = await client.call(Key.FIND_COORDINATOR, version, values)
             return list(answer.coordinators) if version >= 4 else [answer]
 
         for found in await find(0):
@@ -67,7 +68,7 @@ def test_the_leader_coordinates_every_group(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.JOIN_GROUP)
+@versions_of(Key.JOIN_GROUP)
 def test_two_members_join_share_and_leave(version: int) -> None:
     """The other requests use versions from the same Kafka release."""
 
@@ -84,13 +85,13 @@ def test_two_members_join_share_and_leave(version: int) -> None:
         known = joined[ids.index(leader)].members
         assert {each.member_id: each.metadata for each in known} == dict.fromkeys(ids, SUBSCRIPTION)
         assert not joined[1 - ids.index(leader)].members
-        at = {key: min(version, apis.APIS[key].last) for key in (12, 13, 14)}
+        at = {key: min(version, APIS[key].last) for key in (12, 13, 14)}
         shares = [{"member_id": each, "assignment": each.encode()} for each in ids]
         synced = await asyncio.gather(
             *(
                 client.call(
-                    apis.SYNC_GROUP,
-                    at[apis.SYNC_GROUP],
+                    Key.SYNC_GROUP,
+                    at[Key.SYNC_GROUP],
                     member("workers", each, 1, assignments=shares if each == leader else ()),
                 )
                 for client, each in zip(clients, ids, strict=True)
@@ -100,15 +101,15 @@ def test_two_members_join_share_and_leave(version: int) -> None:
 
         async def beat(place: int) -> int:
             values = member("workers", ids[place], 1)
-            beaten = await clients[place].call(apis.HEARTBEAT, at[apis.HEARTBEAT], values)
+            beaten = await clients[place].call(Key.HEARTBEAT, at[Key.HEARTBEAT], values)
             return int(beaten.error_code)
 
         assert [await beat(0), await beat(1)] == [Code.NONE] * 2
         who = {"member_id": ids[0], "group_instance_id": None, "reason": None}
         values = {"group_id": "workers", "members": [who], "member_id": ids[0]}
-        left = await clients[0].call(apis.LEAVE_GROUP, at[apis.LEAVE_GROUP], values)
+        left = await clients[0].call(Key.LEAVE_GROUP, at[Key.LEAVE_GROUP], values)
         assert left.error_code == Code.NONE
-        if at[apis.LEAVE_GROUP] >= 3:
+        if at[Key.LEAVE_GROUP] >= 3:
             assert [each.error_code for each in left.members] == [Code.NONE]
         assert [await beat(0), await beat(1)] == [
             Code.UNKNOWN_MEMBER_ID,
@@ -118,13 +119,13 @@ def test_two_members_join_share_and_leave(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.OFFSET_COMMIT)
+@versions_of(Key.OFFSET_COMMIT)
 def test_offsets_are_committed(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         await client.produce("default", kafka_batch([b"a", b"b"]))
         topics = {"default": {0: 1, 7: 0}, "missing": {0: 0}}
-        answer = await client.call(apis.OFFSET_COMMIT, version, committing(topics, OUTSIDE))
+        answer = await client.call(Key.OFFSET_COMMIT, version, committing(topics, OUTSIDE))
         codes = {
             (topic.name, each.partition_index): each.error_code
             for topic in answer.topics
@@ -140,7 +141,7 @@ def test_offsets_are_committed(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.OFFSET_FETCH)
+@versions_of(Key.OFFSET_FETCH)
 def test_committed_offsets_are_fetched(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
@@ -154,7 +155,7 @@ def test_committed_offsets_are_fetched(version: int) -> None:
                 "groups": [{**wanted, "group_id": "others"}, wanted],
                 "require_stable": False,
             }
-            answer = await client.call(apis.OFFSET_FETCH, version, values)
+            answer = await client.call(Key.OFFSET_FETCH, version, values)
             return answer.groups[1] if version >= 8 else answer
 
         named = [{"name": "default", "partition_indexes": (0, 1)}]
@@ -189,7 +190,7 @@ def test_only_unsubscribed_offsets_are_deleted() -> None:
                 {"name": name, "partitions": [{"partition_index": 0}]}
                 for name in ("default", "other", "missing")
             ]
-            return await client.call(apis.OFFSET_DELETE, 0, {"group_id": group, "topics": topics})
+            return await client.call(Key.OFFSET_DELETE, 0, {"group_id": group, "topics": topics})
 
         answer = await delete("workers")
         assert [topic.partitions[0].error_code for topic in answer.topics] == [
@@ -208,7 +209,7 @@ def test_delete_refuses_unknown_partitions() -> None:
         client = await server.connect()
         assert await commit(client, {"default": {0: 0}}) == [Code.NONE]
         topics = [{"name": "default", "partitions": [{"partition_index": n} for n in (-1, 1)]}]
-        answer = await client.call(apis.OFFSET_DELETE, 0, {"group_id": "workers", "topics": topics})
+        answer = await client.call(Key.OFFSET_DELETE, 0, {"group_id": "workers", "topics": topics})
         codes = [each.error_code for each in answer.topics[0].partitions]
         assert codes == [Code.UNKNOWN_TOPIC_OR_PARTITION] * 2
         assert await committed(client) == (Code.NONE, {("default", 0): 0})
@@ -216,7 +217,7 @@ def test_delete_refuses_unknown_partitions() -> None:
     serve(body)
 
 
-@versions_of(apis.LIST_GROUPS)
+@versions_of(Key.LIST_GROUPS)
 def test_groups_are_listed(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
@@ -225,7 +226,7 @@ def test_groups_are_listed(version: int) -> None:
 
         async def names(states: Any = (), types: Any = ()) -> list[str]:
             values = {"states_filter": states, "types_filter": types}
-            answer = await client.call(apis.LIST_GROUPS, version, values)
+            answer = await client.call(Key.LIST_GROUPS, version, values)
             assert answer.error_code == Code.NONE
             return [each.group_id for each in answer.groups]
 
@@ -243,13 +244,13 @@ def test_groups_are_listed(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.DESCRIBE_GROUPS)
+@versions_of(Key.DESCRIBE_GROUPS)
 def test_groups_are_described(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         joined = await join_alone(client, group_instance_id="one")
         values = {"groups": ["workers", "nobody"], "include_authorized_operations": True}
-        answer = await client.call(apis.DESCRIBE_GROUPS, version, values)
+        answer = await client.call(Key.DESCRIBE_GROUPS, version, values)
         found, missing = answer.groups
         assert (found.error_code, found.group_state) == (Code.NONE, "Stable")
         assert (found.protocol_type, found.protocol_data) == ("consumer", "range")
@@ -263,14 +264,14 @@ def test_groups_are_described(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.DELETE_GROUPS)
+@versions_of(Key.DELETE_GROUPS)
 def test_groups_are_deleted(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         await join_alone(client)
         await commit(client, {"default": {0: 0}}, who=member("readers", "", -1))
         names = ("workers", "readers", "nobody")
-        answer = await client.call(apis.DELETE_GROUPS, version, {"groups_names": names})
+        answer = await client.call(Key.DELETE_GROUPS, version, {"groups_names": names})
         assert {each.group_id: each.error_code for each in answer.results} == {
             "workers": Code.NON_EMPTY_GROUP,
             "readers": Code.NONE,
@@ -365,7 +366,7 @@ def test_only_current_generation_commits() -> None:
         # This node was partitioned and the members have joined elsewhere, so they must not rejoin.
         server.fake.successor = NoLeader(problem="cut off", retry_delay_s=1)
         assert await commit(client, at, who=member("workers", "x", 1)) == [Code.NOT_COORDINATOR]
-        beaten = await client.call(apis.HEARTBEAT, 4, member("workers", "x", 1))
+        beaten = await client.call(Key.HEARTBEAT, 4, member("workers", "x", 1))
         assert beaten.error_code == Code.NOT_COORDINATOR
 
     serve(body)
@@ -384,9 +385,9 @@ def test_waiting_join_blocks_nobody_and_can_drop() -> None:
     async def body(server: Serving) -> None:
         first, other = await server.connect(), await server.connect()
         await join_alone(first)
-        told = await other.call(apis.JOIN_GROUP, 9, joining())
+        told = await other.call(Key.JOIN_GROUP, 9, joining())
         # The first member does not join again, so this waits.
-        other.send(apis.JOIN_GROUP, 9, joining(member_id=told.member_id, session_s=1))
+        other.send(Key.JOIN_GROUP, 9, joining(member_id=told.member_id, session_s=1))
         (group,) = (running.group for running in server.fake.groups._running.values())
         await until(lambda: len(group.members) == 2)
         assert (await committed(first))[0] == Code.NONE
@@ -401,12 +402,12 @@ def test_stop_releases_waiting_members() -> None:
     async def body(server: Serving) -> None:
         first, other = await server.connect(), await server.connect()
         await join_alone(first)
-        told = await other.call(apis.JOIN_GROUP, 9, joining())
-        other.send(apis.JOIN_GROUP, 9, joining(member_id=told.member_id))
+        told = await other.call(Key.JOIN_GROUP, 9, joining())
+        other.send(Key.JOIN_GROUP, 9, joining(member_id=told.member_id))
         (group,) = (running.group for running in server.fake.groups._running.values())
         await until(lambda: len(group.members) == 2)
         stopping = asyncio.ensure_future(server.listener.stop())
-        assert (await other.receive(apis.JOIN_GROUP, 9)).error_code == Code.NOT_COORDINATOR
+        assert (await other.receive(Key.JOIN_GROUP, 9)).error_code == Code.NOT_COORDINATOR
         await stopping
 
     serve(body)

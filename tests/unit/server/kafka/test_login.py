@@ -18,9 +18,9 @@ from kafka import KafkaConsumer
 from distlog.errors import NoLeader
 from distlog.security.logins import ACCEPTED, REFUSED, UNANSWERED
 from distlog.security.policy import Permission, Policy
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import TIMEOUT_S, Client, until
 from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
 
@@ -32,11 +32,11 @@ def test_user_removed_during_lag_changes_nothing() -> None:
         fake = server.fake
         fake.policy.put(Policy([Permission("alice", "*", "*")]))
         client = await server.server.connect()
-        await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+        await client.call(Key.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
         assert (await said(client, f"\0alice\0{PASSWORD}".encode())).error_code == Code.NONE
         fake.policy.lacking.append(lambda: fake.users.add("alice", "another password"))
         answer = await client.call(
-            apis.DELETE_TOPICS, 5, {"topic_names": ["orders"], "timeout": timedelta()}
+            Key.DELETE_TOPICS, 5, {"topic_names": ["orders"], "timeout": timedelta()}
         )
         assert answer.responses[0].error_code == Code.SASL_AUTHENTICATION_FAILED
         assert "orders" in fake.topics
@@ -129,7 +129,7 @@ def test_each_client_logs_in_with_each_mechanism(tmp_path: Path) -> None:
 
 async def shaken(server: Guarded, mechanism: str) -> tuple[Client, Any]:
     client = await server.server.connect()
-    return client, await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": mechanism})
+    return client, await client.call(Key.SASL_HANDSHAKE, 1, {"mechanism": mechanism})
 
 
 ALL_TOPICS = {
@@ -155,7 +155,7 @@ def test_plain_without_tls_needs_a_flag() -> None:
             answer = await said(client, GOOD, version)
             assert (answer.error_code, answer.auth_bytes) == (Code.NONE, b"")
         # A connection cannot log in twice.
-        again = await client.call(apis.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+        again = await client.call(Key.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
         assert again.error_code == Code.ILLEGAL_SASL_STATE
 
     run(refused, None)
@@ -195,7 +195,7 @@ def test_wrong_password_delays_no_other_client() -> None:
     async def body(server: Guarded) -> None:
         server.logins.refusal_delay_s = 3600.0
         guessing, _ = await shaken(server, "PLAIN")
-        guessing.send(apis.SASL_AUTHENTICATE, 2, {"auth_bytes": b"\0alice\0another"})
+        guessing.send(Key.SASL_AUTHENTICATE, 2, {"auth_bytes": b"\0alice\0another"})
         await until(lambda: server.audit.notes)
         client, _ = await shaken(server, "PLAIN")
         assert (await said(client, GOOD)).error_code == Code.NONE
@@ -208,7 +208,7 @@ def test_node_unable_to_verify_disconnects() -> None:
     async def body(server: Guarded) -> None:
         server.fake.users.unknown = NoLeader("an election is under way", 0.2)
         client, _ = await shaken(server, "PLAIN")
-        client.send(apis.SASL_AUTHENTICATE, 2, {"auth_bytes": b"\0bob\0password"})
+        client.send(Key.SASL_AUTHENTICATE, 2, {"auth_bytes": b"\0bob\0password"})
         assert await client.is_closed()
         assert server.logins.counts[UNANSWERED] == 1
 
@@ -218,7 +218,7 @@ def test_node_unable_to_verify_disconnects() -> None:
 def test_other_requests_are_refused_during_login() -> None:
     async def body(server: Guarded) -> None:
         client, _ = await shaken(server, "SCRAM-SHA-256")
-        client.send(apis.METADATA, 9, ALL_TOPICS)
+        client.send(Key.METADATA, 9, ALL_TOPICS)
         assert await client.is_closed()
         client = await server.server.connect()
         answer = await said(client, GOOD)
@@ -227,7 +227,7 @@ def test_other_requests_are_refused_during_login() -> None:
         for version, mechanism in ((0, "SCRAM-SHA-256"), (1, "GSSAPI")):
             client = await server.server.connect()
             values = {"mechanism": mechanism}
-            answer = await client.call(apis.SASL_HANDSHAKE, version, values)
+            answer = await client.call(Key.SASL_HANDSHAKE, version, values)
             assert answer.error_code == Code.UNSUPPORTED_SASL_MECHANISM
 
     run(body, None)
@@ -237,14 +237,14 @@ def test_half_open_logins_time_out() -> None:
     async def body(server: Guarded) -> None:
         clients = [await server.server.connect() for _ in range(1000)]
         for client in clients:
-            client.send(apis.SASL_HANDSHAKE, 1, {"mechanism": "SCRAM-SHA-512"})
-            client.send(apis.SASL_AUTHENTICATE, 2, {"auth_bytes": b"n,,n=alice,r=x"})
+            client.send(Key.SASL_HANDSHAKE, 1, {"mechanism": "SCRAM-SHA-512"})
+            client.send(Key.SASL_AUTHENTICATE, 2, {"auth_bytes": b"n,,n=alice,r=x"})
         for client in clients:
-            await client.receive(apis.SASL_HANDSHAKE, 1)
-            assert (await client.receive(apis.SASL_AUTHENTICATE, 2)).error_code == Code.NONE
+            await client.receive(Key.SASL_HANDSHAKE, 1)
+            assert (await client.receive(Key.SASL_AUTHENTICATE, 2)).error_code == Code.NONE
         listener = server.server.listener
         await until(lambda: not listener.connection_count)
-        assert listener.refusals == {"late": 1000}
+        assert listener.stats.refusals == {"late": 1000}
 
     run(body, None, limits=KafkaLimits(login_timeout_s=1.0))
 
@@ -261,7 +261,7 @@ def test_removal_or_new_password_disconnects_user() -> None:
         server.fake.users.add("alice", "another")
         assert [await client.is_closed() for client in clients[::2]] == [True, True]
         versions = {"client_software_name": "test", "client_software_version": "1"}
-        assert (await clients[1].call(apis.API_VERSIONS, 3, versions)).error_code == Code.NONE
+        assert (await clients[1].call(Key.API_VERSIONS, 3, versions)).error_code == Code.NONE
         await server.fake.users.remove("bob")
         assert await clients[1].is_closed()
         assert server.logins.counts[ACCEPTED] == 3

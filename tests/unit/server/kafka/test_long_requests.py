@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from itertools import pairwise
 
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, Turns, paced
 from distlog.state.groups.limits import SESSIONS
 from tests.support.kafka_batches import kafka_batch
-from tests.support.kafka_protocol import fetch_values, produce_values
+from tests.support.kafka_protocol import Key, fetch_values, produce_values
 from tests.support.kafka_server import Serving, serve
 from tests.support.virtual_loop import VirtualLoop
 
@@ -46,13 +45,13 @@ def test_long_produce_keeps_its_order() -> None:
         client, count = await served.connect(), 2 * ELEMENTS_PER_STEP + 1
         values = produce_values({"default": {0: kafka_batch([b"x"]), 7: kafka_batch([b"x"])}})
         values["topic_data"] *= count
-        first = client.send(apis.PRODUCE, 9, values)
-        behind = client.send(apis.PRODUCE, 9, produce_values({"default": {0: kafka_batch([b"y"])}}))
-        topics = (await client.receive(apis.PRODUCE, 9, first)).responses
+        first = client.send(Key.PRODUCE, 9, values)
+        behind = client.send(Key.PRODUCE, 9, produce_values({"default": {0: kafka_batch([b"y"])}}))
+        topics = (await client.receive(Key.PRODUCE, 9, first)).responses
         written, missing = zip(*(each.partition_responses for each in topics), strict=True)
         assert [each.base_offset for each in written] == list(range(count))
         assert {each.error_code for each in missing} == {Code.UNKNOWN_TOPIC_OR_PARTITION}
-        (topic,) = (await client.receive(apis.PRODUCE, 9, behind)).responses
+        (topic,) = (await client.receive(Key.PRODUCE, 9, behind)).responses
         assert topic.partition_responses[0].base_offset == count
 
     serve(body)
@@ -64,7 +63,7 @@ def test_fetch_answers_the_last_mention_of_a_partition() -> None:
         await client.produce("default", kafka_batch([b"x"]))
         values = fetch_values({"default": {0: 99}})
         values["topics"] += fetch_values({"default": {0: 0}})["topics"]
-        (topic,) = (await client.call(apis.FETCH, 12, values)).responses
+        (topic,) = (await client.call(Key.FETCH, 12, values)).responses
         (partition,) = topic.partitions
         assert not partition.error_code
         assert partition.records
@@ -79,7 +78,7 @@ def test_commit_for_too_many_partitions_is_refused() -> None:
         for count, code in ((most + 1, Code.INVALID_COMMIT_OFFSET_SIZE), (most, Code.NONE)):
             topics = [{"name": "default", "partitions": [offset] * count}]
             values = {"group_id": "workers", "member_id": "", "topics": topics}
-            (topic,) = (await client.call(apis.OFFSET_COMMIT, 8, values)).topics
+            (topic,) = (await client.call(Key.OFFSET_COMMIT, 8, values)).topics
             assert [each.error_code for each in topic.partitions] == [code] * count
 
     serve(body)

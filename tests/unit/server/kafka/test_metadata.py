@@ -6,7 +6,7 @@ import pytest
 
 from distlog.errors import InvalidRequest, NoLeader, OutcomeUnknown
 from distlog.server.kafka.error_codes import Code
-from distlog.server.kafka.metadata import CREATED_COUNT_MAX
+from distlog.server.kafka.known_topics import CREATED_COUNT_MAX
 from tests.support.kafka_server import Serving, serve
 from tests.unit.server.kafka.requests import metadata
 

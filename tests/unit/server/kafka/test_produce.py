@@ -13,11 +13,10 @@ from distlog.errors import (
     OutOfSequence,
     ProducerUnknown,
 )
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
 from tests.support.kafka_batches import GZIP, kafka_batch
-from tests.support.kafka_protocol import CLIENT_ID, SIZE, produce_values, request
+from tests.support.kafka_protocol import CLIENT_ID, SIZE, Key, produce_values, request
 from tests.support.kafka_server import Serving, serve, until
 
 BATCH = kafka_batch([b"a", b"b"])
@@ -62,13 +61,13 @@ def test_a_bad_batch_fails_alone(batch: bytes | None, code: Code, problem: str) 
         await server.fake.add_partitions("default", 3)
         client = await server.connect()
         values = produce_values({"default": {0: BATCH, 1: batch, 2: BATCH}})
-        answer = await client.call(apis.PRODUCE, 9, values)
+        answer = await client.call(Key.PRODUCE, 9, values)
         first, bad, last = answer.responses[0].partition_responses
         assert (first.error_code, bad.error_code, last.error_code) == (0, code, 0)
         assert problem in bad.error_message
         assert bad.base_offset == -1
         assert server.fake.topics["default:1"].batches == []
-        assert server.listener.answered_by_api["Produce"].errors == {code: 1}
+        assert server.listener.stats.by_api["Produce"].errors == {code: 1}
 
     serve(body, limits=KafkaLimits(batch_size_max=2000, batch_unpacked_size_max=50_000))
 
@@ -80,7 +79,7 @@ def test_timestamps_are_checked_against_the_later_clock(monkeypatch: pytest.Monk
         client = await server.connect()
         for ahead_ms, code in ((0, 0), (2 * HOUR_MS, Code.INVALID_TIMESTAMP)):
             values = produce_values({"default": {0: kafka_batch([b"x"], woken_ms + ahead_ms)}})
-            answer = await client.call(apis.PRODUCE, 9, values)
+            answer = await client.call(Key.PRODUCE, 9, values)
             assert answer.responses[0].partition_responses[0].error_code == code
 
     serve(body)
@@ -106,7 +105,7 @@ def test_pre_0_11_formats_get_old_error_code(version: int) -> None:
 
 def request_of_version_3(values: dict[str, object]) -> bytes:
     """Return a Produce of version 3 without the transactional id, which older versions lack."""
-    whole = request(apis.PRODUCE, 3, values)
+    whole = request(Key.PRODUCE, 3, values)
     start = 4 + 10 + len(CLIENT_ID)
     assert whole[start : start + 2] == b"\xff\xff"
     rest = whole[4:start] + whole[start + 2 :]
@@ -148,7 +147,7 @@ def test_partition_must_exist(topic: str, partition: int, code: Code) -> None:
         await server.fake.add_partitions("default", 2)
         client = await server.connect()
         values = produce_values({topic: {partition: BATCH}})
-        answer = await client.call(apis.PRODUCE, 9, values)
+        answer = await client.call(Key.PRODUCE, 9, values)
         assert answer.responses[0].partition_responses[0].error_code == code
         assert not any(log.batches for log in server.fake.topics.values())
 
@@ -194,10 +193,10 @@ def test_unknown_outcome_is_retriable() -> None:
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
-        client.send(apis.PRODUCE, 9, produce_values({"default": {0: BATCH}}))
+        client.send(Key.PRODUCE, 9, produce_values({"default": {0: BATCH}}))
         await until(lambda: server.fake.held)
         server.fake.held.pop().future.set_exception(OutcomeUnknown(cause="a new leader"))
-        answer = await client.receive(apis.PRODUCE, 9)
+        answer = await client.receive(Key.PRODUCE, 9)
         (refused,) = answer.responses[0].partition_responses
         assert refused.error_code == Code.REQUEST_TIMED_OUT
         assert "a new leader" in refused.error_message
@@ -223,10 +222,10 @@ def test_internal_error_is_logged_not_exposed(caplog: pytest.LogCaptureFixture) 
     async def body(server: Serving) -> None:
         server.fake.holding = True
         client = await server.connect()
-        client.send(apis.PRODUCE, 9, produce_values({"default": {0: BATCH}}))
+        client.send(Key.PRODUCE, 9, produce_values({"default": {0: BATCH}}))
         await until(lambda: server.fake.held)
         server.fake.held.pop().future.set_exception(ZeroDivisionError("a secret"))
-        answer = await client.receive(apis.PRODUCE, 9)
+        answer = await client.receive(Key.PRODUCE, 9)
         (refused,) = answer.responses[0].partition_responses
         assert refused.error_code == Code.UNKNOWN_SERVER_ERROR
         assert "secret" not in refused.error_message
@@ -243,7 +242,7 @@ def test_acks_0_commits_without_response() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         for _ in range(3):
-            client.send(apis.PRODUCE, 9, produce_values({"default": {0: BATCH}}, acks=0))
+            client.send(Key.PRODUCE, 9, produce_values({"default": {0: BATCH}}, acks=0))
         assert (await client.produce("default", BATCH)).base_offset == 6
 
     serve(body)
@@ -252,7 +251,7 @@ def test_acks_0_commits_without_response() -> None:
 def test_acks_0_error_closes_connection() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        client.send(apis.PRODUCE, 9, produce_values({"missing": {0: BATCH}}, acks=0))
+        client.send(Key.PRODUCE, 9, produce_values({"missing": {0: BATCH}}, acks=0))
         assert await client.is_closed()
 
     serve(body)

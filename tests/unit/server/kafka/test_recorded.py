@@ -16,15 +16,15 @@ import pytest
 
 from distlog.security.passwords import Mechanism, salted
 from distlog.security.policy import Permission
-from distlog.server.kafka import apis
-from distlog.server.kafka.apis import APIS
+from distlog.server.kafka.table import APIS
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import (
     HEADER,
     SIZE,
+    Key,
     fetch_values,
     produce_values,
-    read_answer,
+    read_response,
     request,
 )
 from tests.support.kafka_recorder import DENIED, FOLLOWER, LEADER, Recorder, recorded
@@ -62,10 +62,10 @@ def new_topic(name: str, count: int = 2, **values: Any) -> dict[str, Any]:
 
 async def with_topic(r: Recorder) -> None:
     """Create the topic t anew, with two partitions, and two records in the first."""
-    await r.prepare(apis.DELETE_TOPICS, 5, topic_names=["t"], timeout=SECOND)
+    await r.prepare(Key.DELETE_TOPICS, 5, topic_names=["t"], timeout=SECOND)
     configs = [{"name": "retention.ms", "value": "86400000"}]
-    await r.prepare(apis.CREATE_TOPICS, 7, topics=[new_topic("t", configs=configs)], timeout=SECOND)
-    await r.prepare(apis.PRODUCE, 9, **produce_values({"t": {0: BATCH}}))
+    await r.prepare(Key.CREATE_TOPICS, 7, topics=[new_topic("t", configs=configs)], timeout=SECOND)
+    await r.prepare(Key.PRODUCE, 9, **produce_values({"t": {0: BATCH}}))
     await r.ports[FOLLOWER].log.confirm()
 
 
@@ -127,7 +127,7 @@ async def metadata(r: Recorder) -> None:
     if r.version >= 10:
         topics.append({"name": None, "topic_id": UUID(int=1)})
     await r.record_all(topics=topics, **flags)
-    await r.prepare(apis.DELETE_TOPICS, 5, topic_names=["no"], timeout=SECOND)
+    await r.prepare(Key.DELETE_TOPICS, 5, topic_names=["no"], timeout=SECOND)
     await r.record(topics=(), **flags)
     if r.version:
         await r.record(topics=None, **flags)
@@ -144,7 +144,7 @@ async def describe_topic_partitions(r: Recorder) -> None:
 
 @scenario("CreateTopics")
 async def create_topics(r: Recorder) -> None:
-    await r.prepare(apis.DELETE_TOPICS, 5, topic_names=["t"], timeout=SECOND)
+    await r.prepare(Key.DELETE_TOPICS, 5, topic_names=["t"], timeout=SECOND)
     good = new_topic("t", configs=[{"name": "retention.ms", "value": "5"}])
     await r.record_all(topics=[good], timeout=SECOND)
     refused = [
@@ -194,7 +194,7 @@ async def init_producer_id(r: Recorder) -> None:
     await r.record(transactional_id="x", transaction_timeout=SECOND)
     data = request(r.key, r.version, {"transactional_id": None, "transaction_timeout": SECOND})
     await r.record_bytes(
-        data, mask=lambda found: read_answer(r.key, r.version, found).producer_id.to_bytes(8)
+        data, mask=lambda found: read_response(r.key, r.version, found).producer_id.to_bytes(8)
     )
 
 
@@ -266,11 +266,11 @@ JOIN = {
 async def with_member(r: Recorder, *, is_synced: bool = True) -> dict[str, Any]:
     """Create a group with one static member; return the fields that name it."""
     member = {"group_id": f"g{r.version}", "group_instance_id": "one"}
-    joined = await r.prepare(apis.JOIN_GROUP, 9, **JOIN, **member)
+    joined = await r.prepare(Key.JOIN_GROUP, 9, **JOIN, **member)
     member |= {"member_id": joined.member_id, "generation_id": joined.generation_id}
     if is_synced:
         assignments = [{"member_id": joined.member_id, "assignment": b"mine"}]
-        await r.prepare(apis.SYNC_GROUP, 4, assignments=assignments, **member)
+        await r.prepare(Key.SYNC_GROUP, 4, assignments=assignments, **member)
     return member
 
 
@@ -335,7 +335,7 @@ async def offset_commit(r: Recorder) -> None:
 @scenario("OffsetFetch")
 async def offset_fetch(r: Recorder) -> None:
     await with_topic(r)
-    await r.prepare(apis.OFFSET_COMMIT, 8, **commit_values("g"))
+    await r.prepare(Key.OFFSET_COMMIT, 8, **commit_values("g"))
     topics = [{"name": each, "partition_indexes": (0, 1)} for each in NAMES]
     groups = [{"group_id": each, "topics": topics} for each in ("g", "h")]
     await r.record_all(**groups[0], groups=groups)
@@ -346,7 +346,7 @@ async def offset_fetch(r: Recorder) -> None:
 @scenario("OffsetDelete")
 async def offset_delete(r: Recorder) -> None:
     await with_topic(r)
-    await r.prepare(apis.OFFSET_COMMIT, 8, **commit_values("g"))
+    await r.prepare(Key.OFFSET_COMMIT, 8, **commit_values("g"))
     partitions = [{"partition_index": each} for each in (0, 7)]
     topics = [{"name": each, "partitions": partitions} for each in NAMES]
     await r.record_all(group_id="g", topics=topics)
@@ -365,7 +365,7 @@ async def list_groups(r: Recorder) -> None:
 @scenario("DescribeGroups", "DeleteGroups")
 async def named_groups(r: Recorder) -> None:
     await with_topic(r)
-    await r.prepare(apis.OFFSET_COMMIT, 8, **commit_values("g"))
+    await r.prepare(Key.OFFSET_COMMIT, 8, **commit_values("g"))
     names = ("g", (await with_member(r))["group_id"], "h", "")
     await r.record_all(groups=names, groups_names=names, include_authorized_operations=True)
 
@@ -381,7 +381,7 @@ def password_of(name: str, mechanism: int = 1, iterations: int = 4096) -> dict[s
 
 async def with_user(r: Recorder) -> None:
     upsertions = [password_of("alice")]
-    await r.prepare(apis.ALTER_USER_SCRAM_CREDENTIALS, 0, deletions=(), upsertions=upsertions)
+    await r.prepare(Key.ALTER_USER_SCRAM_CREDENTIALS, 0, deletions=(), upsertions=upsertions)
 
 
 @scenario("SaslHandshake")
@@ -400,7 +400,7 @@ async def sasl_authenticate(r: Recorder) -> None:
         ("SCRAM-SHA-256", b"n,,n=alice,r=nonce"),
     ):
         connection = await r.ports[LEADER].connect()
-        await connection.call(request(apis.SASL_HANDSHAKE, 1, {"mechanism": mechanism}))
+        await connection.call(request(Key.SASL_HANDSHAKE, 1, {"mechanism": mechanism}))
         await r.record_bytes(request(r.key, r.version, {"auth_bytes": message}), LEADER, connection)
 
 

@@ -8,9 +8,9 @@ import pytest
 
 from distlog.errors import NotLeader
 from distlog.security.passwords import Mechanism, is_password_of, salted
-from distlog.server.kafka import apis
 from distlog.server.kafka.error_codes import Code
 from tests.support.fake_users import ITERATIONS, SALT
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client, Serving, serve
 
 SHA_256, SHA_512 = Mechanism
@@ -37,13 +37,13 @@ async def altered(client: Client, *changes: dict[str, Any]) -> dict[str, int]:
         "deletions": [each for each in changes if "salt" not in each],
         "upsertions": [each for each in changes if "salt" in each],
     }
-    answer = await client.call(apis.ALTER_USER_SCRAM_CREDENTIALS, 0, values)
+    answer = await client.call(Key.ALTER_USER_SCRAM_CREDENTIALS, 0, values)
     return {each.user: each.error_code for each in answer.results}
 
 
 async def described(client: Client, *names: str) -> dict[str, Any]:
     values = {"users": [{"name": name} for name in names] or None}
-    answer = await client.call(apis.DESCRIBE_USER_SCRAM_CREDENTIALS, 0, values)
+    answer = await client.call(Key.DESCRIBE_USER_SCRAM_CREDENTIALS, 0, values)
     assert answer.error_code == Code.NONE
     return {
         each.user: [info.mechanism for info in each.credential_infos] or each.error_code

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from distlog.base.tracing.spans import SERVED
-from distlog.server.kafka import apis
 from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.fake_spans import FakeTracer
 from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Serving, serve, until
 from tests.unit.server.kafka.config_requests import alter, describe
 
@@ -38,7 +38,7 @@ def test_write_and_admin_requests_have_spans() -> None:
         await alter(client, {"retention.ms": "never"})
         await describe(client)
         await client.call(
-            apis.METADATA, 12, {"topics": None, "include_topic_authorized_operations": False}
+            Key.METADATA, 12, {"topics": None, "include_topic_authorized_operations": False}
         )
         await until(lambda: not tracer.open)
         names = [span.name for span in tracer.spans]

@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import struct
 from datetime import timedelta
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distlog.server.kafka import apis
-from distlog.server.kafka.apis import APIS
-from distlog.server.kafka.connection import Request
-from distlog.server.kafka.encoding import MalformedRequest
-from distlog.server.kafka.limits import KafkaLimits
-from distlog.server.kafka.produce import Produce
-from distlog.server.kafka.reading import FetchedPartition, FetchRequest, read_body
+from distlog.server.kafka.codec import MalformedRequest
+from distlog.server.kafka.table import APIS
 from tests.support.bounded_memory import bounded_memory
-from tests.support.kafka_protocol import fetch_values, produce_values, request
+from tests.support.kafka_messages import read_request
+from tests.support.kafka_protocol import Key, fetch_values, produce_values, request
 
 ELEMENT_COUNT_MAX = 50
 PRODUCED = st.dictionaries(
@@ -28,18 +24,8 @@ PRODUCED = st.dictionaries(
 )
 
 
-class Service:
-    """The part of a ProduceService that parsing needs."""
-
-    limits = KafkaLimits(element_count_max=ELEMENT_COUNT_MAX)
-
-
 def read(frame: bytes, *, is_kept: bool = False) -> Any:
-    view, nobody = memoryview(frame), cast(Any, None)
-    read_request = Request(view, nobody, 0.0, nobody)
-    if read_request.api.key == apis.PRODUCE:
-        return Produce(cast(Any, Service), read_request, view, is_kept=is_kept)
-    return read_body(read_request, view, ELEMENT_COUNT_MAX)
+    return read_request(frame, ELEMENT_COUNT_MAX, is_kept=is_kept)
 
 
 @given(
@@ -60,7 +46,7 @@ def test_produce(
 ) -> None:
     values = produce_values(topics, timeout_s=timeout_s, acks=acks)
     values["transactional_id"] = transactional_id
-    found = read(request(apis.PRODUCE, version, values)[4:], is_kept=is_kept)
+    found = read(request(Key.PRODUCE, version, values)[4:], is_kept=is_kept)
     expected = [
         (name, [(index, batch or b"") for index, batch in partitions.items()])
         for name, partitions in topics.items()
@@ -79,16 +65,20 @@ def test_produce(
 @pytest.mark.parametrize("version", range(4, 13))
 def test_fetch(version: int) -> None:
     values = fetch_values({"a": {0: 5, 3: 1 << 40}, "b": {}}, max_wait_s=0.5, session_id=9)
-    found = read(request(apis.FETCH, version, values)[4:])
-    partitions = [FetchedPartition(0, 5, 1 << 20), FetchedPartition(3, 1 << 40, 1 << 20)]
-    session_id = 9 if version >= 7 else 0
-    topics = [("a", partitions), ("b", [])]
-    assert found == FetchRequest(0.5, 1, (1 << 31) - 1, session_id, topics)
+    found = read(request(Key.FETCH, version, values)[4:])
+    partitions = [
+        [(each.partition, each.fetch_offset, each.partition_max_bytes) for each in topic.partitions]
+        for topic in found.topics
+    ]
+    assert [topic.topic for topic in found.topics] == ["a", "b"]
+    assert partitions == [[(0, 5, 1 << 20), (3, 1 << 40, 1 << 20)], []]
+    assert (found.max_wait_ms, found.min_bytes, found.max_bytes) == (500, 1, (1 << 31) - 1)
+    assert found.session_id == (9 if version >= 7 else 0)
 
 
 @pytest.mark.parametrize("version", [3, 12])
 def test_truncated_request_is_refused(version: int) -> None:
-    frame = request(apis.PRODUCE, version, produce_values({"t": {0: b"records", 1: None}}))[4:]
+    frame = request(Key.PRODUCE, version, produce_values({"t": {0: b"records", 1: None}}))[4:]
     read(frame)
     for end in range(len(frame)):
         with pytest.raises(MalformedRequest):
@@ -99,13 +89,15 @@ def test_truncated_request_is_refused(version: int) -> None:
 def test_element_count_is_limited(topic_count: int, partition_count: int) -> None:
     topics = {f"t{each}": dict.fromkeys(range(partition_count)) for each in range(topic_count)}
     with pytest.raises(MalformedRequest, match="more topics and partitions"):
-        read(request(apis.PRODUCE, 9, produce_values(topics))[4:])
+        read(request(Key.PRODUCE, 9, produce_values(topics))[4:])
 
 
-@pytest.mark.parametrize("key", [key for key, api in APIS.items() if api.first < api.flexible_from])
+@pytest.mark.parametrize(
+    "key", [key for key, api in APIS.items() if api.first < api.schema.flexible_from]
+)
 def test_huge_array_length_allocates_nothing(key: int) -> None:
     api = APIS[key]
-    for version in range(api.first, min(api.last + 1, api.flexible_from)):
+    for version in range(api.first, min(api.last + 1, api.schema.flexible_from)):
         for zeros in range(0, 40, 2):
             frame = struct.pack(">hhih", key, version, 1, -1) + bytes(zeros)
             frame += struct.pack(">i", (1 << 31) - 1) * 3
@@ -119,4 +111,4 @@ def test_huge_array_length_allocates_nothing(key: int) -> None:
 def test_times_are_converted_to_seconds() -> None:
     values = produce_values({}, timeout_s=1.5)
     assert values["timeout"] == timedelta(seconds=1.5)
-    assert read(request(apis.PRODUCE, 9, values)[4:]).timeout_s == 1.5
+    assert read(request(Key.PRODUCE, 9, values)[4:]).timeout_s == 1.5

@@ -8,11 +8,10 @@ from typing import Any
 import pytest
 
 from distlog.cluster.replica.status import KEEP_ALL, SegmentLimits
-from distlog.server.kafka import apis
-from distlog.server.kafka.apis import APIS
 from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.table import APIS
 from tests.support.kafka_batches import kafka_batch
-from tests.support.kafka_protocol import fetch_values, produce_values
+from tests.support.kafka_protocol import Key, fetch_values, produce_values
 from tests.support.kafka_server import Serving, serve
 from tests.unit.server.kafka.requests import new_topic, versions_of
 
@@ -32,7 +31,7 @@ def test_produce(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         values = produce_values({"default": {0: BATCH, 7: BATCH}, "no such": {0: BATCH}})
-        answer = await client.call(apis.PRODUCE, version, values)
+        answer = await client.call(Key.PRODUCE, version, values)
         good, missing = answer.responses[0].partition_responses
         assert (good.index, good.error_code, good.base_offset) == (0, Code.NONE, 0)
         assert (missing.index, missing.error_code) == (7, Code.UNKNOWN_TOPIC_OR_PARTITION)
@@ -45,13 +44,13 @@ def test_produce(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.FETCH)
+@versions_of(Key.FETCH)
 def test_fetch(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         await client.produce("default", BATCH)
         values = fetch_values({"default": {0: 1, 7: 0}, "missing": {0: 0}})
-        answer = await client.call(apis.FETCH, version, values)
+        answer = await client.call(Key.FETCH, version, values)
         (default, other) = answer.responses
         good, missing = default.partitions
         assert (good.partition_index, good.error_code, good.high_watermark) == (0, Code.NONE, 2)
@@ -64,7 +63,7 @@ def test_fetch(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.LIST_OFFSETS)
+@versions_of(Key.LIST_OFFSETS)
 def test_list_offsets(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
@@ -82,7 +81,7 @@ def test_list_offsets(version: int) -> None:
             "topics": [{"name": "default", "partitions": asked}],
             **TIMEOUT,
         }
-        answer = await client.call(apis.LIST_OFFSETS, version, values)
+        answer = await client.call(Key.LIST_OFFSETS, version, values)
         found = {each.partition_index: each for each in answer.topics[0].partitions}
         assert {each.error_code for each in found.values()} == {Code.NONE}
         offsets = {each: (found[each].timestamp, found[each].offset) for each in found}
@@ -94,7 +93,7 @@ def test_list_offsets(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.METADATA)
+@versions_of(Key.METADATA)
 def test_metadata(version: int) -> None:
     async def body(server: Serving) -> None:
         await server.fake.create_topic_by_leader("orders")
@@ -107,7 +106,7 @@ def test_metadata(version: int) -> None:
             "include_cluster_authorized_operations": False,
             "include_topic_authorized_operations": False,
         }
-        answer = await client.call(apis.METADATA, version, values)
+        answer = await client.call(Key.METADATA, version, values)
         (broker,) = answer.brokers
         assert (broker.node_id, broker.host, broker.port) == (1, "127.0.0.1", server.port)
         orders, invalid = answer.topics
@@ -120,18 +119,18 @@ def test_metadata(version: int) -> None:
             assert orders.partitions[0].leader_epoch == 3
         # All topics.
         everything = {**values, "topics": () if version == 0 else None}
-        answer = await client.call(apis.METADATA, version, everything)
+        answer = await client.call(Key.METADATA, version, everything)
         assert [topic.name for topic in answer.topics] == ["default", "orders"]
 
     serve(body)
 
 
-@versions_of(apis.API_VERSIONS)
+@versions_of(Key.API_VERSIONS)
 def test_api_versions(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         software = {"client_software_name": "test", "client_software_version": "1"}
-        answer = await client.call(apis.API_VERSIONS, version, software)
+        answer = await client.call(Key.API_VERSIONS, version, software)
         assert answer.error_code == Code.NONE
         announced = {each.api_key: (each.min_version, each.max_version) for each in answer.api_keys}
         assert announced == {key: (api.first, api.last) for key, api in APIS.items()}
@@ -139,30 +138,30 @@ def test_api_versions(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.INIT_PRODUCER_ID)
+@versions_of(Key.INIT_PRODUCER_ID)
 def test_init_producer_id(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         values = {"transactional_id": None, "transaction_timeout": SECOND}
-        answers = [await client.call(apis.INIT_PRODUCER_ID, version, values) for _ in range(2)]
+        answers = [await client.call(Key.INIT_PRODUCER_ID, version, values) for _ in range(2)]
         assert [each.error_code for each in answers] == [Code.NONE, Code.NONE]
         assert answers[0].producer_id != answers[1].producer_id
         assert answers[0].producer_epoch == 0
         values["transactional_id"] = "t"
-        refused = await client.call(apis.INIT_PRODUCER_ID, version, values)
+        refused = await client.call(Key.INIT_PRODUCER_ID, version, values)
         assert refused.error_code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 
     serve(body)
 
 
-@versions_of(apis.OFFSET_FOR_LEADER_EPOCH)
+@versions_of(Key.OFFSET_FOR_LEADER_EPOCH)
 def test_offset_for_leader_epoch(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         await client.produce("default", BATCH)
         asked = [{"partition": 0, "leader_epoch": 5}, {"partition": 9, "leader_epoch": 5}]
         values = {"replica_id": -1, "topics": [{"topic": "default", "partitions": asked}]}
-        answer = await client.call(apis.OFFSET_FOR_LEADER_EPOCH, version, values)
+        answer = await client.call(Key.OFFSET_FOR_LEADER_EPOCH, version, values)
         good, missing = answer.topics[0].partitions
         assert (good.error_code, good.leader_epoch, good.end_offset) == (Code.NONE, 1, 2)
         assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
@@ -170,12 +169,12 @@ def test_offset_for_leader_epoch(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.DESCRIBE_CLUSTER)
+@versions_of(Key.DESCRIBE_CLUSTER)
 def test_describe_cluster(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         values = {"include_cluster_authorized_operations": False, "include_fenced_brokers": False}
-        answer = await client.call(apis.DESCRIBE_CLUSTER, version, values)
+        answer = await client.call(Key.DESCRIBE_CLUSTER, version, values)
         assert (answer.error_code, answer.cluster_id) == (Code.NONE, "c0ffee")
         assert answer.controller_id == 1
         assert [(each.broker_id, each.port) for each in answer.brokers] == [(1, server.port)]
@@ -183,7 +182,7 @@ def test_describe_cluster(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.CREATE_TOPICS)
+@versions_of(Key.CREATE_TOPICS)
 def test_create_topics(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
@@ -192,7 +191,7 @@ def test_create_topics(version: int) -> None:
             "topics": [new_topic("orders", 3, configs=settings), new_topic("default")],
             "timeout": SECOND,
         }
-        answer = await client.call(apis.CREATE_TOPICS, version, values)
+        answer = await client.call(Key.CREATE_TOPICS, version, values)
         created, present = answer.topics
         assert (created.name, created.error_code) == ("orders", Code.NONE)
         assert server.fake.topic("orders").partition_count == 3
@@ -205,7 +204,7 @@ def test_create_topics(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.CREATE_PARTITIONS)
+@versions_of(Key.CREATE_PARTITIONS)
 def test_create_partitions(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
@@ -214,7 +213,7 @@ def test_create_partitions(version: int) -> None:
             for name, count in (("default", 4), ("default", 2), ("missing", 2))
         ]
         values = {"topics": topics, "timeout": SECOND, "validate_only": False}
-        answer = await client.call(apis.CREATE_PARTITIONS, version, values)
+        answer = await client.call(Key.CREATE_PARTITIONS, version, values)
         assert [each.error_code for each in answer.results] == [
             Code.NONE,
             Code.INVALID_PARTITIONS,
@@ -225,7 +224,7 @@ def test_create_partitions(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.DELETE_TOPICS)
+@versions_of(Key.DELETE_TOPICS)
 def test_delete_topics(version: int) -> None:
     async def body(server: Serving) -> None:
         await server.fake.create_topic_by_leader("orders")
@@ -236,7 +235,7 @@ def test_delete_topics(version: int) -> None:
             "topics": [{"name": name, "topic_id": None} for name in names],
             "timeout": SECOND,
         }
-        answer = await client.call(apis.DELETE_TOPICS, version, values)
+        answer = await client.call(Key.DELETE_TOPICS, version, values)
         codes = [Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION]
         assert [each.error_code for each in answer.responses] == codes
         assert "orders" not in server.fake.topics
@@ -244,7 +243,7 @@ def test_delete_topics(version: int) -> None:
     serve(body)
 
 
-@versions_of(apis.DELETE_RECORDS)
+@versions_of(Key.DELETE_RECORDS)
 def test_delete_records(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
@@ -252,14 +251,14 @@ def test_delete_records(version: int) -> None:
         offsets = {0: 2, 7: 0}
         asked = [{"partition_index": each, "offset": at} for each, at in offsets.items()]
         topics = [{"name": "default", "partitions": asked}]
-        answer = await client.call(apis.DELETE_RECORDS, version, {"topics": topics, **TIMEOUT})
+        answer = await client.call(Key.DELETE_RECORDS, version, {"topics": topics, **TIMEOUT})
         good, missing = answer.topics[0].partitions
         assert (good.partition_index, good.error_code, good.low_watermark) == (0, Code.NONE, 2)
         assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
         # -1 means the end.  An offset beyond the end is out of range.
         for offset, expected in ((4, (Code.OFFSET_OUT_OF_RANGE, -1)), (-1, (Code.NONE, 3))):
             asked[:] = [{"partition_index": 0, "offset": offset}]
-            answer = await client.call(apis.DELETE_RECORDS, version, {"topics": topics, **TIMEOUT})
+            answer = await client.call(Key.DELETE_RECORDS, version, {"topics": topics, **TIMEOUT})
             (found,) = answer.topics[0].partitions
             assert (found.error_code, found.low_watermark) == expected
 
@@ -273,7 +272,7 @@ def test_describe_topic_partitions() -> None:
 
         async def describe(*names: str, **values: Any) -> Any:
             asked = {"topics": [{"name": name} for name in names], "cursor": None, **values}
-            return await client.call(apis.DESCRIBE_TOPIC_PARTITIONS, 0, asked)
+            return await client.call(Key.DESCRIBE_TOPIC_PARTITIONS, 0, asked)
 
         answer = await describe("orders", "missing")
         missing, orders = answer.topics
@@ -298,7 +297,7 @@ def test_describe_topic_partitions() -> None:
     serve(body)
 
 
-@versions_of(apis.DESCRIBE_LOG_DIRS)
+@versions_of(Key.DESCRIBE_LOG_DIRS)
 def test_describe_log_dirs(version: int) -> None:
     async def body(server: Serving) -> None:
         await server.fake.create_topic("orders", SegmentLimits(), KEEP_ALL, 3)
@@ -307,7 +306,7 @@ def test_describe_log_dirs(version: int) -> None:
         client = await server.connect()
 
         async def sizes(topics: Any) -> dict[str, dict[int, int]]:
-            answer = await client.call(apis.DESCRIBE_LOG_DIRS, version, {"topics": topics})
+            answer = await client.call(Key.DESCRIBE_LOG_DIRS, version, {"topics": topics})
             (found,) = answer.results
             assert (found.error_code, found.log_dir) == (Code.NONE, "/data")
             if version >= 4:
@@ -327,14 +326,14 @@ def test_describe_log_dirs(version: int) -> None:
 @pytest.mark.parametrize(
     ("key", "version", "values", "empty"),
     [
-        (apis.LIST_PARTITION_REASSIGNMENTS, 0, {"topics": None, **TIMEOUT}, "topics"),
-        (apis.DESCRIBE_CLIENT_QUOTAS, 0, {"components": (), "strict": False}, "entries"),
-        (apis.DESCRIBE_CLIENT_QUOTAS, 1, {"components": (), "strict": False}, "entries"),
-        (apis.LIST_TRANSACTIONS, 0, TRANSACTIONS, "transaction_states"),
-        (apis.LIST_TRANSACTIONS, 1, TRANSACTIONS, "transaction_states"),
-        (apis.LIST_TRANSACTIONS, 2, TRANSACTIONS, "transaction_states"),
-        (apis.LIST_CONFIG_RESOURCES, 0, {}, "config_resources"),
-        (apis.LIST_CONFIG_RESOURCES, 1, {"resource_types": (32,)}, "config_resources"),
+        (Key.LIST_PARTITION_REASSIGNMENTS, 0, {"topics": None, **TIMEOUT}, "topics"),
+        (Key.DESCRIBE_CLIENT_QUOTAS, 0, {"components": (), "strict": False}, "entries"),
+        (Key.DESCRIBE_CLIENT_QUOTAS, 1, {"components": (), "strict": False}, "entries"),
+        (Key.LIST_TRANSACTIONS, 0, TRANSACTIONS, "transaction_states"),
+        (Key.LIST_TRANSACTIONS, 1, TRANSACTIONS, "transaction_states"),
+        (Key.LIST_TRANSACTIONS, 2, TRANSACTIONS, "transaction_states"),
+        (Key.LIST_CONFIG_RESOURCES, 0, {}, "config_resources"),
+        (Key.LIST_CONFIG_RESOURCES, 1, {"resource_types": (32,)}, "config_resources"),
     ],
 )
 def test_unsupported_features_give_empty_responses(
@@ -351,7 +350,7 @@ def test_unsupported_features_give_empty_responses(
 def test_topics_and_nodes_have_settings() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        answer = await client.call(apis.LIST_CONFIG_RESOURCES, 1, {"resource_types": ()})
+        answer = await client.call(Key.LIST_CONFIG_RESOURCES, 1, {"resource_types": ()})
         found = [(each.resource_name, each.resource_type) for each in answer.config_resources]
         assert found == [("default", 2), ("1", 4)]
 

@@ -1,0 +1,222 @@
+"""DescribeAcls, CreateAcls and DeleteAcls: how Kafka's tools read and change the policy of the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from msgspec.structs import astuple
+
+from distlog.errors import DistlogError, InvalidRequest
+from distlog.security.operations import Operation
+from distlog.security.policy import RULE_COUNT_MAX, Permission
+from distlog.server.common.access import PolicyChanges
+from distlog.server.common.deadlines import write_deadline
+from distlog.server.common.gate import DONE
+from distlog.server.kafka.acl_view import ALLOW, EVERY_HOST, Acl, AclFilter, AclRefused, AclView
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, controller_code_of
+from distlog.server.kafka.messages.create_acls import (
+    CREATE_ACLS,
+    AclCreation,
+    AclCreationResult,
+    CreateAclsRequest,
+    CreateAclsResponse,
+)
+from distlog.server.kafka.messages.delete_acls import (
+    DELETE_ACLS,
+    DeleteAclsFilter,
+    DeleteAclsFilterResult,
+    DeleteAclsMatchingAcl,
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+)
+from distlog.server.kafka.messages.describe_acls import (
+    DESCRIBE_ACLS,
+    AclDescription,
+    DescribeAclsRequest,
+    DescribeAclsResource,
+    DescribeAclsResponse,
+)
+from distlog.server.kafka.permission import NO_ERROR, KafkaRefusal, cluster_refusal_of
+from distlog.server.kafka.request import Api, Request
+
+NO_DENIAL = "there are no deny rules here: what no rule allows is denied, so remove what allows it"
+NO_HOSTS = f"rules are for every host: leave the host out, or say {EVERY_HOST}"
+TOO_MANY = f"at most {RULE_COUNT_MAX} at once"
+
+
+async def describe_acls(
+    context: KafkaContext, request: Request, body: DescribeAclsRequest
+) -> DescribeAclsResponse:
+    """Return the ACLs that a filter matches, by resource."""
+    refusal = cluster_refusal_of(request.access())
+    by_resource: dict[tuple[int, str, int], list[AclDescription]] = {}
+    try:
+        for acl in () if refusal else _view(context).matching(_filter_of(body)):
+            by_resource.setdefault((acl.resource, acl.name, acl.pattern), []).append(
+                AclDescription(
+                    principal=acl.principal,
+                    host=EVERY_HOST,
+                    operation=acl.operation,
+                    permission_type=ALLOW,
+                )
+            )
+    except DistlogError as error:
+        refusal = KafkaRefusal(controller_code_of(error), str(error))
+    code, problem = refusal or NO_ERROR
+    resources = [
+        DescribeAclsResource(
+            resource_type=kind, resource_name=name, pattern_type=pattern, acls=acls
+        )
+        for (kind, name, pattern), acls in by_resource.items()
+    ]
+    return DescribeAclsResponse(
+        error_code=request.note(code), error_message=problem, resources=resources
+    )
+
+
+async def create_acls(
+    context: KafkaContext, request: Request, body: CreateAclsRequest
+) -> CreateAclsResponse:
+    """Add the rules for the ACLs of a request, all together; refuse ACLs that no rule can express."""
+    access = request.access()
+    refusal = cluster_refusal_of(access)
+    refusals = [refusal] * len(body.creations)
+    if refusal is None:
+        try:
+            refusals, outcome = await _create(context, request, body.creations), DONE
+        except DistlogError as error:
+            refusals = [KafkaRefusal(controller_code_of(error), str(error))] * len(body.creations)
+            outcome = error.reason
+        if access is not None:
+            access.ended(outcome)
+    results = [
+        AclCreationResult(error_code=request.note(code), error_message=problem)
+        for code, problem in (each or NO_ERROR for each in refusals)
+    ]
+    return CreateAclsResponse(results=results)
+
+
+async def _create(
+    context: KafkaContext, request: Request, creations: Sequence[AclCreation]
+) -> list[KafkaRefusal | None]:
+    """Return the refusal of each ACL; None: it is accepted.  Raises DistlogError if nothing was added."""
+    if len(creations) > RULE_COUNT_MAX:
+        raise InvalidRequest("acls", TOO_MANY)
+    view, refusals = _view(context), list[KafkaRefusal | None]()
+    requested = {_acl_of(each) for each in creations if not _problem_of(each)}
+    rules: dict[Permission, None] = {}
+    for each in creations:
+        try:
+            if problem := _problem_of(each):
+                raise AclRefused(problem)
+            rule = view.rule_for(_acl_of(each), requested)
+        except AclRefused as error:
+            refusals.append(KafkaRefusal(Code.INVALID_REQUEST, str(error)))
+        else:
+            refusals.append(None)
+            if rule is not None:
+                rules[rule] = None
+    if rules:
+        async with write_deadline(context.limits.write_timeout_s):
+            await _changes(context).change_by_leader(tuple(rules), (), request.caller.subject)
+    return refusals
+
+
+async def delete_acls(
+    context: KafkaContext, request: Request, body: DeleteAclsRequest
+) -> DeleteAclsResponse:
+    """Remove the rules whose ACLs all match, together; report the ACLs that cannot be removed."""
+    access = request.access()
+    refusal = cluster_refusal_of(access)
+    matches: list[list[DeleteAclsMatchingAcl]] = [[] for _ in body.filters]
+    if refusal is None:
+        try:
+            matches, outcome = await _delete(context, request, body.filters), DONE
+        except DistlogError as error:
+            refusal, outcome = KafkaRefusal(controller_code_of(error), str(error)), error.reason
+        if access is not None:
+            access.ended(outcome)
+    code, problem = refusal or NO_ERROR
+    results = [
+        DeleteAclsFilterResult(
+            error_code=request.note(code), error_message=problem, matching_acls=acls
+        )
+        for acls in matches
+    ]
+    return DeleteAclsResponse(filter_results=results)
+
+
+async def _delete(
+    context: KafkaContext, request: Request, filters: Sequence[DeleteAclsFilter]
+) -> list[list[DeleteAclsMatchingAcl]]:
+    """Return the matches of each filter.  Raises DistlogError if nothing was removed."""
+    if len(filters) > RULE_COUNT_MAX:
+        raise InvalidRequest("filters", TOO_MANY)
+    view, matches = _view(context), list[list[Acl]]()
+    matched: set[Acl] = set()
+    for each in filters:
+        # Only the first filter reports an ACL, or the response would grow with filters times rules.
+        matches.append([acl for acl in view.matching(_filter_of(each)) if acl not in matched])
+        matched.update(matches[-1])
+        # There may be a thousand filters and as many rules.
+        await asyncio.sleep(0)
+    rules, kept = view.removal(matched)
+    if rules:
+        async with write_deadline(context.limits.write_timeout_s):
+            await _changes(context).change_by_leader((), rules, request.caller.subject)
+    return [[_match_of(request, acl, kept.get(acl)) for acl in acls] for acls in matches]
+
+
+def _changes(context: KafkaContext) -> PolicyChanges:
+    return PolicyChanges(context.log.policy, context.gate.authorizer)
+
+
+def _view(context: KafkaContext) -> AclView:
+    """Return the policy, which is current: the node has caught up before it checked the caller.  Raises InvalidRequest."""
+    _changes(context).require_replicated()
+    return AclView(context.log.policy.current)
+
+
+def _problem_of(new: AclCreation) -> str:
+    if new.permission_type != ALLOW:
+        return NO_DENIAL
+    return "" if new.host == EVERY_HOST else NO_HOSTS
+
+
+def _acl_of(new: AclCreation) -> Acl:
+    return Acl(
+        new.resource_type,
+        new.resource_name,
+        new.resource_pattern_type,
+        new.principal,
+        new.operation,
+    )
+
+
+def _filter_of(wanted: DescribeAclsRequest | DeleteAclsFilter) -> AclFilter:
+    # The three have the same fields in the same order.
+    return AclFilter(*astuple(wanted))
+
+
+def _match_of(request: Request, acl: Acl, problem: str | None) -> DeleteAclsMatchingAcl:
+    """Return a matching ACL.  problem: why it stays; None: it is removed."""
+    return DeleteAclsMatchingAcl(
+        error_code=request.note(Code.NONE if problem is None else Code.INVALID_REQUEST),
+        error_message=problem,
+        resource_type=acl.resource,
+        resource_name=acl.name,
+        pattern_type=acl.pattern,
+        principal=acl.principal,
+        host=EVERY_HOST,
+        operation=acl.operation,
+        permission_type=ALLOW,
+    )
+
+
+APIS = (
+    Api(DESCRIBE_ACLS, 1, 3, Operation.MANAGE_ACCESS, describe_acls),
+    Api(CREATE_ACLS, 1, 3, Operation.MANAGE_ACCESS, create_acls),
+    Api(DELETE_ACLS, 1, 3, Operation.MANAGE_ACCESS, delete_acls),
+)

@@ -1,0 +1,113 @@
+"""AlterConfigs, which resets all settings that it does not name, and IncrementalAlterConfigs, which keeps them.
+
+Clients send these to any node, and do not look for the leader after an error.  So a follower has the leader make the change.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TypeVar
+
+from distlog.security.operations import Operation
+from distlog.server.kafka.configs import (
+    ONLY_TOPICS,
+    ClusterFacts,
+    ConfigChange,
+    ConfigOperation,
+    ResourceType,
+    change_of,
+    cluster_of,
+    replacement_of,
+)
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.messages import alter_configs as whole
+from distlog.server.kafka.messages import incremental_alter_configs as incremental
+from distlog.server.kafka.pacing import together
+from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.topic_changes import NAMED_TWICE, change_topic
+from distlog.state.settings import NO_CHANGE, SettingsChange
+
+NODES_ARE_FIXED = "a node has the settings that it was started with: see distlog serve --help"
+Resource = TypeVar("Resource", whole.AlterConfigsResource, incremental.AlterConfigsResource)
+Result = TypeVar("Result")
+
+
+async def alter_configs(
+    context: KafkaContext, request: Request, body: whole.AlterConfigsRequest
+) -> whole.AlterConfigsResponse:
+    def change(resource: whole.AlterConfigsResource, cluster: ClusterFacts) -> SettingsChange:
+        changes = [ConfigChange(c.name, ConfigOperation.SET, c.value) for c in resource.configs]
+        return replacement_of(changes, cluster)
+
+    result_type = whole.AlterConfigsResourceResponse
+    results = await _alter(
+        context, request, body.resources, body.validate_only, change, result_type
+    )
+    return whole.AlterConfigsResponse(responses=results)
+
+
+async def incremental_alter_configs(
+    context: KafkaContext, request: Request, body: incremental.IncrementalAlterConfigsRequest
+) -> incremental.IncrementalAlterConfigsResponse:
+    def change(resource: incremental.AlterConfigsResource, cluster: ClusterFacts) -> SettingsChange:
+        changes = [ConfigChange(c.name, c.config_operation, c.value) for c in resource.configs]
+        return change_of(changes, cluster)
+
+    result_type = incremental.AlterConfigsResourceResponse
+    results = await _alter(
+        context, request, body.resources, body.validate_only, change, result_type
+    )
+    return incremental.IncrementalAlterConfigsResponse(responses=results)
+
+
+async def _alter(
+    context: KafkaContext,
+    request: Request,
+    resources: Sequence[Resource],
+    validate_only: bool,
+    change: Callable[[Resource, ClusterFacts], SettingsChange],
+    result_type: Callable[..., Result],
+) -> list[Result]:
+    cluster = cluster_of(context)
+    counts = Counter((each.resource_type, each.resource_name) for each in resources)
+
+    async def apply(topic: Resource) -> None:
+        # Raises TopicNotFound before anything else.
+        context.log.configuration(topic.resource_name)
+        wanted = change(topic, cluster)
+        if not validate_only and wanted != NO_CHANGE:
+            await context.log.change_settings_by_leader(topic.resource_name, wanted)
+
+    async def result_of(resource: Resource) -> Result:
+        kind, name = resource.resource_type, resource.resource_name
+        code: int = Code.INVALID_REQUEST
+        if kind != ResourceType.TOPIC:
+            problem: str | None = NODES_ARE_FIXED if kind == ResourceType.BROKER else ONLY_TOPICS
+        elif counts[kind, name] > 1:
+            problem = NAMED_TWICE
+        else:
+            action = partial(apply, resource)
+            code, problem = await change_topic(context, request, name, action, at_any_node=True)
+        return result_type(
+            error_code=request.note(code),
+            error_message=problem,
+            resource_type=kind,
+            resource_name=name,
+        )
+
+    return await together(result_of, resources)
+
+
+APIS = (
+    Api(whole.ALTER_CONFIGS, 0, 2, Operation.CHANGE_TOPIC, alter_configs),
+    Api(
+        incremental.INCREMENTAL_ALTER_CONFIGS,
+        0,
+        1,
+        Operation.CHANGE_TOPIC,
+        incremental_alter_configs,
+    ),
+)

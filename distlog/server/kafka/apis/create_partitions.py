@@ -1,0 +1,44 @@
+"""CreatePartitions: adds partitions to topics."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from distlog.security.operations import Operation
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, TopicRefused
+from distlog.server.kafka.messages.create_partitions import (
+    CREATE_PARTITIONS,
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    CreatePartitionsTopic,
+    CreatePartitionsTopicResult,
+)
+from distlog.server.kafka.pacing import paced
+from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.topic_changes import NO_ASSIGNMENTS, change_topic
+
+
+async def create_partitions(
+    context: KafkaContext, request: Request, body: CreatePartitionsRequest
+) -> CreatePartitionsResponse:
+    async def grow(topic: CreatePartitionsTopic) -> None:
+        if topic.assignments:
+            raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, NO_ASSIGNMENTS)
+        present = context.log.partition_count(topic.name)
+        if topic.count <= present:
+            problem = f"the topic has {present} partitions, and can only get more"
+            raise TopicRefused(Code.INVALID_PARTITIONS, problem)
+        if not body.validate_only:
+            await context.log.add_partitions(topic.name, topic.count)
+
+    results = []
+    async for topic in paced(body.topics):
+        code, problem = await change_topic(context, request, topic.name, partial(grow, topic))
+        results.append(
+            CreatePartitionsTopicResult(name=topic.name, error_code=code, error_message=problem)
+        )
+    return CreatePartitionsResponse(results=results)
+
+
+APIS = (Api(CREATE_PARTITIONS, 0, 3, Operation.CHANGE_TOPIC, create_partitions),)

@@ -1,0 +1,105 @@
+"""CreateTopics."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+
+from distlog.errors import DistlogError, TopicExists, TopicNotFound
+from distlog.security.operations import Operation
+from distlog.server.kafka.configs import (
+    ConfigChange,
+    ConfigEntry,
+    ConfigOperation,
+    change_of,
+    cluster_of,
+    topic_entries,
+)
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, TopicRefused
+from distlog.server.kafka.messages.create_topics import (
+    CREATE_TOPICS,
+    CreatableTopic,
+    CreatableTopicConfigs,
+    CreatableTopicResult,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+)
+from distlog.server.kafka.pacing import paced
+from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.topic_changes import NAMED_TWICE, NO_ASSIGNMENTS, change_topic
+from distlog.state.settings import TopicConfiguration
+
+# The client leaves this number to the cluster.
+DEFAULT = -1
+
+
+async def create_topics(
+    context: KafkaContext, request: Request, body: CreateTopicsRequest
+) -> CreateTopicsResponse:
+    counts = Counter(topic.name for topic in body.topics)
+    member_count, cluster = _member_count(context), cluster_of(context)
+
+    async def result_of(topic: CreatableTopic) -> CreatableTopicResult:
+        count = 1 if topic.num_partitions == DEFAULT else topic.num_partitions
+        configuration = TopicConfiguration()
+
+        async def create() -> None:
+            nonlocal configuration
+            if counts[topic.name] > 1:
+                raise TopicRefused(Code.INVALID_REQUEST, NAMED_TWICE)
+            _check_numbers(topic, count, member_count)
+            changes = [ConfigChange(c.name, ConfigOperation.SET, c.value) for c in topic.configs]
+            configuration = change_of(changes, cluster).applied_to(configuration)
+            if body.validate_only:
+                _check_absent(context, topic.name)
+            else:
+                limits, retention, others = configuration
+                await context.log.create_topic(topic.name, limits, retention, count, others)
+
+        code, problem = await change_topic(context, request, topic.name, create)
+        if code:
+            return CreatableTopicResult(name=topic.name, error_code=code, error_message=problem)
+        configs = [_config_of(each) for each in topic_entries(configuration, cluster)]
+        return CreatableTopicResult(
+            name=topic.name, num_partitions=count, replication_factor=member_count, configs=configs
+        )
+
+    return CreateTopicsResponse(topics=[await result_of(each) async for each in paced(body.topics)])
+
+
+def _member_count(context: KafkaContext) -> int:
+    try:
+        return len(context.log.nodes().members)
+    except DistlogError:
+        return 1
+
+
+def _check_numbers(topic: CreatableTopic, partition_count: int, member_count: int) -> None:
+    """Raise TopicRefused for an impossible number of partitions or replicas."""
+    if topic.assignments:
+        raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, NO_ASSIGNMENTS)
+    if partition_count < 1:
+        raise TopicRefused(Code.INVALID_PARTITIONS, "a topic has at least one partition")
+    if topic.replication_factor != DEFAULT and not 1 <= topic.replication_factor <= member_count:
+        problem = f"the cluster has {member_count} members, and each has a copy of every topic"
+        raise TopicRefused(Code.INVALID_REPLICATION_FACTOR, problem)
+
+
+def _check_absent(context: KafkaContext, topic: str) -> None:
+    with suppress(TopicNotFound):
+        context.log.partition_count(topic)
+        raise TopicExists(topic=topic)
+
+
+def _config_of(entry: ConfigEntry) -> CreatableTopicConfigs:
+    return CreatableTopicConfigs(
+        name=entry.name,
+        value=entry.value,
+        read_only=False,
+        config_source=entry.source,
+        is_sensitive=False,
+    )
+
+
+APIS = (Api(CREATE_TOPICS, 2, 7, Operation.CREATE_TOPIC, create_topics),)

@@ -1,0 +1,75 @@
+"""DeleteRecords: trims partitions."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from distlog.errors import DistlogError
+from distlog.records.partitions import TopicPartition
+from distlog.security.operations import Operation
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, TopicRefused, code_of
+from distlog.server.kafka.messages.delete_records import (
+    DELETE_RECORDS,
+    DeleteRecordsPartition,
+    DeleteRecordsPartitionResult,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteRecordsTopic,
+    DeleteRecordsTopicResult,
+)
+from distlog.server.kafka.pacing import paced, together
+from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.topic_changes import change_topic
+
+# As the offset to delete up to: the end of the log.  As a start offset: unknown.
+END = UNKNOWN = -1
+
+
+async def delete_records(
+    context: KafkaContext, request: Request, body: DeleteRecordsRequest
+) -> DeleteRecordsResponse:
+    topics = [await _trim_topic(context, request, each) async for each in paced(body.topics)]
+    return DeleteRecordsResponse(topics=topics)
+
+
+async def _trim_topic(
+    context: KafkaContext, request: Request, topic: DeleteRecordsTopic
+) -> DeleteRecordsTopicResult:
+    found: list[tuple[int, int]] = []
+
+    async def trim() -> None:
+        found.extend(await together(partial(_trim, context, topic.name), topic.partitions))
+        if refused := next((code for _, code in found if code), None):
+            # For the audit log; each partition has its own error.
+            raise TopicRefused(Code(refused), "")
+
+    # After NOT_LEADER, the client asks the leader.
+    code, _ = await change_topic(context, request, topic.name, trim, code_of_error=code_of)
+    outcomes = found or [(UNKNOWN, code)] * len(topic.partitions)
+    partitions = [
+        DeleteRecordsPartitionResult(
+            partition_index=each.partition_index, low_watermark=start_offset, error_code=code
+        )
+        for each, (start_offset, code) in zip(topic.partitions, outcomes, strict=True)
+    ]
+    return DeleteRecordsTopicResult(name=topic.name, partitions=partitions)
+
+
+async def _trim(
+    context: KafkaContext, topic: str, wanted: DeleteRecordsPartition
+) -> tuple[int, int]:
+    """Delete the records of a partition before an offset; return its start offset and its error."""
+    if wanted.partition_index < 0:
+        return UNKNOWN, Code.UNKNOWN_TOPIC_OR_PARTITION
+    try:
+        log = TopicPartition(topic, wanted.partition_index)
+        offset = context.log.extent(log).high_watermark if wanted.offset == END else wanted.offset
+        if offset < 0:
+            return UNKNOWN, Code.OFFSET_OUT_OF_RANGE
+        return (await context.log.trim_topic(log, offset)).start_offset, Code.NONE
+    except DistlogError as error:
+        return UNKNOWN, code_of(error)
+
+
+APIS = (Api(DELETE_RECORDS, 0, 2, Operation.CHANGE_TOPIC, delete_records),)

@@ -1,0 +1,35 @@
+"""DescribeCluster: the brokers and their leader.  It tells no more than GetServers of gRPC, so it needs no permission."""
+
+from __future__ import annotations
+
+from distlog.security.operations import Operation
+from distlog.server.kafka.brokers import cluster_id_of, known_brokers
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.messages.describe_cluster import (
+    DESCRIBE_CLUSTER,
+    DescribeClusterBroker,
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+)
+from distlog.server.kafka.request import Api, Request
+
+
+async def describe_cluster(
+    context: KafkaContext, request: Request, body: DescribeClusterRequest
+) -> DescribeClusterResponse:
+    brokers = known_brokers(context)
+    described = [
+        DescribeClusterBroker(
+            broker_id=each.broker_id,
+            host=each.host,
+            port=each.port,
+            is_fenced=each.broker_id not in brokers.connected_ids,
+        )
+        for each in brokers.reachable
+    ]
+    return DescribeClusterResponse(
+        cluster_id=cluster_id_of(context), controller_id=brokers.leader_id, brokers=described
+    )
+
+
+APIS = (Api(DESCRIBE_CLUSTER, 0, 2, Operation.DISCOVER, describe_cluster),)

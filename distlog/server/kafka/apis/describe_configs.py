@@ -1,0 +1,117 @@
+"""DescribeConfigs: the settings of topics and nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from distlog.errors import DistlogError
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirm
+from distlog.server.kafka.brokers import broker_ids
+from distlog.server.kafka.configs import (
+    DEFAULT_SOURCE,
+    ONLY_TOPICS,
+    ClusterFacts,
+    ConfigEntry,
+    ResourceType,
+    cluster_of,
+    node_entries,
+    topic_entries,
+)
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, metadata_code_of
+from distlog.server.kafka.messages.describe_configs import (
+    DESCRIBE_CONFIGS,
+    DescribeConfigsRequest,
+    DescribeConfigsResourceResult,
+    DescribeConfigsResponse,
+    DescribeConfigsResult,
+    DescribeConfigsSynonym,
+)
+from distlog.server.kafka.pacing import merged, paced
+from distlog.server.kafka.permission import NO_ERROR, KafkaRefusal, cluster_refusal_of, refusal_of
+from distlog.server.kafka.request import Api, Request
+
+
+async def describe_configs(
+    context: KafkaContext, request: Request, body: DescribeConfigsRequest
+) -> DescribeConfigsResponse:
+    cluster, unconfirmed = cluster_of(context), None
+    try:
+        await confirm(context.log, context.limits.read_timeout_s)
+    except DistlogError as error:
+        unconfirmed = KafkaRefusal(metadata_code_of(error), str(error))
+    access, results = request.access(), []
+    wanted = merged(
+        ((each.resource_type, each.resource_name), each.configuration_keys)
+        for each in body.resources
+    )
+    async for (kind, name), keys in paced(wanted.items()):
+        if unconfirmed:
+            found: KafkaRefusal | Sequence[ConfigEntry] = unconfirmed
+        elif kind == ResourceType.TOPIC:
+            found = refusal_of(name, access) or _of_topic(context, name, cluster)
+        elif kind == ResourceType.BROKER:
+            refusal = cluster_refusal_of(request.access(Operation.DESCRIBE_CLUSTER))
+            found = refusal or _of_node(context, name, cluster)
+        else:
+            found = KafkaRefusal(Code.INVALID_REQUEST, ONLY_TOPICS)
+        (code, problem), entries = (
+            (found, ()) if isinstance(found, KafkaRefusal) else (NO_ERROR, found)
+        )
+        configs = [_config_of(each, body) for each in entries if keys is None or each.name in keys]
+        results.append(
+            DescribeConfigsResult(
+                error_code=request.note(code),
+                error_message=problem,
+                resource_type=kind,
+                resource_name=name,
+                configs=configs,
+            )
+        )
+    return DescribeConfigsResponse(results=results)
+
+
+def _of_topic(
+    context: KafkaContext, name: str, cluster: ClusterFacts
+) -> KafkaRefusal | Sequence[ConfigEntry]:
+    try:
+        return topic_entries(context.log.configuration(name), cluster)
+    except DistlogError as error:
+        return KafkaRefusal(metadata_code_of(error), str(error))
+
+
+def _of_node(
+    context: KafkaContext, name: str, cluster: ClusterFacts
+) -> KafkaRefusal | Sequence[ConfigEntry]:
+    """Return the settings of this node; "" stands for the settings of all nodes together, of which there are none."""
+    if not name:
+        return ()
+    own_id = broker_ids(each.node_id for each in context.log.nodes().members)[context.node_id]
+    if name != str(own_id):
+        return KafkaRefusal(Code.INVALID_REQUEST, f"this is node {own_id}: ask node {name} itself")
+    lifetime_ms = context.log.groups.lifetime.get()
+    return node_entries(
+        cluster, creates_topics=context.creates_topics, offset_lifetime_ms=lifetime_ms
+    )
+
+
+def _config_of(entry: ConfigEntry, body: DescribeConfigsRequest) -> DescribeConfigsResourceResult:
+    sources = [(entry.value, entry.source)] if entry.is_explicit else []
+    sources.append((entry.default_value, DEFAULT_SOURCE))
+    return DescribeConfigsResourceResult(
+        name=entry.name,
+        value=entry.value,
+        read_only=entry.is_read_only,
+        config_source=entry.source,
+        is_sensitive=False,
+        synonyms=[
+            DescribeConfigsSynonym(name=entry.name, value=value, source=source)
+            for value, source in (sources if body.include_synonyms else ())
+        ],
+        config_type=entry.kind,
+        documentation=entry.documentation if body.include_documentation else None,
+    )
+
+
+APIS = (Api(DESCRIBE_CONFIGS, 1, 4, Operation.DESCRIBE_TOPIC, describe_configs, is_traced=True),)

@@ -1,0 +1,80 @@
+"""DescribeLogDirs: the sizes of partitions on the disk of this node.  It names every topic, so it needs a permission for the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from contextlib import suppress
+
+from distlog.cluster.replica.status import TopicDescription
+from distlog.errors import DistlogError
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirm_if_possible
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, code_of
+from distlog.server.kafka.messages.describe_log_dirs import (
+    DESCRIBE_LOG_DIRS,
+    DescribeLogDirsPartition,
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    DescribeLogDirsResult,
+    DescribeLogDirsTopic,
+)
+from distlog.server.kafka.pacing import merged
+from distlog.server.kafka.permission import cluster_refusal_of
+from distlog.server.kafka.request import Api, Request
+
+UNKNOWN = -1
+# Partitions that are described in one step of the event loop.
+PARTITIONS_PER_STEP = 200
+
+
+async def describe_log_dirs(
+    context: KafkaContext, request: Request, body: DescribeLogDirsRequest
+) -> DescribeLogDirsResponse:
+    if refusal := cluster_refusal_of(request.access()):
+        # Only clients with the permission learn the directory.
+        return DescribeLogDirsResponse(error_code=request.note(refusal.code))
+    code, topics, free_size = Code.NONE, list[DescribeLogDirsTopic](), UNKNOWN
+    try:
+        topics = await _topics(context, body)
+    except DistlogError as error:
+        code = code_of(error)
+    with suppress(DistlogError):
+        free_size = context.disk_free_size()
+    result = DescribeLogDirsResult(
+        error_code=code, log_dir=context.directory, topics=topics, usable_bytes=free_size
+    )
+    return DescribeLogDirsResponse(error_code=request.note(code), results=[result])
+
+
+async def _topics(
+    context: KafkaContext, body: DescribeLogDirsRequest
+) -> list[DescribeLogDirsTopic]:
+    """Return the topics in the request.  Raises NoLeader while this node has no state."""
+    wanted = merged((each.topic, each.partitions) for each in body.topics or ())
+    found = []
+    await confirm_if_possible(context.log, context.limits.read_timeout_s)
+    for page in context.log.topic_pages(PARTITIONS_PER_STEP):
+        for topic in page:
+            if body.topics is None:
+                found.append(_topic(topic, None))
+            elif topic.name in wanted:
+                found.append(_topic(topic, set(wanted[topic.name] or ())))
+        await asyncio.sleep(0)
+    return found
+
+
+def _topic(topic: TopicDescription, wanted: Collection[int] | None) -> DescribeLogDirsTopic:
+    """Return the sizes of a topic.  wanted: partitions; None: all."""
+    partitions = [
+        DescribeLogDirsPartition(
+            partition_index=number, partition_size=size, offset_lag=0, is_future_key=False
+        )
+        for number, size in enumerate(each.size for each in topic.partitions)
+        if wanted is None or number in wanted
+    ]
+    return DescribeLogDirsTopic(name=topic.name, partitions=partitions)
+
+
+APIS = (Api(DESCRIBE_LOG_DIRS, 1, 5, Operation.DESCRIBE_CLUSTER, describe_log_dirs),)

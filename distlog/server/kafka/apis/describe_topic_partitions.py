@@ -1,0 +1,79 @@
+"""DescribeTopicPartitions: the topics in the order of their names, in pages."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirm_if_possible
+from distlog.server.kafka.brokers import Brokers, known_brokers
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.known_topics import all_topics, named_topics
+from distlog.server.kafka.messages.describe_topic_partitions import (
+    DESCRIBE_TOPIC_PARTITIONS,
+    Cursor,
+    DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse,
+    DescribeTopicPartitionsResponsePartition,
+    DescribeTopicPartitionsResponseTopic,
+    RequestCursor,
+)
+from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.schema import ZERO_UUID
+
+# The most partitions in one response, whatever the client asks for.
+PARTITION_COUNT_MAX = 2000
+
+
+async def describe_topic_partitions(
+    context: KafkaContext, request: Request, body: DescribeTopicPartitionsRequest
+) -> DescribeTopicPartitionsResponse:
+    start = body.cursor or RequestCursor("", 0)
+    await confirm_if_possible(context.log, context.limits.read_timeout_s)
+    if body.topics:
+        names = sorted({each.name for each in body.topics})
+        topics = await named_topics(context, request, names, may_create=False)
+    else:
+        topics = sorted(await all_topics(context, request), key=lambda each: each.name or "")
+    topics = [each for each in topics if (each.name or "") >= start.topic_name]
+    for topic in topics:
+        request.note(topic.code)
+    partition = _partition(known_brokers(context))
+    room = max(1, min(body.response_partition_limit, PARTITION_COUNT_MAX))
+    page, cursor = [], None
+    for topic in topics:
+        if not room:
+            cursor = Cursor(topic_name=topic.name or "", partition_index=0)
+            break
+        first = max(start.partition_index, 0) if topic.name == start.topic_name else 0
+        end = min(topic.partition_count, first + room)
+        shown = [replace(partition, partition_index=number) for number in range(first, end)]
+        page.append(
+            DescribeTopicPartitionsResponseTopic(
+                error_code=topic.code, name=topic.name, topic_id=ZERO_UUID, partitions=shown
+            )
+        )
+        room -= len(shown)
+        if end < topic.partition_count:
+            cursor = Cursor(topic_name=topic.name or "", partition_index=end)
+            break
+    return DescribeTopicPartitionsResponse(topics=page, next_cursor=cursor)
+
+
+def _partition(brokers: Brokers) -> DescribeTopicPartitionsResponsePartition:
+    """Return partition 0.  The others differ only in their number."""
+    return DescribeTopicPartitionsResponsePartition(
+        error_code=brokers.partition_code,
+        partition_index=0,
+        leader_id=brokers.leader_id,
+        leader_epoch=brokers.leader_epoch,
+        replica_nodes=brokers.ids,
+        isr_nodes=brokers.connected_ids,
+        # These two are empty and not null: Kafka's own tools fail at null.
+        eligible_leader_replicas=(),
+        last_known_elr=(),
+        offline_replicas=brokers.offline_ids,
+    )
+
+
+APIS = (Api(DESCRIBE_TOPIC_PARTITIONS, 0, 0, Operation.FIND_TOPICS, describe_topic_partitions),)

@@ -1,0 +1,57 @@
+"""FindCoordinator: the leader of the cluster coordinates every group.  GetServers of gRPC names it, too, so this needs no permission."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from distlog.security.operations import Operation
+from distlog.server.kafka.brokers import NO_BROKER_ID, Broker, known_brokers
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.messages.find_coordinator import (
+    FIND_COORDINATOR,
+    Coordinator,
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+)
+from distlog.server.kafka.request import Api, Request
+
+# The types of keys.
+GROUP, TRANSACTION = 0, 1
+NO_TRANSACTIONS = "transactions are not supported: leave transactional.id out"
+NO_COORDINATOR = "an election is under way, or the leader has no address for Kafka clients"
+NO_SUCH_KIND = "this cluster coordinates consumer groups alone"
+NO_BROKER = Broker(NO_BROKER_ID, "", -1)
+
+
+async def find_coordinator(
+    context: KafkaContext, request: Request, body: FindCoordinatorRequest
+) -> FindCoordinatorResponse:
+    code, problem, broker = _coordinator(context, body.key_type)
+    found: dict[str, Any] = {
+        "error_code": request.note(code),
+        "error_message": problem,
+        "node_id": broker.broker_id,
+        "host": broker.host,
+        "port": broker.port,
+    }
+    # From version 4 on, the response repeats these fields for each key.
+    coordinators = [Coordinator(key=key, **found) for key in body.coordinator_keys]
+    return FindCoordinatorResponse(coordinators=coordinators, **found)
+
+
+def _coordinator(context: KafkaContext, key_type: int) -> tuple[int, str | None, Broker]:
+    """Return an error code, its text, and the coordinator."""
+    if key_type == TRANSACTION:
+        return Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS, NO_BROKER
+    if key_type != GROUP:
+        return Code.INVALID_REQUEST, NO_SUCH_KIND, NO_BROKER
+    brokers = known_brokers(context)
+    for broker in brokers.reachable:
+        if broker.broker_id == brokers.leader_id:
+            return Code.NONE, None, broker
+    # The only error after which librdkafka tries again without an error for its user.
+    return Code.COORDINATOR_NOT_AVAILABLE, NO_COORDINATOR, NO_BROKER
+
+
+APIS = (Api(FIND_COORDINATOR, 0, 6, Operation.DISCOVER, find_coordinator),)

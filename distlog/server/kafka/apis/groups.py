@@ -1,0 +1,155 @@
+"""ListGroups, DescribeGroups and DeleteGroups: how Kafka's tools administer consumer groups."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from distlog.errors import DistlogError, GroupNotFound, NotLeader
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirm_leadership, write_deadline
+from distlog.server.common.gate import DONE
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, group_code_of
+from distlog.server.kafka.messages.delete_groups import (
+    DELETE_GROUPS,
+    DeletableGroupResult,
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+)
+from distlog.server.kafka.messages.describe_groups import (
+    DESCRIBE_GROUPS,
+    DescribedGroup,
+    DescribedGroupMember,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+)
+from distlog.server.kafka.messages.list_groups import (
+    LIST_GROUPS,
+    ListedGroup,
+    ListGroupsRequest,
+    ListGroupsResponse,
+)
+from distlog.server.kafka.pacing import paced, together
+from distlog.server.kafka.permission import check_group
+from distlog.server.kafka.request import Api, Request
+
+# Groups of distlog's own clients use the same states and encoding.
+GROUP_TYPE = "classic"
+# The state of a group that does not exist.
+DEAD = "Dead"
+
+
+async def list_groups(
+    context: KafkaContext, request: Request, body: ListGroupsRequest
+) -> ListGroupsResponse:
+    """Return the groups that the client may describe.  Tools ask every node and combine the responses; only the leader has groups."""
+    access = request.access()
+    try:
+        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        groups = context.log.groups.list()
+        if access is not None:
+            groups = [each async for each in paced(groups) if access.allows_group(each.name)]
+    except NotLeader:
+        return ListGroupsResponse()
+    except DistlogError:
+        return ListGroupsResponse(error_code=request.note(Code.COORDINATOR_NOT_AVAILABLE))
+    if body.types_filter and GROUP_TYPE not in {kind.lower() for kind in body.types_filter}:
+        return ListGroupsResponse()
+    states = {state.lower() for state in body.states_filter}
+    listed = [
+        ListedGroup(
+            group_id=each.name,
+            protocol_type=each.protocol_type,
+            group_state=each.state,
+            group_type=GROUP_TYPE,
+        )
+        for each in groups
+        if not states or each.state.lower() in states
+    ]
+    return ListGroupsResponse(groups=listed)
+
+
+async def describe_groups(
+    context: KafkaContext, request: Request, body: DescribeGroupsRequest
+) -> DescribeGroupsResponse:
+    code = 0
+    try:
+        await confirm_leadership(context.log, context.limits.read_timeout_s)
+    except DistlogError as error:
+        code = group_code_of(error)
+    groups = [
+        _absent(request, name, code) if code else _describe(context, request, name)
+        async for name in paced(dict.fromkeys(body.groups))
+    ]
+    return DescribeGroupsResponse(groups=groups)
+
+
+def _describe(context: KafkaContext, request: Request, name: str) -> DescribedGroup:
+    try:
+        check_group(request, name)
+        group = context.log.groups.describe(name)
+    except GroupNotFound:
+        return _absent(request, name, Code.NONE)
+    except DistlogError as error:
+        return _absent(request, name, group_code_of(error))
+    members = [
+        DescribedGroupMember(
+            member_id=each.member_id,
+            group_instance_id=each.instance_id or None,
+            client_id=each.client_id,
+            client_host=each.client_host,
+            member_metadata=each.subscription,
+            member_assignment=each.assignment,
+        )
+        for each in group.members
+    ]
+    return DescribedGroup(
+        group_id=name,
+        group_state=group.state,
+        protocol_type=group.protocol_type,
+        protocol_data=group.protocol,
+        members=members,
+    )
+
+
+def _absent(request: Request, name: str, code: int) -> DescribedGroup:
+    """Return a group with an error, or one that does not exist."""
+    return DescribedGroup(
+        error_code=request.note(code),
+        group_id=name,
+        group_state="" if code else DEAD,
+        protocol_type="",
+        protocol_data="",
+    )
+
+
+async def delete_groups(
+    context: KafkaContext, request: Request, body: DeleteGroupsRequest
+) -> DeleteGroupsResponse:
+    names = list(dict.fromkeys(body.groups_names))
+    codes = await together(partial(_delete, context, request), names)
+    results = [
+        DeletableGroupResult(group_id=name, error_code=request.note(code))
+        for name, code in zip(names, codes, strict=True)
+    ]
+    return DeleteGroupsResponse(results=results)
+
+
+async def _delete(context: KafkaContext, request: Request, name: str) -> int:
+    access, code, outcome = None, 0, DONE
+    try:
+        access = check_group(request, name)
+        async with write_deadline(context.limits.write_timeout_s):
+            await context.log.groups.delete(name)
+    except DistlogError as error:
+        code, outcome = group_code_of(error), error.reason
+    if access is not None:
+        access.ended(outcome)
+    return code
+
+
+APIS = (
+    Api(LIST_GROUPS, 0, 5, Operation.LIST_GROUPS, list_groups),
+    Api(DESCRIBE_GROUPS, 0, 5, Operation.DESCRIBE_GROUP, describe_groups),
+    Api(DELETE_GROUPS, 0, 2, Operation.DELETE_GROUP, delete_groups),
+)

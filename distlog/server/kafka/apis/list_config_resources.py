@@ -1,0 +1,37 @@
+"""ListConfigResources: all topics and nodes."""
+
+from __future__ import annotations
+
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirm_if_possible
+from distlog.server.kafka.brokers import known_brokers
+from distlog.server.kafka.configs import ResourceType
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.known_topics import all_topics
+from distlog.server.kafka.messages.list_config_resources import (
+    LIST_CONFIG_RESOURCES,
+    ConfigResource,
+    ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
+)
+from distlog.server.kafka.request import Api, Request
+
+
+async def list_config_resources(
+    context: KafkaContext, request: Request, body: ListConfigResourcesRequest
+) -> ListConfigResourcesResponse:
+    # Version 0 lists only subscriptions to client metrics.  An empty list means all types.
+    kinds = body.resource_types if request.version else [ResourceType.CLIENT_METRICS]
+    found: list[tuple[str, int]] = []
+    await confirm_if_possible(context.log, context.limits.read_timeout_s)
+    if not kinds or ResourceType.TOPIC in kinds:
+        topics = await all_topics(context, request)
+        found += [(each.name or "", ResourceType.TOPIC) for each in topics]
+    if not kinds or ResourceType.BROKER in kinds:
+        brokers = known_brokers(context).reachable
+        found += [(str(each.broker_id), ResourceType.BROKER) for each in brokers]
+    resources = [ConfigResource(resource_name=name, resource_type=kind) for name, kind in found]
+    return ListConfigResourcesResponse(config_resources=resources)
+
+
+APIS = (Api(LIST_CONFIG_RESOURCES, 0, 1, Operation.FIND_TOPICS, list_config_resources),)

@@ -1,0 +1,106 @@
+"""ListOffsets: finds the offset of the start of a partition, of its end, or of a time."""
+
+from __future__ import annotations
+
+from distlog.cluster.replica.status import Consistency
+from distlog.errors import DistlogError
+from distlog.records.kafka import first_at_or_after
+from distlog.records.partitions import TopicPartition
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import RefusalConfirmer
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, code_of
+from distlog.server.kafka.leadership import leader_code
+from distlog.server.kafka.messages.list_offsets import (
+    LIST_OFFSETS,
+    ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    ListOffsetsTopicResponse,
+)
+from distlog.server.kafka.pacing import paced
+from distlog.server.kafka.permission import refusal_of
+from distlog.server.kafka.request import Api, Request
+
+# Special values instead of a time: the end, the start, the record with the greatest time, and the first record on the nodes' own disks.
+END, START, LATEST, LOCAL_START = -1, -2, -3, -4
+# The same for records in other storage, of which distlog has none.
+ELSEWHERE = (-5, -6)
+UNKNOWN = -1
+# Enough for one batch: a read returns at least one.
+ONE_BATCH = 1
+
+
+async def list_offsets(
+    context: KafkaContext, request: Request, body: ListOffsetsRequest
+) -> ListOffsetsResponse:
+    access = request.access()
+    code_of_all = await leader_code(context)
+    refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
+    topics = []
+    async for topic in paced(body.topics):
+        refusal = None if code_of_all else refusal_of(topic.name, access)
+        partitions = []
+        async for each in paced(topic.partitions):
+            code, timestamp, offset = refusal.code if refusal else code_of_all, UNKNOWN, UNKNOWN
+            try:
+                if not code:
+                    code, timestamp, offset = await _find(context, topic.name, each)
+            except DistlogError as error:
+                code = code_of(await refusals.confirmed(error))
+            # The epoch of the record is left out.  Clients do not need it.
+            partitions.append(
+                ListOffsetsPartitionResponse(
+                    partition_index=each.partition_index,
+                    error_code=request.note(code),
+                    timestamp=timestamp,
+                    offset=offset,
+                )
+            )
+        topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
+    return ListOffsetsResponse(topics=topics)
+
+
+async def _find(
+    context: KafkaContext, topic: str, wanted: ListOffsetsPartition
+) -> tuple[int, int, int]:
+    """Return error, timestamp and offset.  Raises DistlogError."""
+    if wanted.partition_index < 0:
+        return Code.UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN, UNKNOWN
+    log, timestamp = TopicPartition(topic, wanted.partition_index), wanted.timestamp
+    extent = context.log.extent(log)
+    if timestamp == END:
+        return 0, UNKNOWN, extent.high_watermark
+    if timestamp in (START, LOCAL_START):
+        return 0, UNKNOWN, extent.start_offset
+    if timestamp == LATEST:
+        latest = await context.log.latest_record(log)
+        if latest.timestamp_ms is None:
+            return 0, UNKNOWN, UNKNOWN
+        return 0, latest.timestamp_ms, latest.offset
+    if timestamp < 0:
+        return 0 if timestamp in ELSEWHERE else Code.UNSUPPORTED_VERSION, UNKNOWN, UNKNOWN
+    return 0, *await _first_record_at(context, log, timestamp)
+
+
+async def _first_record_at(
+    context: KafkaContext, log: TopicPartition, timestamp_ms: int
+) -> tuple[int, int]:
+    """Return time and offset of the first record with this time or a later one; -1, -1 if there is none."""
+    position = await context.log.offset_for_time(log, timestamp_ms, consistency=Consistency.LOCAL)
+    offset = position.offset
+    while offset < context.log.extent(log).high_watermark:
+        batches = await context.log.read(
+            log, offset, size_max=ONE_BATCH, consistency=Consistency.LOCAL
+        )
+        for batch in batches:
+            found = await context.worker.submit(first_at_or_after, batch, timestamp_ms)
+            if found is not None:
+                # The log may have been trimmed within the batch.
+                return found[1], max(found[0], offset)
+            offset = batch.base_offset + batch.record_count
+    return UNKNOWN, UNKNOWN
+
+
+APIS = (Api(LIST_OFFSETS, 1, 11, Operation.DESCRIBE_TOPIC, list_offsets, is_traced=True),)

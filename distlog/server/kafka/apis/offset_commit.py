@@ -1,0 +1,145 @@
+"""OffsetCommit.  It is pipelined like Produce: commits begin as they arrive, and wait for the majority together."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from distlog.cluster.replica.group_coordinator import NewOffset
+from distlog.errors import DistlogError, GroupNotEmpty, InvalidRequest, OutcomeUnknown
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirmed_refusal
+from distlog.server.common.gate import Access
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, code_of, group_code_of
+from distlog.server.kafka.leadership import member_code
+from distlog.server.kafka.messages.offset_commit import (
+    OFFSET_COMMIT,
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic,
+)
+from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, paced
+from distlog.server.kafka.permission import check_group, topic_code
+from distlog.server.kafka.request import Api, Request, Rest
+from distlog.state.groups.classic import MemberRefused
+from distlog.state.groups.limits import SESSIONS
+
+UNCONFIRMED = OutcomeUnknown(cause="no majority confirmed it in time")
+
+
+def begin(context: KafkaContext, request: Request, body: OffsetCommitRequest) -> Rest:
+    commit = PendingCommit(context, request, body)
+    if sum(len(each.partitions) for each in body.topics) > SESSIONS.named_count_max:
+        # No cluster has so many partitions, and checking them would take half a second.
+        commit.respond(Code.INVALID_COMMIT_OFFSET_SIZE)
+        return None
+    access = request.access()
+    if len(body.topics) > ELEMENTS_PER_STEP:
+        return _begin_in_steps(commit, access)
+    return commit.propose(access, [topic_code(each.name, access) for each in body.topics])
+
+
+async def _begin_in_steps(commit: PendingCommit, access: Access | None) -> None:
+    codes = [topic_code(each.name, access) async for each in paced(commit.body.topics)]
+    rest = commit.propose(access, codes)
+    if rest is not None:
+        await rest
+
+
+class PendingCommit:
+    """An OffsetCommit until its response."""
+
+    __slots__ = ("_context", "_errors", "_request", "_topic_codes", "body")
+
+    def __init__(self, context: KafkaContext, request: Request, body: OffsetCommitRequest) -> None:
+        self._context = context
+        self._request = request
+        self.body = body
+        # The error of each topic; 0: the client may commit its offsets.
+        self._topic_codes: Sequence[int] = [0] * len(body.topics)
+        # The refusals of the proposed offsets, in their order.
+        self._errors: Sequence[DistlogError | None] = ()
+
+    def propose(self, access: Access | None, topic_codes: Sequence[int]) -> Rest:
+        """Propose the offsets of the topics without an error, and respond later."""
+        request, body = self._request, self.body
+        self._topic_codes = topic_codes
+        offsets = [
+            NewOffset(
+                topic.name,
+                each.partition_index,
+                each.committed_offset,
+                each.committed_leader_epoch,
+                each.committed_metadata or "",
+            )
+            for topic, code in zip(body.topics, topic_codes, strict=True)
+            if not code
+            for each in topic.partitions
+        ]
+        try:
+            if access is not None:
+                check_group(request, body.group_id)
+            self._errors, committed = self._context.log.groups.begin_commit(
+                body.group_id,
+                offsets,
+                member_id=body.member_id,
+                instance_id=body.group_instance_id or "",
+                generation=body.generation_id_or_member_epoch,
+            )
+        except (MemberRefused, DistlogError) as error:
+            return self._refuse(error)
+        if committed is None:
+            self.respond(0)
+            return None
+        request.expires_at_s = request.began_at_s + self._context.limits.write_timeout_s
+        request.expire = committed.cancel
+        committed.add_done_callback(self._settle)
+        return None
+
+    def _settle(self, done: asyncio.Future[None]) -> None:
+        """Respond after a majority has the offsets, or they were refused, or the time is over."""
+        error = UNCONFIRMED if done.cancelled() else done.exception()
+        if error is None:
+            self.respond(0)
+        else:
+            task = asyncio.get_running_loop().create_task(self._refuse(error))
+            self._context.tasks.add(task)
+            task.add_done_callback(self._context.tasks.discard)
+
+    async def _refuse(self, error: BaseException) -> None:
+        """Respond with an error for all partitions, after confirming that this node leads."""
+        context = self._context
+        if isinstance(error, MemberRefused):
+            self.respond(await member_code(context, self.body.group_id, error.problem))
+        elif isinstance(error, DistlogError):
+            found = await confirmed_refusal(context.log, error, context.limits.read_timeout_s)
+            # Kafka's clients know a commit from outside the group as one of an unknown member.
+            is_outside = isinstance(found, GroupNotEmpty)
+            self.respond(Code.UNKNOWN_MEMBER_ID if is_outside else group_code_of(found))
+        else:
+            raise error
+
+    def respond(self, code: int) -> None:
+        """Send the response.  code: the error for all partitions; 0: each has its own, or none."""
+        request, errors, topics = self._request, iter(self._errors), []
+        for topic, refused in zip(self.body.topics, self._topic_codes, strict=True):
+            partitions = [
+                OffsetCommitResponsePartition(
+                    partition_index=each.partition_index,
+                    error_code=request.note(code or refused or _code_of(next(errors))),
+                )
+                for each in topic.partitions
+            ]
+            topics.append(OffsetCommitResponseTopic(name=topic.name, partitions=partitions))
+        request.respond(request.encode(OffsetCommitResponse(topics=topics)))
+
+
+def _code_of(error: DistlogError | None) -> int:
+    if error is None:
+        return 0
+    return Code.OFFSET_METADATA_TOO_LARGE if isinstance(error, InvalidRequest) else code_of(error)
+
+
+APIS = (Api(OFFSET_COMMIT, 2, 9, Operation.COMMIT_OFFSETS, begin=begin),)

@@ -1,0 +1,125 @@
+"""OffsetFetch: the committed offsets of one group, or from version 8 on of several."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple, TypeVar
+
+from distlog.errors import DistlogError
+from distlog.records.partitions import TopicPartition
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import read_deadline
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import group_code_of
+from distlog.server.kafka.messages.offset_fetch import (
+    OFFSET_FETCH,
+    OffsetFetchRequest,
+    OffsetFetchRequestTopic,
+    OffsetFetchRequestTopics,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartition,
+    OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic,
+    OffsetFetchResponseTopics,
+)
+from distlog.server.kafka.pacing import merged, paced, together
+from distlog.server.kafka.permission import check_group, topic_code
+from distlog.server.kafka.request import Api, Request
+from distlog.state.groups.stored import CommittedOffset
+
+Topic = TypeVar("Topic")
+# None: all topics for which the group has committed offsets.
+RequestedTopics = Sequence[OffsetFetchRequestTopic | OffsetFetchRequestTopics] | None
+NO_OFFSET = CommittedOffset(0, 0, -1)
+
+
+class GroupOffsets(NamedTuple):
+    """One group of a response."""
+
+    # The error for the whole group.
+    code: int
+    # Each topic with its partitions and its own error.
+    topics: Sequence[tuple[str, Sequence[int], int]]
+    offsets: Mapping[TopicPartition, CommittedOffset]
+
+
+async def offset_fetch(
+    context: KafkaContext, request: Request, body: OffsetFetchRequest
+) -> OffsetFetchResponse:
+    if request.version < 8:
+        group = await _committed(context, request, body.group_id, body.topics)
+        topics = _topics(request, group, OffsetFetchResponseTopic, OffsetFetchResponsePartition)
+        return OffsetFetchResponse(topics=topics, error_code=request.note(group.code))
+    wanted = merged((each.group_id, each.topics) for each in body.groups)
+    found = await together(lambda name: _committed(context, request, name, wanted[name]), [*wanted])
+    groups = [
+        OffsetFetchResponseGroup(
+            group_id=name,
+            topics=_topics(request, each, OffsetFetchResponseTopics, OffsetFetchResponsePartitions),
+            error_code=request.note(each.code),
+        )
+        async for name, each in paced(zip(wanted, found, strict=True))
+    ]
+    return OffsetFetchResponse(groups=groups)
+
+
+async def _committed(
+    context: KafkaContext, request: Request, group: str, wanted: RequestedTopics
+) -> GroupOffsets:
+    """Return the committed offsets of a group, for topics that the client may describe."""
+    access = request.access()
+    named = merged((each.name, each.partition_indexes) for each in wanted or ())
+    topics = [
+        (name, list(dict.fromkeys(numbers or ())), topic_code(name, access))
+        async for name, numbers in paced(named.items())
+    ]
+    allowed = [
+        TopicPartition(name, n) for name, numbers, code in topics if not code for n in numbers
+    ]
+    try:
+        check_group(request, group)
+        async with read_deadline(context.limits.read_timeout_s):
+            found = await context.log.groups.committed(group, None if wanted is None else allowed)
+    except DistlogError as error:
+        return GroupOffsets(group_code_of(error), topics, {})
+    if wanted is None:
+        numbers_of: dict[str, list[int]] = {}
+        for topic, number in found:
+            numbers_of.setdefault(topic, []).append(number)
+        async for name, numbers in paced(numbers_of.items()):
+            if access is None or access.allows(name):
+                topics.append((name, numbers, 0))
+    return GroupOffsets(0, topics, found)
+
+
+def _topics(
+    request: Request,
+    group: GroupOffsets,
+    topic_type: Callable[..., Topic],
+    partition_type: Callable[..., object],
+) -> list[Topic]:
+    """Return the topics of a group.  Kafka declares two sets of types with the same fields, before and from version 8.
+
+    Each partition has the error of the group, too.  Some clients check only partitions: they would take the group for one without commits,
+    and skip records.
+    """
+    topics = []
+    for name, numbers, refused in group.topics:
+        code, partitions = request.note(group.code or refused), []
+        for number in numbers:
+            found = group.offsets.get(TopicPartition(name, number), NO_OFFSET)
+            partitions.append(
+                partition_type(
+                    partition_index=number,
+                    committed_offset=found.offset,
+                    committed_leader_epoch=found.leader_epoch,
+                    metadata=found.metadata,
+                    error_code=code,
+                )
+            )
+        topics.append(topic_type(name=name, partitions=partitions))
+    return topics
+
+
+APIS = (Api(OFFSET_FETCH, 1, 9, Operation.READ_OFFSETS, offset_fetch),)

@@ -1,0 +1,62 @@
+"""OffsetForLeaderEpoch: finds where the records of a term end.
+
+Logs hold only committed records, so no consumer has read a record that another term has replaced.
+"""
+
+from __future__ import annotations
+
+from distlog.errors import DistlogError
+from distlog.records.partitions import TopicPartition
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import RefusalConfirmer
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, code_of
+from distlog.server.kafka.leadership import leader_code
+from distlog.server.kafka.messages.offset_for_leader_epoch import (
+    OFFSET_FOR_LEADER_EPOCH,
+    EpochEndOffset,
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+    OffsetForLeaderTopicResult,
+)
+from distlog.server.kafka.pacing import paced
+from distlog.server.kafka.permission import refusal_of
+from distlog.server.kafka.request import Api, Request
+
+UNKNOWN = -1
+EPOCH_MAX = (1 << 31) - 1
+
+
+async def offset_for_leader_epoch(
+    context: KafkaContext, request: Request, body: OffsetForLeaderEpochRequest
+) -> OffsetForLeaderEpochResponse:
+    access = request.access()
+    code_of_all = await leader_code(context)
+    refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
+    topics = []
+    async for topic in paced(body.topics):
+        refusal = None if code_of_all else refusal_of(topic.topic, access)
+        partitions = []
+        async for each in paced(topic.partitions):
+            code, epoch, end = refusal.code if refusal else code_of_all, UNKNOWN, UNKNOWN
+            if each.partition < 0 or each.leader_epoch < 0:
+                code = code or Code.UNKNOWN_TOPIC_OR_PARTITION
+            try:
+                if not code:
+                    log = TopicPartition(topic.topic, each.partition)
+                    epoch, end = await context.log.epoch_end(log, each.leader_epoch)
+            except DistlogError as error:
+                code = code_of(await refusals.confirmed(error))
+            partitions.append(
+                EpochEndOffset(
+                    error_code=request.note(code),
+                    partition=each.partition,
+                    leader_epoch=min(epoch, EPOCH_MAX),
+                    end_offset=end,
+                )
+            )
+        topics.append(OffsetForLeaderTopicResult(topic=topic.topic, partitions=partitions))
+    return OffsetForLeaderEpochResponse(topics=topics)
+
+
+APIS = (Api(OFFSET_FOR_LEADER_EPOCH, 2, 4, Operation.DESCRIBE_TOPIC, offset_for_leader_epoch),)

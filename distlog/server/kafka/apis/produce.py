@@ -1,0 +1,430 @@
+"""Produce: checks the batches of a request, proposes them in order, and responds when a majority has them.
+
+    request -> read -> check the permission -> check the batch, a large one in the worker -> propose all -> majority -> one response
+
+An invalid batch fails alone.  Whatever `acks` says, the response leaves after a majority has the records on disk.
+
+One step of the event loop leads from the socket to `propose_append`, and another from the result to the response.  Only a request with
+many partitions takes more steps.  Every record passes this code, so it reads and writes its fields by hand, which is faster than the codec.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Sequence
+from functools import partial
+from operator import attrgetter
+
+from distlog.errors import DistlogError, OutcomeUnknown
+from distlog.records.block import Block
+from distlog.records.kafka import BatchRefused, CheckedBatch, check_batch, is_large
+from distlog.records.partitions import TopicPartition
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import RefusalConfirmer
+from distlog.server.kafka.codec import (
+    INT32,
+    NULL_STRING,
+    MalformedRequest,
+    TooManyElements,
+    read_compact,
+    read_int16,
+    read_int32,
+    size_writer,
+    skip_tagged_fields,
+    string_writer,
+)
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, code_of
+from distlog.server.kafka.messages.produce import PRODUCE
+from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, paced
+from distlog.server.kafka.permission import TOPIC_NAME, KafkaRefusal, refusal_of
+from distlog.server.kafka.request import Api, Request, Rest
+from distlog.state.commands import ProducerStamp
+from distlog.state.results import AppendResult
+
+ACKS = (-1, 0, 1)
+NO_TRANSACTIONS = "transactions are not supported: leave transactional.id out"
+# Earlier versions have no transactional id, and batches in formats that distlog does not store.
+FIRST_VERSION = 3
+NO_PARTITION = TopicPartition("", -1)
+RECORDS = attrgetter("records")
+# The functions that read the size of an array or of bytes, and that of a string.
+FLEXIBLE, CLASSIC = (read_compact, read_compact), (read_int32, read_int16)
+# acks i16, timeout in milliseconds i32
+ACKS_AND_TIMEOUT = struct.Struct(">hi")
+# partition i32, error i16, base offset i64, time of the append i64, start offset i64
+PARTITION = struct.Struct(">ihqqq")
+THROTTLE_TIME_MS = bytes(4)
+# After a partition without an error: no invalid records, and no message.
+NO_PROBLEM, NO_PROBLEM_FLEXIBLE = b"\0\0\0\0\xff\xff", b"\1\0\0"
+
+
+class ProducedBatch:
+    """One partition of a request: its batch, and its part of the response."""
+
+    __slots__ = (
+        "base_offset",
+        "code",
+        "partition",
+        "problem",
+        "records",
+        "size_max",
+        "start_offset",
+        "target",
+    )
+
+    def __init__(self, partition: int, records: bytes | memoryview) -> None:
+        self.partition = partition
+        # Emptied when they are proposed, to free the buffer of the request.
+        self.records = records
+        # Their partition and the size limit, after the permission check.
+        self.target, self.size_max = NO_PARTITION, 0
+        # The error; 0: there is none; None: the outcome is unknown yet.
+        self.code: int | None = None
+        self.problem: str | None = None
+        self.base_offset = self.start_offset = -1
+
+    def refuse(self, code: int, problem: str) -> None:
+        self.code, self.problem, self.records = code, problem, b""
+
+
+# The name of a topic, the bytes of its head, which the response repeats, and its batches.
+ProducedTopic = tuple[str, bytes, list[ProducedBatch]]
+Refusals = list[tuple[ProducedBatch, DistlogError]]
+
+
+class Produce:
+    """A Produce request until its response."""
+
+    __slots__ = (
+        "_has_begun",
+        "acks",
+        "context",
+        "head",
+        "request",
+        "timeout_s",
+        "topics",
+        "transactional_id",
+        "waiting_count",
+    )
+
+    def __init__(
+        self,
+        context: KafkaContext,
+        request: Request,
+        frame: memoryview,
+        *,
+        is_kept: bool,
+        is_short: bool = False,
+    ) -> None:
+        """Read the body of a request.  Raises MalformedRequest.
+
+        is_kept: nothing overwrites the frame later, so records are not copied.
+        is_short: raise TooManyElements for more topics and batches than fit into one step of the event loop.
+        """
+        self.context = context
+        self.request = request
+        # Batches that wait for a majority.
+        self.waiting_count = 0
+        # All batches are proposed or refused.
+        self._has_begun = False
+        is_flexible = request.is_flexible
+        read_count, read_size = FLEXIBLE if is_flexible else CLASSIC
+        self.transactional_id: str | None = None
+        self.topics: list[ProducedTopic] = []
+        try:
+            position = request.body_position
+            if request.version >= FIRST_VERSION:
+                size, start = read_size(frame, position)
+                position = start + max(size, 0)
+                if size >= 0:
+                    self.transactional_id = str(frame[start:position], "utf-8")
+            self.acks, timeout_ms = ACKS_AND_TIMEOUT.unpack_from(frame, position)
+            self.timeout_s = timeout_ms / 1000
+            start = position + ACKS_AND_TIMEOUT.size
+            count, position = read_count(frame, start)
+            # The count of topics, which the response repeats, too.
+            self.head = bytes(frame[start:position])
+            most = context.limits.element_count_max
+            elements_left = _left(min(most, ELEMENTS_PER_STEP) if is_short else most, count)
+            for _ in range(count):
+                topic, position = _read_topic(
+                    frame, position, elements_left, is_flexible=is_flexible, is_kept=is_kept
+                )
+                elements_left -= len(topic[2])
+                self.topics.append(topic)
+            if is_flexible:
+                position = (
+                    position + 1 if not frame[position] else skip_tagged_fields(frame, position)
+                )
+        except (IndexError, struct.error, UnicodeDecodeError) as error:
+            raise MalformedRequest(f"the request is malformed ({error})") from None
+        if position > len(frame):
+            raise MalformedRequest("the request ends before what it announces")
+
+    def check(self, batch: ProducedBatch) -> CheckedBatch | BatchRefused:
+        """Check one batch.  The worker runs this for large ones."""
+        unpacked_size_max = self.context.limits.batch_unpacked_size_max
+        try:
+            return check_batch(
+                batch.records, size_max=batch.size_max, unpacked_size_max=unpacked_size_max
+            )
+        except BatchRefused as error:
+            return error
+
+    def begun(self) -> None:
+        self._has_begun = True
+        if not self.waiting_count:
+            self._respond()
+
+    def expire(self) -> None:
+        """Respond that no majority has confirmed the batches in time.  They may exist."""
+        if not self._has_begun:
+            # The worker still checks them.  This is called again.
+            return
+        self.request.expires_at_s = float("inf")
+        error = OutcomeUnknown(cause="no majority confirmed it in time")
+        for _, _, batches in self.topics:
+            for batch in batches:
+                if batch.code is None:
+                    batch.refuse(code_of(error), str(error))
+        self._respond()
+
+    def settle(self, batch: ProducedBatch, result: AppendResult | Exception) -> None:
+        """Record the result of a proposed batch, and respond if it was the last one."""
+        if batch.code is not None:
+            # The response said that its outcome is unknown.
+            return
+        if isinstance(result, AppendResult):
+            batch.code, batch.base_offset = 0, result.base_offset
+            batch.start_offset = _start_offset(self.context, batch.target)
+        elif isinstance(result, DistlogError):
+            batch.refuse(code_of(result), str(result))
+        else:
+            self.context.failed(result)
+            batch.refuse(Code.UNKNOWN_SERVER_ERROR, "an internal error: see the log of the node")
+        self.waiting_count -= 1
+        if self._has_begun and not self.waiting_count:
+            self._respond()
+
+    def _respond(self) -> None:
+        request, version, is_flexible = self.request, self.request.version, self.request.is_flexible
+        # No tagged fields.
+        end = b"\0" if is_flexible else b""
+        parts = [INT32.pack(request.correlation_id), end, self.head]
+        for _, head, batches in self.topics:
+            parts.append(head)
+            for batch in batches:
+                code, problem = batch.code or 0, batch.problem
+                if code:
+                    request.note(code)
+                # The time of the append is -1: records keep the time of their producer.
+                fields = PARTITION.pack(
+                    batch.partition, code, batch.base_offset, -1, batch.start_offset
+                )
+                parts.append(fields if version >= 5 else fields[: -8 if version >= 2 else -16])
+                if version < 8:
+                    continue
+                if problem is None:
+                    parts.append(NO_PROBLEM_FLEXIBLE if end else NO_PROBLEM)
+                else:
+                    parts += size_writer(is_flexible)(0), string_writer(is_flexible)(problem), end
+            parts.append(end)
+        if self.acks:
+            parts += THROTTLE_TIME_MS if version >= 1 else b"", end
+            request.respond((b"".join(parts),))
+        else:
+            # A producer that wants no responses notices an error only by the end of the connection.
+            request.closes_connection = request.error != 0
+            request.respond(())
+
+
+def begin(context: KafkaContext, request: Request, frame: memoryview, is_kept: bool) -> Rest:
+    """Propose the batches of a request, and respond later.  Raises MalformedRequest.
+
+    The returned coroutine proposes the rest.  It must end before the next request of the connection begins.
+    """
+    try:
+        produce = _read(context, request, frame, is_kept, is_short=True)
+    except TooManyElements:
+        return _begin_in_steps(context, request, frame if is_kept else memoryview(bytes(frame)))
+    batches = _admit(produce, produce.topics)
+    if is_large(*map(RECORDS, batches)):
+        return _check_and_propose(produce, batches)
+    checked = list(zip(batches, map(produce.check, batches), strict=True))
+    if refused := _propose(produce, checked):
+        return _refuse_and_end(produce, refused)
+    produce.begun()
+    return None
+
+
+def _read(
+    context: KafkaContext, request: Request, frame: memoryview, is_kept: bool, is_short: bool
+) -> Produce:
+    produce = Produce(context, request, frame, is_kept=is_kept, is_short=is_short)
+    timeout_s = min(produce.timeout_s, context.limits.write_timeout_s)
+    request.expires_at_s, request.expire = request.began_at_s + timeout_s, produce.expire
+    return produce
+
+
+async def _begin_in_steps(context: KafkaContext, request: Request, frame: memoryview) -> None:
+    produce = await context.turns.run(partial(_read, context, request, frame, True, False))
+    batches = []
+    async for topic in paced(produce.topics):
+        batches += _admit(produce, (topic,))
+    await _check_and_propose(produce, batches)
+
+
+def _start_offset(context: KafkaContext, log: TopicPartition) -> int:
+    """Return the first offset of a log; -1 if it was deleted meanwhile."""
+    try:
+        return context.log.extent(log).start_offset
+    except DistlogError:
+        return -1
+
+
+def _admit(produce: Produce, topics: Sequence[ProducedTopic]) -> list[ProducedBatch]:
+    """Return the batches that pass all checks but those of their records; refuse the others."""
+    request, context = produce.request, produce.context
+    refusal: KafkaRefusal | None = None
+    if request.version < FIRST_VERSION:
+        problem = "this message format ended with Kafka 0.10: use a client that is newer"
+        refusal = KafkaRefusal(Code.UNSUPPORTED_FOR_MESSAGE_FORMAT, problem)
+    elif produce.transactional_id is not None:
+        refusal = KafkaRefusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
+    elif produce.acks not in ACKS:
+        refusal = KafkaRefusal(Code.INVALID_REQUIRED_ACKS, "acks is 0, 1 or all")
+    access = None if context.gate.is_open else request.access()
+    admitted = []
+    for name, _, batches in topics:
+        refused = refusal
+        if refused is None and (access is not None or not TOPIC_NAME.fullmatch(name)):
+            refused = refusal_of(name, access)
+        # The topic limits the size of a batch, or this node does.
+        own, limits = context.log.record_size_max(name), context.limits
+        size_max = min(own, limits.topic_batch_size_max) if own else limits.batch_size_max
+        for batch in batches:
+            if batch.partition < 0:
+                problem = "partitions are numbered from 0"
+                batch.refuse(Code.UNKNOWN_TOPIC_OR_PARTITION, problem)
+            elif refused is not None:
+                batch.refuse(*refused)
+            else:
+                batch.target = TopicPartition(name, batch.partition)
+                batch.size_max = size_max
+                admitted.append(batch)
+    return admitted
+
+
+async def _check_and_propose(produce: Produce, batches: Sequence[ProducedBatch]) -> None:
+    for first in range(0, len(batches), ELEMENTS_PER_STEP):
+        if first:
+            await asyncio.sleep(0)
+        some = batches[first : first + ELEMENTS_PER_STEP]
+        if is_large(*map(RECORDS, some)):
+            checked = [
+                (each, await produce.context.worker.submit(produce.check, each)) for each in some
+            ]
+        else:
+            checked = [(each, produce.check(each)) for each in some]
+        await _refuse(produce.context, _propose(produce, checked))
+    produce.begun()
+
+
+def _propose(
+    produce: Produce, checked: Sequence[tuple[ProducedBatch, CheckedBatch | BatchRefused]]
+) -> Refusals:
+    """Propose the checked batches.  Return the refusals that `_refuse` has to confirm."""
+    context = produce.context
+    refused: Refusals = []
+    now_ms = context.log.latest_ms()
+    for batch, found in checked:
+        batch.records = b""
+        if isinstance(found, BatchRefused):
+            batch.refuse(code_of(found), str(found))
+            continue
+        ahead_s = (found.greatest_timestamp - now_ms) // 1000
+        if ahead_s > context.limits.ahead_max_s:
+            problem = f"a record is {ahead_s} s ahead of the leader's clock: set the clock of the producer"
+            batch.refuse(Code.INVALID_TIMESTAMP, problem)
+            continue
+        stamp = None
+        if found.producer_id >= 0:
+            stamp = ProducerStamp(
+                found.producer_id, found.producer_epoch, found.base_sequence, is_kafka=True
+            )
+        try:
+            waiter = partial(produce.settle, batch)
+            context.log.propose_append_for(
+                waiter, batch.target, Block.from_kafka(found.data), stamp
+            )
+        except DistlogError as error:
+            refused.append((batch, error))
+        else:
+            produce.waiting_count += 1
+    return refused
+
+
+async def _refuse_and_end(produce: Produce, refused: Refusals) -> None:
+    await _refuse(produce.context, refused)
+    produce.begun()
+
+
+async def _refuse(context: KafkaContext, refused: Refusals) -> None:
+    """Refuse batches after the node has confirmed that it still leads.
+
+    This begins at most one step of the event loop after the refusal.  No node loses leadership and wins it again in so short a time.
+    """
+    refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
+    for batch, refusal in refused:
+        error = await refusals.confirmed(refusal)
+        batch.refuse(code_of(error), str(error))
+        # After "unknown producer", a client compares this with the offset of its last record.
+        batch.start_offset = _start_offset(context, batch.target)
+
+
+# --- Reading ---
+
+
+def _read_topic(
+    frame: memoryview, position: int, element_count_max: int, *, is_flexible: bool, is_kept: bool
+) -> tuple[ProducedTopic, int]:
+    """Return the topic at `position`, and its end."""
+    read_count, read_size = FLEXIBLE if is_flexible else CLASSIC
+    start = position
+    size, position = read_size(frame, position)
+    if size < 0:
+        raise IndexError(NULL_STRING)
+    name = str(frame[position : position + size], "utf-8")
+    count, position = read_count(frame, position + size)
+    head = bytes(frame[start:position])
+    _left(element_count_max, count)
+    batches = []
+    for _ in range(count):
+        (partition,) = INT32.unpack_from(frame, position)
+        size, position = read_count(frame, position + INT32.size)
+        end = position + max(size, 0)
+        records = frame[position:end]
+        batches.append(ProducedBatch(partition, records if is_kept else bytes(records)))
+        # Usually there are no tagged fields.
+        position = end
+        if is_flexible:
+            position = end + 1 if not frame[end] else skip_tagged_fields(frame, end)
+    if is_flexible:
+        position = position + 1 if not frame[position] else skip_tagged_fields(frame, position)
+    return (name, head, batches), position
+
+
+def _left(element_count_max: int, count: int) -> int:
+    """Return how many elements a request may still have after an array of `count`.  Raises MalformedRequest."""
+    if count < 0:
+        raise MalformedRequest("an array that must be there is null")
+    if count > element_count_max:
+        raise TooManyElements
+    return element_count_max - count
+
+
+# Versions 0 to 2 have old message formats, and the node refuses all their batches.  It announces them because librdkafka before 2.11.1
+# compresses only for servers that know them.
+APIS = (Api(PRODUCE, 0, 12, Operation.WRITE_RECORDS, begin_with_records=begin, is_traced=True),)

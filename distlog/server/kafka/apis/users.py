@@ -1,0 +1,120 @@
+"""DescribeUserScramCredentials and AlterUserScramCredentials: how Kafka's tools read and change the users of the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from distlog.errors import DistlogError, InvalidRequest, UserNotFound
+from distlog.security.operations import Operation
+from distlog.security.passwords import Mechanism, credential_of
+from distlog.security.users import StoredUser
+from distlog.server.common.deadlines import write_deadline
+from distlog.server.common.gate import DONE
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, controller_code_of
+from distlog.server.kafka.messages.alter_user_scram_credentials import (
+    ALTER_USER_SCRAM_CREDENTIALS,
+    AlterUserScramCredentialsRequest,
+    AlterUserScramCredentialsResponse,
+    AlterUserScramCredentialsResult,
+    ScramCredentialDeletion,
+    ScramCredentialUpsertion,
+)
+from distlog.server.kafka.messages.describe_user_scram_credentials import (
+    DESCRIBE_USER_SCRAM_CREDENTIALS,
+    CredentialInfo,
+    DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
+)
+from distlog.server.kafka.pacing import paced
+from distlog.server.kafka.permission import NO_ERROR, cluster_refusal_of
+from distlog.server.kafka.request import Api, Request
+
+
+async def describe_users(
+    context: KafkaContext, request: Request, body: DescribeUserScramCredentialsRequest
+) -> DescribeUserScramCredentialsResponse:
+    """Return the mechanisms of users, without their passwords."""
+    if refusal := cluster_refusal_of(request.access()):
+        return DescribeUserScramCredentialsResponse(
+            error_code=request.note(refusal.code), error_message=refusal.problem
+        )
+    users = context.log.users
+    names = dict.fromkeys(each.name for each in body.users or users.all())
+    results = [_described(name, users.find(name)) for name in names]
+    return DescribeUserScramCredentialsResponse(results=results)
+
+
+def _described(name: str, user: StoredUser | None) -> DescribeUserScramCredentialsResult:
+    if user is None:
+        return DescribeUserScramCredentialsResult(
+            user=name, error_code=Code.RESOURCE_NOT_FOUND, error_message=str(UserNotFound(name))
+        )
+    credentials = [
+        CredentialInfo(mechanism=each.mechanism, iterations=each.iterations)
+        for each in user.credentials
+    ]
+    return DescribeUserScramCredentialsResult(user=name, credential_infos=credentials)
+
+
+async def alter_users(
+    context: KafkaContext, request: Request, body: AlterUserScramCredentialsRequest
+) -> AlterUserScramCredentialsResponse:
+    """Set and remove passwords, all of a user together."""
+    access = request.access()
+    refusal = cluster_refusal_of(access)
+    named: dict[str, tuple[list[ScramCredentialDeletion], list[ScramCredentialUpsertion]]] = {}
+    for deletion in body.deletions:
+        named.setdefault(deletion.name, ([], []))[0].append(deletion)
+    for upsertion in body.upsertions:
+        named.setdefault(upsertion.name, ([], []))[1].append(upsertion)
+    results = []
+    async for name, (deletions, upsertions) in paced(named.items()):
+        code, problem = refusal or await _alter(context, name, deletions, upsertions)
+        results.append(
+            AlterUserScramCredentialsResult(
+                user=name, error_code=request.note(code), error_message=problem
+            )
+        )
+    if access is not None and refusal is None:
+        access.ended(Code(request.error).name if request.error else DONE)
+    return AlterUserScramCredentialsResponse(results=results)
+
+
+async def _alter(
+    context: KafkaContext,
+    name: str,
+    deletions: Sequence[ScramCredentialDeletion],
+    upsertions: Sequence[ScramCredentialUpsertion],
+) -> tuple[int, str | None]:
+    mechanisms = [each.mechanism for each in deletions] + [each.mechanism for each in upsertions]
+    if len(set(mechanisms)) < len(mechanisms):
+        return Code.DUPLICATE_RESOURCE, "the request names a mechanism twice"
+    if not set(mechanisms) <= set(Mechanism):
+        return Code.UNSUPPORTED_SASL_MECHANISM, "there are SCRAM-SHA-256 and SCRAM-SHA-512"
+    credentials = tuple(
+        credential_of(Mechanism(each.mechanism), each.iterations, each.salt, each.salted_password)
+        for each in sorted(upsertions, key=lambda each: each.mechanism)
+    )
+    try:
+        async with write_deadline(context.limits.write_timeout_s):
+            if credentials:
+                await context.log.users.set(StoredUser(name, credentials))
+            if deletions:
+                # Second, because a user without credentials is deleted.
+                removed = tuple(Mechanism(each.mechanism) for each in deletions)
+                await context.log.users.remove(name, removed)
+    except UserNotFound as error:
+        return Code.RESOURCE_NOT_FOUND, str(error)
+    except InvalidRequest as error:
+        return Code.UNACCEPTABLE_CREDENTIAL, error.problem
+    except DistlogError as error:
+        return controller_code_of(error), str(error)
+    return NO_ERROR
+
+
+APIS = (
+    Api(DESCRIBE_USER_SCRAM_CREDENTIALS, 0, 0, Operation.MANAGE_ACCESS, describe_users),
+    Api(ALTER_USER_SCRAM_CREDENTIALS, 0, 0, Operation.MANAGE_ACCESS, alter_users),
+)

@@ -1,0 +1,107 @@
+"""The members of the cluster as Kafka clients see them.
+
+Each node is a *broker* with a number, a host and a port.  The leader of the cluster leads every partition.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from distlog.base.addresses import host_and_port
+from distlog.cluster.replica.status import ClusterNodes
+from distlog.errors import DistlogError
+from distlog.records.block import crc32c
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code
+
+NUMBER_AT_END = re.compile(r"[0-9]+\Z")
+BROKER_ID_MAX = (1 << 31) - 1
+NO_BROKER_ID = -1
+
+
+@dataclass(frozen=True, slots=True)
+class Broker:
+    """A node that Kafka clients can reach."""
+
+    broker_id: int
+    host: str
+    port: int
+
+
+@dataclass(frozen=True, slots=True)
+class Brokers:
+    """All members by their numbers."""
+
+    # Members with a known address for Kafka clients.
+    reachable: tuple[Broker, ...]
+    # The numbers of all members, and of those with a connection to this node.
+    ids: tuple[int, ...]
+    connected_ids: tuple[int, ...]
+    # The leader of every partition; NO_BROKER_ID: it is unknown, or has no address for Kafka clients.
+    leader_id: int
+    # The epoch of every partition.
+    leader_epoch: int
+
+    @property
+    def offline_ids(self) -> list[int]:
+        return sorted(set(self.ids) - set(self.connected_ids))
+
+    @property
+    def partition_code(self) -> int:
+        """The error of every partition."""
+        return Code.LEADER_NOT_AVAILABLE if self.leader_id == NO_BROKER_ID else Code.NONE
+
+
+def brokers_of(nodes: ClusterNodes, node_id: str) -> Brokers:
+    """Return the members of a cluster as brokers.
+
+    node_id: this node.  Other nodes with the same address listen on the loopback of their own machines, so the client cannot
+    reach them.
+    """
+    ids = broker_ids(node.node_id for node in nodes.members)
+    own = [node.kafka_address for node in nodes.members if node.node_id == node_id]
+    reachable = []
+    for node in nodes.members:
+        address = host_and_port(node.kafka_address)
+        if address is not None and (node.node_id == node_id or node.kafka_address not in own):
+            reachable.append(Broker(ids[node.node_id], *address))
+    leader_id = ids.get(nodes.leader_id, NO_BROKER_ID)
+    return Brokers(
+        tuple(reachable),
+        tuple(ids.values()),
+        tuple(ids[node.node_id] for node in nodes.members if node.connected),
+        leader_id if any(broker.broker_id == leader_id for broker in reachable) else NO_BROKER_ID,
+        min(nodes.term, BROKER_ID_MAX),
+    )
+
+
+def broker_ids(node_ids: Iterable[str]) -> dict[str, int]:
+    """Return the number of each node: the number at the end of its name, as 1 for n1.
+
+    If a name has none, or two names have the same, every node gets a checksum of its name instead.  All nodes compute the same numbers.
+    """
+    names = sorted(node_ids)
+    found = [NUMBER_AT_END.search(name) for name in names]
+    numbers = [int(each[0]) if each else BROKER_ID_MAX + 1 for each in found]
+    if len(set(numbers)) < len(names) or max(numbers, default=0) > BROKER_ID_MAX:
+        numbers = []
+        for name in names:
+            number = crc32c(name.encode()) & BROKER_ID_MAX
+            while number in numbers:
+                number = (number + 1) & BROKER_ID_MAX
+            numbers.append(number)
+    return dict(zip(names, numbers, strict=True))
+
+
+def known_brokers(context: KafkaContext) -> Brokers:
+    """Return the members as this node knows them; none while it has no state."""
+    try:
+        return brokers_of(context.log.nodes(), context.node_id)
+    except DistlogError:
+        return Brokers((), (), (), NO_BROKER_ID, 0)
+
+
+def cluster_id_of(context: KafkaContext) -> str:
+    return context.log.status(with_topics=False).cluster_id

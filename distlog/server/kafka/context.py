@@ -1,0 +1,109 @@
+"""The state that all connections and handlers of a Kafka port share."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from distlog.base.histogram import DURATIONS_S, Histogram
+from distlog.base.runtime import Clock, Worker
+from distlog.base.tracing.spans import Tracer
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.server.common.deadlines import expire_now
+from distlog.server.common.gate import Gate
+from distlog.server.kafka.caller import Caller
+from distlog.server.kafka.limits import KafkaLimits
+from distlog.server.kafka.pacing import Turns
+
+logger = logging.getLogger("distlog.kafka.listen")
+
+INCIDENT_ID_SIZE = 6
+# Between two log lines about connections that the node has closed.
+LOG_INTERVAL_S = 5.0
+
+
+class ApiStats:
+    """The responses of one API: how many by their first error, and how long they took."""
+
+    def __init__(self) -> None:
+        # By the number of the error; 0: there was none.
+        self.errors: Counter[int] = Counter()
+        self.durations = Histogram(DURATIONS_S)
+
+
+class KafkaStats:
+    """The counters of a port."""
+
+    def __init__(self) -> None:
+        # Bytes of requests, of responses, and of the responses that clients have not read yet.
+        self.received_size = self.sent_size = self.unread_size = 0
+        # By the name of the API.
+        self.by_api: defaultdict[str, ApiStats] = defaultdict(ApiStats)
+        # Connections that this node has closed, by reason.
+        self.refusals: Counter[str] = Counter()
+
+
+@dataclass(slots=True, kw_only=True, eq=False, repr=False)
+class KafkaContext:
+    """The parts of the node that handlers use, and the requests that wait."""
+
+    log: ReplicatedLog
+    node_id: str
+    gate: Gate
+    limits: KafkaLimits
+    clock: Clock
+    # Checks, unpacks and converts large batches.
+    worker: Worker
+    tracer: Tracer
+    # Makes the ids of incidents.
+    random_bytes: Callable[[int], bytes]
+    # The node creates topics when clients first ask for them.
+    creates_topics: bool
+    # The data directory, and the free bytes on its disk.  The function raises DistlogError.
+    directory: str
+    disk_free_size: Callable[[], int]
+    # The first and the last version of each API, by its key.
+    api_versions: Mapping[int, tuple[int, int]]
+
+    stats: KafkaStats = field(default_factory=KafkaStats)
+    # For reading the bodies of large requests.
+    turns: Turns = field(default_factory=Turns)
+    # Requests that wait for records, and for the other members of a group.
+    fetch_waits: set[asyncio.Timeout] = field(default_factory=set)
+    group_waits: set[asyncio.Timeout] = field(default_factory=set)
+    # Tasks that complete a pipelined request.  The event loop keeps no reference to them.
+    tasks: set[asyncio.Task[None]] = field(default_factory=set)
+    is_stopping: bool = False
+    _logged_at_s: float = float("-inf")
+
+    def role_changed(self) -> None:
+        """Wake the Fetch requests if this node has lost leadership."""
+        for scope in () if self.log.is_leader else self.fetch_waits:
+            expire_now(scope)
+
+    def stop(self) -> None:
+        """End all waits.  From now on, a Fetch does not wait for records."""
+        self.is_stopping = True
+        for scope in (*self.fetch_waits, *self.group_waits):
+            expire_now(scope)
+
+    def refused(self, caller: Caller | None, reason: str, problem: str) -> None:
+        """Count and log a connection that the node closes."""
+        self.stats.refusals[reason] += 1
+        now_s = self.clock.monotonic()
+        if now_s - self._logged_at_s >= LOG_INTERVAL_S:
+            self._logged_at_s = now_s
+            address = "an unknown address" if caller is None else caller.address
+            logger.warning("closed a Kafka connection address=%s problem=%s", address, problem)
+
+    def failed(self, error: BaseException) -> None:
+        """Log an internal error."""
+        incident_id = self.random_bytes(INCIDENT_ID_SIZE).hex()
+        logger.error(
+            "internal error: please report it, with the lines below incident_id=%s",
+            incident_id,
+            exc_info=error,
+        )

@@ -1,0 +1,126 @@
+"""Looks up topics for Metadata, DescribeTopicPartitions and ListConfigResources, and creates missing ones.
+
+If a client asks for a topic that does not exist, and may create it, the node creates the topic, as Kafka does by default.  A follower has
+the leader create it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+
+from distlog.errors import DistlogError, NoLeader, TopicExists
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirm, write_deadline
+from distlog.server.common.gate import DONE, QUESTIONS_PER_STEP
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, metadata_code_of
+from distlog.server.kafka.pacing import paced
+from distlog.server.kafka.permission import refusal_of
+from distlog.server.kafka.request import Request
+
+# Topics that are created for one request.  A client that wants more asks again.
+CREATED_COUNT_MAX = 100
+
+
+class KnownTopic:
+    """One topic of a response."""
+
+    __slots__ = ("code", "name", "partition_count")
+
+    def __init__(self, name: str | None, partition_count: int = 0) -> None:
+        # None: the client has named the topic by an id.
+        self.name = name
+        self.partition_count = partition_count
+        self.code = 0
+
+
+async def all_topics(context: KafkaContext, request: Request) -> list[KnownTopic]:
+    """Return the topics that the client may describe."""
+    access, found = request.access(), []
+    try:
+        for count, (name, partition_count) in enumerate(context.log.partition_counts().items()):
+            if access is not None and count % QUESTIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+            if access is None or access.allows(name):
+                found.append(KnownTopic(name, partition_count))
+    except NoLeader:
+        # This node has no state yet, or does not know the policy.  The client sees no leader, and asks again.
+        return []
+    return found
+
+
+async def named_topics(
+    context: KafkaContext, request: Request, names: Iterable[str | None], *, may_create: bool
+) -> list[KnownTopic]:
+    """Return the topics with these names, each with its partition count or its error."""
+    access, topics = request.access(), []
+    async for name in paced(names):
+        topic = KnownTopic(name)
+        if name is None:
+            topic.code = Code.UNKNOWN_TOPIC_ID
+        elif refusal := refusal_of(name, access):
+            topic.code = refusal.code
+        else:
+            _refresh(context, topic)
+        topics.append(topic)
+    if missing := [each for each in topics if each.code == Code.UNKNOWN_TOPIC_OR_PARTITION]:
+        await _find_or_create(context, request, missing, may_create=may_create)
+    return topics
+
+
+def _refresh(context: KafkaContext, topic: KnownTopic) -> None:
+    assert topic.name is not None, "a topic is looked up by its name"
+    try:
+        topic.partition_count, topic.code = context.log.partition_count(topic.name), 0
+    except DistlogError as error:
+        topic.code = metadata_code_of(error)
+
+
+async def _find_or_create(
+    context: KafkaContext, request: Request, missing: Sequence[KnownTopic], *, may_create: bool
+) -> None:
+    """Create missing topics if the client wants that.  Confirm first that the cluster does not have them."""
+    try:
+        await request.caller.catch_up(confirm(context.log, context.limits.read_timeout_s))
+        # The node may have got other rules, too.
+        access = request.access()
+        async for topic in paced(missing):
+            if access is None or access.allows(topic.name or ""):
+                _refresh(context, topic)
+            else:
+                topic.code = Code.TOPIC_AUTHORIZATION_FAILED
+        if not may_create:
+            return
+        absent = [each for each in missing if each.code == Code.UNKNOWN_TOPIC_OR_PARTITION]
+        for topic in absent[:CREATED_COUNT_MAX]:
+            await _create(context, request, topic)
+        for topic in absent[CREATED_COUNT_MAX:]:
+            topic.code = Code.LEADER_NOT_AVAILABLE
+    except DistlogError as error:
+        for topic in missing:
+            topic.code = topic.code and metadata_code_of(error)
+
+
+async def _create(context: KafkaContext, request: Request, topic: KnownTopic) -> None:
+    assert topic.name is not None, "a topic is created by its name"
+    access = request.access(Operation.CREATE_TOPIC)
+    if access is not None and (refusal := refusal_of(topic.name, access)):
+        topic.code = refusal.code
+        return
+    outcome = DONE
+    try:
+        async with write_deadline(context.limits.write_timeout_s):
+            await context.log.create_topic_by_leader(topic.name)
+        # The leader has the topic, and this node will have it soon.
+        await confirm(context.log, context.limits.read_timeout_s)
+    except TopicExists:
+        # Another client was faster.
+        pass
+    except DistlogError as error:
+        topic.code, outcome = metadata_code_of(error), error.reason
+        return
+    finally:
+        if access is not None:
+            access.ended(outcome)
+    _refresh(context, topic)

@@ -1,0 +1,36 @@
+"""Errors that a node may send only after it has confirmed that it still leads."""
+
+from __future__ import annotations
+
+from distlog.errors import DistlogError, GroupMemberUnknown
+from distlog.server.common.deadlines import confirm, confirmed_refusal
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, code_of, group_code_of
+from distlog.state.groups.classic import GroupProblem
+
+# A node that was cut off has these errors for members who joined at its successor.
+DOUBTFUL = (
+    GroupProblem.UNKNOWN_MEMBER_ID,
+    GroupProblem.ILLEGAL_GENERATION,
+    GroupProblem.FENCED_INSTANCE_ID,
+)
+
+
+async def leader_code(context: KafkaContext) -> int:
+    """Return why this node cannot tell the end of logs; 0: it leads, and knows every acknowledged record."""
+    if not context.log.is_leader:
+        return Code.NOT_LEADER_OR_FOLLOWER
+    try:
+        await confirm(context.log, context.limits.read_timeout_s)
+    except DistlogError as error:
+        return code_of(error)
+    return Code.NONE
+
+
+async def member_code(context: KafkaContext, group: str, problem: GroupProblem) -> int:
+    """Return the code of a member's error, or the one for a lost leadership: then the client asks the leader."""
+    if problem not in DOUBTFUL:
+        return problem
+    refusal = GroupMemberUnknown(group, "")
+    found = await confirmed_refusal(context.log, refusal, context.limits.read_timeout_s)
+    return problem if found is refusal else group_code_of(found)
