@@ -966,8 +966,8 @@ def _tell_of_failure(producer: Producer) -> None:
     """Log the failure of a producer, unless the program already knows it."""
     if producer.failure is not None and not (producer.is_closed or producer.is_failure_told):
         logger.warning(
-            "a producer stopped, and what it took after its last acknowledged record is lost: call flush() or close() and handle its error "
-            "topic=%s acknowledged=%d problem=%s",
+            "a producer failed and lost its unacknowledged records: call flush() or close(), and handle the error topic=%s "
+            "acknowledged=%d problem=%s",
             producer.topic or DEFAULT_TOPIC,
             producer.acknowledged_count,
             producer.failure,

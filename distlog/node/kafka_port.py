@@ -74,8 +74,8 @@ class KafkaPort:
             if listen is not KAFKA_LISTEN_DEFAULT:
                 raise
             logger.warning(
-                "this node serves no Kafka clients, since the port is taken: give it another one with --kafka-listen, or none address=%s "
-                "problem=%s",
+                "this node serves no Kafka clients because the port is taken: set --kafka-listen to another address, or to none "
+                "address=%s problem=%s",
                 listen,
                 error.problem,
             )

@@ -170,7 +170,7 @@ class Node:
         except (DistlogError, TimeoutError) as error:
             # The others elect a leader when this node closes its connections.
             logger.warning(
-                "stopping as the leader: writes wait for an election problem=%s",
+                "cannot transfer leadership before stopping: writes wait for an election problem=%s",
                 str(error) or "it took too long",
             )
         else:
@@ -384,7 +384,7 @@ class Node:
             )
         except (SnapshotIncomplete, StorageFull) as error:
             logger.warning(
-                "cannot switch to the copied checkpoint: free space, then the node copies it again problem=%s",
+                "cannot install the snapshot: free disk space, and the node transfers it again problem=%s",
                 error,
             )
             is_done = False
@@ -421,7 +421,7 @@ class Node:
             if isinstance(error, StorageFull) and self._directory.cluster_id is None:
                 # Nothing is stored yet, and no other node relies on it.  The next hello repeats this.
                 logger.warning(
-                    "cannot store the new cluster yet: free space, then the node continues by itself problem=%s",
+                    "cannot store the new cluster's configuration, retrying: free disk space problem=%s",
                     error,
                 )
                 self._formation.forget()

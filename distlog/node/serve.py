@@ -282,7 +282,7 @@ async def _leave(node: Node) -> None:
         await node.leaving.leave(LEAVE_TIMEOUT_S)
     except DistlogError as error:
         logger.warning(
-            "stopping as a member, because leaving failed: remove it with distlog cluster remove problem=%s",
+            "cannot leave the cluster, so the node stops and remains a member: remove it with distlog cluster remove problem=%s",
             error,
         )
 
@@ -294,7 +294,7 @@ async def _shut_down(
     if failure is not None:
         what = str(failure) if isinstance(failure, DistlogError) else repr(failure)
         logger.critical(
-            "stopping at once, since the node cannot go on; %s: fix the cause and start it again problem=%s",
+            "stopping at once after a fatal error; %s: fix the cause and start the node again problem=%s",
             LOST_BY_FAILURE[durability],
             what,
             exc_info=None if isinstance(failure, DistlogError) else failure,
@@ -311,7 +311,7 @@ async def _shut_down(
     except TimeoutError:
         # This is safe: the next start reads the acknowledged entries from the journal, and writes to the logs what they lack.
         logger.warning(
-            "stopped without a last checkpoint, because the disk is slow: the next start reads more of the journal"
+            "stopped without a final checkpoint because the disk is slow: the next start replays more of the journal"
         )
         return 0
     logger.info("stopped")

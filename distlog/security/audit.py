@@ -93,7 +93,7 @@ class AuditLog:
         done, _ = await asyncio.wait([self._writing], timeout=timeout_s)
         if not done:
             logger.error(
-                "the audit log lacks its last lines, because the disk does not answer: check the disk"
+                "the last lines of the audit log are lost because the disk does not respond: check the disk"
             )
         return bool(done)
 
@@ -141,7 +141,7 @@ class AuditLog:
         if self._has_failed:
             self._has_failed = False
             logger.warning(
-                "the audit log is written again, but lines are missing: check the disk lost_lines=%d",
+                "the audit log works again, but some lines were lost: check the disk lost_lines=%d",
                 self.lost_count,
             )
 

@@ -140,7 +140,7 @@ class ModelEnforcer:
             if not self._has_failed:
                 self._has_failed = True
                 logger.exception(
-                    "the model of --acl-model fails for some calls, which are denied: correct its matchers"
+                    "the model in --acl-model fails for some calls, so the node denies them: correct its matchers"
                 )
             return False
 

@@ -136,7 +136,7 @@ class Credentials:
         self._problem = problem
         self.refused_count += 1
         logger.error(
-            "the certificates stay as they were, since the new ones are invalid: fix them problem=%s valid_s=%d",
+            "the new certificates are invalid, so the node keeps the old ones: correct the files problem=%s valid_s=%d",
             problem,
             self.seconds_until_expiry(),
         )
@@ -158,7 +158,7 @@ class Credentials:
             )
         else:
             logger.warning(
-                "a certificate expires soon: replace it, the node reloads it without a restart path=%s days=%.1f",
+                "a certificate expires soon: replace the file, and the node reloads it without a restart path=%s days=%.1f",
                 which,
                 (end_s - now_s) / 86400,
             )

@@ -119,7 +119,7 @@ def test_no_unknown_outcome_without_preallocation(
         assert await append(cluster, b"again") == count
 
     simulated(story, names=("n1",))
-    assert "this file system reserves no space for files" in caplog.text
+    assert "this file system does not preallocate files" in caplog.text
 
 
 def test_full_leader_hands_over_and_serves_reads() -> None:

@@ -114,7 +114,7 @@ def test_transfer_with_no_space_waits_and_resumes(
         # The node stays up and votes, and the others take writes.
         await load(cluster, MIB)
         assert cluster["n3"].is_running
-        assert "the copy waits for space on the disk" in cluster["n3"].says()
+        assert "the snapshot transfer waits for disk space" in cluster["n3"].says()
         disk.empty()
         begun = time.monotonic()
         high_watermark = await cluster.high_watermark(await cluster.leader())

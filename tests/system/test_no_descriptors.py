@@ -138,7 +138,7 @@ def test_excess_connections_leave_files_available(
             await load.finish()
             share = (cpu_s(leader) - used) / (time.monotonic() - begun)
             history = load.history
-        assert "may open no more files" not in leader.says()
+        assert "uses its spare descriptors" not in leader.says()
         figure(f"{2 * FEW} connections to a node of {FEW} descriptors: {share:.2f} of a core")
         assert history.acknowledged_count == history.sent_count == 3 * STEP
         await check_over_grpc(cluster, history, history.sent_count)
@@ -173,7 +173,7 @@ def test_node_survives_lowered_limit_and_recovers(
                     limited(cluster[node_id], TOO_FEW)
                 begun = time.monotonic()
                 for node_id in named:
-                    await says(cluster[node_id], "no file can be opened")
+                    await says(cluster[node_id], "the node cannot open files")
                 if len(named) == 1:
                     await load.allow(STEP)
                     await load.acknowledged(2 * STEP - STEP // 3)

@@ -277,7 +277,7 @@ async def test_damage_is_shown_until_peer_repairs_it(steps: Steps) -> None:
     flip(store, 150_000)
 
     async def is_found() -> bool:
-        return "a segment is damaged, it is fetched from a peer" in node.says()
+        return "a segment is damaged, so the node fetches it from a peer" in node.says()
 
     async def is_alone() -> bool:
         status = await cluster.status(victim)

@@ -30,7 +30,7 @@ class ProcessTracing:
         try:
             settings = tracing_settings(environ)
         except ValueError as error:
-            logger.warning("nothing is traced: correct or unset the variable problem=%s", error)
+            logger.warning("tracing is off: correct or unset the variable problem=%s", error)
             return
         if settings.exporter == NONE:
             return
@@ -41,7 +41,7 @@ class ProcessTracing:
             self._export = SpanExport(settings, node_id, make_worker(f"{node_id}-traces"))
         except ImportError as error:
             logger.warning(
-                "nothing is traced: pip install '%s', or unset the variable problem=%s asks for it, and this installation has no %s",
+                "tracing is off: pip install '%s', or unset the variable problem=%s turns it on, but %s is not installed",
                 EXTRA,
                 settings.variable,
                 error.name,
@@ -49,7 +49,7 @@ class ProcessTracing:
             return
         except Exception as error:
             # The SDK refuses a variable that it reads itself.
-            logger.warning("nothing is traced: correct or unset the variable problem=%s", error)
+            logger.warning("tracing is off: correct or unset the variable problem=%s", error)
             return
         self.tracer, self.counts = self._export.tracer, self._export.counts
         logger.info(

@@ -70,7 +70,7 @@ class _ErrorGuard:
         if not self._has_said:
             self._has_said = True
             logger.warning(
-                "traces are incomplete, since the SDK fails: correct its sampler or its processors",
+                "traces are incomplete because the OpenTelemetry SDK failed: check its sampler and processors",
                 exc_info=error,
             )
         return True

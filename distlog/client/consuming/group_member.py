@@ -206,23 +206,22 @@ class GroupMembership:
         stalled_s = self._loop_watch.total_s(now - silent_s - session_s)
         if stalled_s > session_s * PATIENCE_PART:
             logger.warning(
-                "all threads of this program stood still, so the consumer group gave its partitions to others, which read records in "
-                "work again: if it was not suspended, look for a long call that holds the GIL, or raise session_timeout_s "
-                "group=%r blocked_s=%.1f session_timeout_s=%g",
+                "this process stalled, so the group reassigned its partitions and uncommitted records are read again: unless it was "
+                "suspended, find the call that holds the GIL, or raise session_timeout_s group=%r blocked_s=%.1f session_timeout_s=%g",
                 self._group,
                 stalled_s,
                 session_s,
             )
         elif silent_s < session_s / 2:
             logger.warning(
-                "the consumer group has taken this program out, and it joins again: nothing is to be done, if a topic was just deleted and "
-                "created again; records that were not committed are read once more group=%r",
+                "the group removed this consumer, which now rejoins: uncommitted records are read again. This is expected after a topic "
+                "is deleted and recreated group=%r",
                 self._group,
             )
         else:
             logger.warning(
-                "the consumer group has not heard this program in time, and others read its partitions: look at the network, and how busy "
-                "this machine is, or raise session_timeout_s group=%r silent_s=%.1f session_timeout_s=%g",
+                "the session timed out, so the group reassigned this consumer's partitions: check the network and the load of this "
+                "machine, or raise session_timeout_s group=%r silent_s=%.1f session_timeout_s=%g",
                 self._group,
                 silent_s,
                 session_s,
@@ -231,8 +230,8 @@ class GroupMembership:
 
     def _warn(self, error: DistlogError, silent_s: float) -> None:
         logger.warning(
-            "nobody answers for the consumer group: this program reads on, and commits when a leader answers "
-            "group=%r for_s=%.0f problem=%s",
+            "cannot reach the group coordinator: the consumer keeps reading, and commits when a leader responds group=%r for_s=%.0f "
+            "problem=%s",
             self._group,
             silent_s,
             getattr(error, "cause", error),
@@ -294,13 +293,13 @@ class GroupMembership:
             if isinstance(error, PartitionNotAssigned):
                 # This member did not release the partition in time.  The new reader continues at the last committed offset.
                 logger.warning(
-                    "a partition moved before its offset was committed, so its new reader repeats records: raise release_timeout_s "
-                    "if they take that long group=%r problem=%s",
+                    "a partition moved before its offset was committed, so its new owner repeats records: raise release_timeout_s if "
+                    "processing takes this long group=%r problem=%s",
                     *(self._group, error),
                 )
                 continue
             logger.warning(
-                "an offset was refused: do what the problem says group=%r topic=%s partition=%d problem=%s",
+                "the cluster refused to commit an offset group=%r topic=%s partition=%d problem=%s",
                 *(self._group, topic, partition, error),
             )
 

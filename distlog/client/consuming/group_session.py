@@ -168,7 +168,7 @@ class GroupSession:
             return
         hand.taken = hand.share.position
         logger.warning(
-            "a new loop repeats the record that the last loop left in work: if that record was processed, call commit() between the "
+            "a new loop repeats the record at which the previous loop stopped: if that record was processed, call commit() between the "
             "loops group=%r topic=%s partition=%d offset=%d",
             *(self.group, *hand.share.partition, hand.taken),
         )
@@ -334,10 +334,11 @@ class GroupSession:
         """Continue at the first existing record, because unread records were removed."""
         skipped_count = error.start_offset - error.offset
         logger.warning(
-            "the group goes on at the first record that is kept: %s group=%r topic=%s partition=%d offset=%d start_offset=%d",
+            "the group's offset is out of range, so it restarts at the earliest record: %s group=%r topic=%s partition=%d offset=%d "
+            "start_offset=%d",
             f"it skipped {skipped_count} records that were removed before it read them"
             if skipped_count > 0
-            else "its offset is beyond the end, so the topic was probably created again",
+            else "the offset is beyond the end, so the topic was probably recreated",
             *(self.group, *share.partition, error.offset, error.start_offset),
         )
         self._move(share, error.start_offset)
@@ -420,8 +421,8 @@ class GroupSession:
                 self._heartbeats = self._heartbeats or [self._start_task(self._send_heartbeat)]
             elif self._heartbeats and now() - active_at >= timeout_s:
                 logger.warning(
-                    "the program has not asked for a record in time, so it leaves the group until it does, and others repeat the record "
-                    "in work: find out where it hangs, or raise the limit group=%r handler_timeout_s=%g",
+                    "processing timed out, so the consumer leaves the group until the program asks for the next record, and another "
+                    "consumer repeats this one: find where the program hangs, or raise handler_timeout_s group=%r handler_timeout_s=%g",
                     *(self.group, timeout_s),
                 )
                 await self._leave()
@@ -493,7 +494,7 @@ class GroupSession:
                 if not self._joined.is_set():
                     raise
                 logger.warning(
-                    "new partitions wait for their offsets: look at `distlog cluster status`; it is tried again group=%r problem=%s",
+                    "cannot fetch the offsets of new partitions, retrying: check `distlog cluster status` group=%r problem=%s",
                     self.group,
                     error,
                 )
@@ -548,7 +549,7 @@ class GroupSession:
             await self._commit()
         except (*RETRIED, *OUTDATED) as error:
             logger.warning(
-                "offsets not committed: look at `distlog cluster status`; the next commit has them, too group=%r problem=%s",
+                "cannot commit offsets; the next commit includes them: check `distlog cluster status` group=%r problem=%s",
                 self.group,
                 error,
             )
@@ -605,8 +606,7 @@ class GroupSession:
                 await self._member.leave()
         except (DistlogError, TimeoutError) as error:
             logger.warning(
-                "left the group without a word: nothing is to be done; the others wait until its session ends, and may repeat some records "
-                "group=%r problem=%s",
+                "LeaveGroup failed: partitions move after the session timeout, and some records may be read again group=%r problem=%s",
                 self.group,
                 str(error) or "no node has answered in time",
             )
@@ -623,7 +623,7 @@ class GroupSession:
             await self._commit()
         except DistlogError as error:
             logger.warning(
-                "the last offsets are not committed: nothing is to be done; the others repeat some records group=%r problem=%s",
+                "the final commit failed, so other consumers will read some records again group=%r problem=%s",
                 self.group,
                 error,
             )

@@ -177,8 +177,7 @@ class PartitionReader:
         if now >= self._warn_at:
             self._warn_at = now + WARN_INTERVAL_S
             logger.warning(
-                "no node can be read from, and the consumer waits: it goes on when one answers topic=%s partition=%d offset=%d for_s=%.0f "
-                "problem=%s",
+                "cannot read from any node, retrying until one responds topic=%s partition=%d offset=%d for_s=%.0f problem=%s",
                 self._settings.topic or DEFAULT_TOPIC,
                 self.partition,
                 self.next_offset,

@@ -308,7 +308,7 @@ class Producer:
         count = self._window.record_count - self.acknowledged_count + untaken_count
         if count and self.failure is None and not self.is_closed:
             logger.warning(
-                "an exception or a signal stopped a producer, and the log may lack its last records: call flush() first if they matter "
+                "an exception or a signal stopped a producer, so its last records may be lost: call flush() first if they matter "
                 "topic=%s acknowledged=%d unacknowledged=%d",
                 *(self.topic or DEFAULT_TOPIC, self.acknowledged_count, count),
             )
@@ -451,8 +451,8 @@ class Producer:
             # Some frameworks cancel all tasks when they stop.  A new task would outlive the event loop.
             if len(self._window):
                 logger.warning(
-                    "the event loop ended before all records were acknowledged: close the producer or its client at the end "
-                    "topic=%s acknowledged=%d",
+                    "the event loop ended before all records were acknowledged: close the producer or its client first topic=%s "
+                    "acknowledged=%d",
                     self.topic or DEFAULT_TOPIC,
                     self.acknowledged_count,
                 )

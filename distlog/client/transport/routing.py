@@ -538,8 +538,8 @@ class Routing:
             raise InvalidRequest("addresses", f"{problem}: name nodes of one cluster")
         if is_new:
             logger.warning(
-                "ignoring a node that belongs to another cluster than the others: if it lost its disk, stop it, empty its "
-                "directory and start it with --join address=%s cluster=%s others=%s",
+                "ignoring a node of another cluster: if it lost its disk, stop it, empty its directory and start it with --join "
+                "address=%s cluster=%s others=%s",
                 address,
                 cluster_id,
                 self._cluster_id,

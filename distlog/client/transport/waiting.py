@@ -40,14 +40,14 @@ class Waiting:
         self._is_said = True
         if isinstance(error, NoLeader):
             logger.warning(
-                "calls wait for a leader, which needs most of the nodes: start those that are down, or see `distlog cluster status` "
-                "problem=%s%s",
+                "calls wait for a leader, which needs a majority of the nodes: start those that are down, or check `distlog cluster "
+                "status` problem=%s%s",
                 error.problem,
                 self._hint,
             )
         else:
             logger.warning(
-                "calls fail and are repeated: see that the nodes run, and that this machine reaches them problem=%s%s",
+                "calls fail and are retried: check that the nodes are running and that this machine can reach them problem=%s%s",
                 error,
                 self._hint,
             )

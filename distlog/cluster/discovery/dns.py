@@ -211,7 +211,8 @@ class DnsDiscovery(DiscoveryBase):
         """Log a problem unless it was the last one; "" clears it.  Return False."""
         if problem and problem != self._problem:
             logger.warning(
-                "DNS discovery has a problem: check the name in --discovery, and that it resolves here name=%s problem=%s",
+                "DNS discovery has a problem: check that the name in --discovery is correct and resolves on this machine name=%s "
+                "problem=%s",
                 self._name,
                 problem,
             )

@@ -156,7 +156,7 @@ class NodeTracker:
             if now - self._said_at.get(node_id, -REPEAT_S) >= REPEAT_S:
                 self._said_at[node_id] = now
                 logger.error(
-                    "two nodes have one id: stop the wrong one node_id=%s problem=%s",
+                    "two nodes have the same id: stop the wrong one node_id=%s problem=%s",
                     node_id,
                     problem,
                 )

@@ -244,9 +244,9 @@ class SpaceWatch:
 
     def _warn_of_file_system(self) -> None:
         logger.warning(
-            "this file system reserves no space for files, so other programs can take what this node needs for records that it has "
-            "accepted: give its data directory space of its own (zfs set refreservation=SIZE DATASET); "
-            "this node takes no writes while less than free_min is free reserve=%s free_min=%d",
+            "this file system does not preallocate files, so other programs can use up the node's disk reserve: give the data directory "
+            "its own space (zfs set refreservation=SIZE DATASET). The node refuses writes while less than free_min bytes are free "
+            "reserve=%s free_min=%d",
             self._reserve.path,
             2 * self._reserve.size,
         )
@@ -259,8 +259,8 @@ class SpaceWatch:
         is_short = not spares.refresh()
         if is_short and not self._was_short:
             logger.warning(
-                "this process may open no more files, and spare ones are in use: raise its limit (prlimit --nofile while it runs, "
-                "ulimit -n or LimitNOFILE permanently), or close connections to it spares=%d of=%d",
+                "the node has reached its limit of open files and uses its spare descriptors: raise the limit (prlimit --nofile now, "
+                "ulimit -n or LimitNOFILE permanently), or close client connections spares=%d of=%d",
                 spares.held,
                 spares.count,
             )
@@ -278,7 +278,7 @@ class SpaceWatch:
             # This ensures that the recovery is logged too, however soon it comes.
             self._was_short = True
             logger.warning(
-                "no file can be opened, so this node refuses writes: raise its limit (prlimit --nofile)"
+                "the node cannot open files, so it refuses writes: raise its limit of open files (prlimit --nofile)"
             )
         elif is_full:
             logger.warning(

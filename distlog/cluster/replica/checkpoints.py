@@ -186,7 +186,7 @@ class Checkpoints:
         except (StorageFull, DescriptorsExhausted) as error:
             # The previous checkpoint is intact, so the node can continue.  The journal grows meanwhile.
             logger.warning(
-                "checkpoint not written, trying again later: free space on the disk, or raise the limit of open files problem=%s",
+                "cannot write a checkpoint, retrying later: free disk space, or raise the limit of open files problem=%s",
                 error,
             )
             self._journal_size_then = self._journal.size

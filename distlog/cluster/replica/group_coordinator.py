@@ -891,7 +891,7 @@ class GroupCoordinator:
             if now - self._logged_s >= LOG_INTERVAL_S:
                 self._logged_s = now
                 logger.warning(
-                    "consumer group not stored: fix the reported problem; its members will retry group=%r problem=%s",
+                    "cannot store a consumer group, so its members will retry: fix the reported problem group=%r problem=%s",
                     name,
                     error,
                 )

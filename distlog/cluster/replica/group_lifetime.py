@@ -92,13 +92,13 @@ class GroupLifetime:
             logger.info("consumer group without members and offsets deleted group=%r", group.name)
         elif group.cause is DeletionCause.EXPIRED:
             logger.warning(
-                "idle consumer group expired, and its offsets are deleted: to keep offsets longer, use `distlog group lifetime` "
+                "an idle consumer group expired, and its offsets were deleted: to keep offsets longer, use `distlog group lifetime` "
                 "group=%r offsets=%d idle_s=%d",
                 *fields,
             )
         else:
             logger.warning(
-                "idle consumer group evicted from a full table, and its offsets are deleted: delete unused groups, and reuse "
-                "group names group=%r offsets=%d idle_s=%d",
+                "an idle consumer group was evicted because there are too many groups, and its offsets were deleted: delete unused "
+                "groups, and reuse group names group=%r offsets=%d idle_s=%d",
                 *fields,
             )

@@ -179,7 +179,7 @@ class LeaderClock:
         if self._distrusted_from_ms is None:
             logger.warning(
                 "the clock of this node has jumped, or differs from the others: if it is wrong, set it within ten minutes. Until then "
-                "the node keeps the old time, and trims nothing by age ahead_s=%d",
+                "the node keeps its previous time and pauses retention by age ahead_s=%d",
                 self.skew_ms // 1000,
             )
         else:

@@ -359,7 +359,7 @@ class Replica:
             self._hand_over(self.raft.voters - self.raft.followers.with_space)
         except LeadershipNotTransferred as error:
             logger.warning(
-                "no other node can lead while this one's disk is full: free space here, or start a node that has some problem=%s",
+                "the leader's disk is full, and no other node can take over: free space here, or start a node that has space problem=%s",
                 error,
             )
 

@@ -221,7 +221,7 @@ class ClockWatch:
             return
         self._warn_at = now + WARN_INTERVAL_S
         logger.warning(
-            "the clock of this node or of a leader is wrong: record timestamps are in the future, and retention by age keeps them "
-            "until then. Set the clocks; to free space before, use --retention-size or `distlog topic trim` ahead_s=%d",
+            "the clock of this node or of a leader is wrong: record timestamps are in the future, so retention by age keeps them longer. "
+            "Set the clocks; to free space now, use --retention-size or `distlog topic trim` ahead_s=%d",
             ahead_ms // 1000,
         )

@@ -73,8 +73,7 @@ class Stalls:
         if self.are_logged and duration_s >= LOGGED_S and is_due:
             self._logged_at = ended_at
             logger.warning(
-                "the event loop was held up: look for a busy machine or a slow disk duration_ms=%.0f "
-                "cause=%s stalls=%d",
+                "the event loop was blocked: check for a busy machine or a slow disk duration_ms=%.0f cause=%s stalls=%d",
                 duration_s * 1000,
                 cause,
                 self._count,

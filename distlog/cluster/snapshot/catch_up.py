@@ -191,7 +191,7 @@ class CatchUp:
         problem = f"{error}: about {missing} bytes are still to be copied, and the disk has no room for them"
         if not progress.problem:
             logger.warning(
-                "the copy waits for space on the disk: free some, it goes on by itself missing=%d problem=%s",
+                "the snapshot transfer waits for disk space: free some, and it continues missing=%d problem=%s",
                 missing,
                 error,
             )

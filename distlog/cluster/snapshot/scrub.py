@@ -231,9 +231,9 @@ class Scrub:
         if self.damaged.get(target.path) != problem:
             self.counters["faults_found"] += 1
             remedy = (
-                "it is still written to, so it is not replaced: stop this node, run `distlog cluster rejoin`, and let it copy"
+                "and the node cannot replace an active segment: stop this node, run `distlog cluster rejoin`, and start it again"
                 if target.is_active
-                else "it is fetched from a peer"
+                else "so the node fetches it from a peer"
             )
             logger.error("a segment is damaged, %s problem=%s", remedy, problem)
         if len(self.damaged) < DAMAGED_MAX:
@@ -272,7 +272,7 @@ class Scrub:
                 break
         self.counters["repairs_failed"] += 1
         logger.warning(
-            "a damaged segment is not replaced yet: start the other nodes, or fix the reported problem path=%s problem=%s",
+            "cannot replace a damaged segment yet: start the other nodes, or fix the reported problem path=%s problem=%s",
             target.path,
             problem,
         )

@@ -228,7 +228,7 @@ class PeerNetwork:
                 self.counters["connections_silent"] += 1
                 self._log_throttled(
                     logging.WARNING,
-                    "peer silent: see whether its machine and the network are well",
+                    "peer stopped responding: check its machine and the network",
                     stream,
                     "connection given up",
                 )
@@ -448,7 +448,7 @@ class PeerNetwork:
             self.counters["protocol_violations"] += 1
             self._log_throttled(
                 logging.WARNING,
-                "peer broke the protocol: see who is at that address",
+                "peer broke the protocol: check which program uses that address",
                 stream,
                 event.problem,
             )
@@ -578,7 +578,7 @@ class PeerNetwork:
         self.counters["handshakes_expired"] += 1
         self._log_throttled(
             logging.WARNING,
-            "peer handshake not finished in time: see who is at that address",
+            "peer handshake timed out: check which program uses that address",
             stream,
             "given up",
         )
@@ -624,7 +624,7 @@ class PeerNetwork:
             peer.backoff.succeeded() if lived else peer.backoff.failed()
         elif stream.dialled_id is not None:
             self._log_throttled(
-                logging.INFO, "peer hung up before it said who it is", stream, problem
+                logging.INFO, "peer disconnected before the handshake", stream, problem
             )
             peer.backoff.failed()
 
@@ -669,7 +669,7 @@ class PeerNetwork:
         self.counters["dials_failed"] += 1
         self._log_throttle.log(
             logging.WARNING,
-            "peer not reached: see that it runs, and that the network lets this node through",
+            "cannot reach a peer: check that it is running and that the network allows the connection",
             node_id,
             problem,
         )

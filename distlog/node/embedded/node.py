@@ -121,7 +121,7 @@ class EmbeddedNode:
 def _tell_of_failure(failed: asyncio.Future[None]) -> None:
     if not failed.cancelled() and (failure := failed.exception()) is not None:
         logger.critical(
-            "the embedded node has failed, and no acknowledged record is lost: fix the cause and open the log again problem=%s",
+            "the embedded node has failed, but no acknowledged record is lost: fix the cause and open the log again problem=%s",
             failure,
         )
 

@@ -328,7 +328,7 @@ class NodeFinder:
         if is_new and self._silences[address] >= SILENCES_MAX:
             self._problems[address] = str(problem)
             logger.warning(
-                "cannot find a node that was named: start it, or correct --join address=%s:%d problem=%s",
+                "cannot reach a node in --join: start it, or correct the address address=%s:%d problem=%s",
                 *address,
                 problem,
             )

@@ -30,12 +30,9 @@ logger = logging.getLogger("distlog.server.authorization")
 FILE_INTERVAL_S = 1.0
 LEARN_TIMEOUT_S = 5.0
 LEARN_PAUSE_S = 0.05
-OPEN_WARNING = (
-    "there is no policy: whoever can connect may do everything; if that is not meant, begin with "
-    "`distlog acl add NAME administer '*'`"
-)
+OPEN_WARNING = "there is no policy, so every client may do everything: to restrict access, begin with `distlog acl add NAME administer '*'`"
 BOTH = (
-    "the cluster has agreed on a policy, and this node was given a file: take its rules away with `distlog acl`, or start "
+    "the cluster has a replicated policy, but this node was given a policy file: remove the cluster's rules with `distlog acl`, or start "
     "without --acl-policy"
 )
 
@@ -159,7 +156,7 @@ class Authorization:
 
     def _warn_about_both(self) -> None:
         if self._policy.current.rules:
-            logger.error("%s; until then the file counts here", BOTH)
+            logger.error("%s; until then this node uses the file", BOTH)
 
 
 def follow_users(logins: Logins, authorizer: Authorizer) -> None:

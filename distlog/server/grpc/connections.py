@@ -53,8 +53,8 @@ class ConnectionWatch:
         if max(counts) < self._count_max // self._server_count:
             return False
         logger.warning(
-            "new clients are turned away, since as many are connected as this node takes: connect some of them to other nodes, or raise "
-            "the limit of open files, a quarter of which is for them, up to 10,000 connections=%d limit=%d",
+            "the node has reached its connection limit and refuses new clients: connect some to other nodes, or raise the limit of open "
+            "files (clients get a quarter of it, at most 10,000) connections=%d limit=%d",
             sum(counts),
             self._count_max,
         )

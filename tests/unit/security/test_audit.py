@@ -195,7 +195,7 @@ def test_stop_does_not_wait_for_hung_disk(
         assert await audit.close()
 
     asyncio.run(run())
-    assert "the disk does not answer" in caplog.text
+    assert "the disk does not respond" in caplog.text
 
 
 # --- The files --------------------------------------------------------------------------------------

@@ -233,7 +233,7 @@ def test_untrusted_certificate_ends_handshake(
     async def scenario() -> None:
         async with ends(first, second) as both, listening_to(both.signal) as said:
             await said.wait_for("peer not secured", "its certificate is not trusted", problem)
-            await said.wait_for("peer hung up before it said who it is")
+            await said.wait_for("peer disconnected before the handshake")
             assert first.failures["untrusted"] >= 1
             assert both.first.owner.hellos == []
 
@@ -251,7 +251,7 @@ def test_tls_mismatch_is_logged_on_both_ends(loop: Callable[..., None], tmp_path
             assert with_tls.failures["no_tls"] >= 1
         async with ends(TcpNetwork(), with_tls) as both, listening_to(both.signal) as said:
             await said.wait_for("peer broke the protocol", "speaks TLS and this node does not")
-            await said.wait_for("peer not reached", "the other end does not speak TLS")
+            await said.wait_for("cannot reach a peer", "the other end does not speak TLS")
 
     loop(scenario())
 
@@ -269,7 +269,7 @@ def test_an_older_tls_is_refused(loop: Callable[..., None], tmp_path: Path) -> N
         async with ends(first, secured(old)) as both, listening_to(both.signal) as said:
             await said.wait_for("peer not secured", "the other end does not support TLS 1.3")
             assert first.failures["old_tls"] >= 1
-            await said.wait_for("peer not reached", "TLS")
+            await said.wait_for("cannot reach a peer", "TLS")
 
     loop(scenario())
 

@@ -95,7 +95,7 @@ def test_bad_new_file_is_ignored_and_logged_once(
     assert credentials.identity is before
     assert credentials.peer_context(is_dialling=True) is context
     (said,) = [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
-    assert "the certificates stay as they were" in said
+    assert "the new certificates are invalid" in said
     assert "--tls-" in said
     assert (credentials.refused_count, credentials.renewed_count) == (1, 0)
     Path(pki.ca).write_bytes(pki.authority.issued.certificate)

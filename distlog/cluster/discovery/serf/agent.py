@@ -422,7 +422,7 @@ class ManagedAgent:
                 self._programs.limit_output(self.output_path)
             except OSError as error:
                 logger.warning(
-                    "cannot shorten the output of the Serf agent: free space, or correct its directory problem=%s",
+                    "cannot truncate the output file of the Serf agent: free space, or correct its directory problem=%s",
                     error,
                 )
             if silent_count >= SILENT_POLLS_MAX:

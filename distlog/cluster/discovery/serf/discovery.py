@@ -136,7 +136,7 @@ class SerfDiscovery(DiscoveryBase):
                 await self._say_last_words(state)
         except (DistlogError, TimeoutError) as error:
             logger.warning(
-                "the Serf agent did not get the last state of this node, so the others see it as failed: nothing to do state=%s problem=%s",
+                "cannot send this node's final state to the Serf agent, so other nodes will show it as failed state=%s problem=%s",
                 state.value,
                 error,
             )
@@ -256,7 +256,7 @@ class SerfDiscovery(DiscoveryBase):
         """Log a problem, once."""
         if str(problem) != self._problem:
             logger.warning(
-                "the view of the nodes is not updated: check the Serf agent problem=%s",
+                "Serf discovery cannot update the list of nodes: check the Serf agent problem=%s",
                 problem,
             )
         self._problem = str(problem)

@@ -58,7 +58,7 @@ def test_missing_extra_warns_and_node_runs(
     tracing = tracing_of({"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:4318"})
     assert (tracing.tracer, tracing.counts) == (NO_TRACER, None)
     (line,) = warnings(caplog)
-    assert "OTEL_EXPORTER_OTLP_ENDPOINT asks for it" in line
+    assert "OTEL_EXPORTER_OTLP_ENDPOINT turns it on" in line
     assert "pip install 'distlog[otel]'" in line
 
 
@@ -92,7 +92,7 @@ def test_sdk_refusal_names_variables_in_warning(
     tracing = tracing_of(OTLP)
     assert tracing.counts is None
     (line,) = warnings(caplog)
-    assert line.startswith("nothing is traced: correct or unset the variable problem=")
+    assert line.startswith("tracing is off: correct or unset the variable problem=")
     assert "OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT" in line
 
 

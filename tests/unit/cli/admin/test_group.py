@@ -148,7 +148,7 @@ def test_blocked_output_leaves_group_after_handler_timeout(
         run(consume.consume(namespace, output))
         assert output.getvalue() == b"a\n"
         assert log.describe_group("blocked-output").partitions[0].offset == 1
-    assert "has not asked for a record in time" in capsys.readouterr().err
+    assert "processing timed out" in capsys.readouterr().err
 
 
 def test_a_group_is_shown_reset_and_deleted(

@@ -270,7 +270,7 @@ def test_tail_survives_and_logs_long_outage(
             assert await next_of(follower) == b"a"
             await cluster.nodes[0].stop()
             waiting = asyncio.create_task(next_of(follower))
-            while "the consumer waits" not in caplog.text:
+            while "cannot read from any node" not in caplog.text:
                 with pytest.raises(Unreachable):
                     await client.describe_topic()
             await cluster.nodes[0].start()

@@ -116,7 +116,7 @@ def test_members_leaving_together_commit(
         assert set((await committed(client, "leaving")).values()) == {1}
 
     tried(distlog, body)
-    assert "without a word" not in caplog.text
+    assert "LeaveGroup failed" not in caplog.text
 
 
 def test_manual_commit_is_up_to_program(distlog: Cluster) -> None:
@@ -228,7 +228,7 @@ def test_trimmed_records_are_skipped_with_warning(
         assert found == [2]
 
     tried(distlog, body)
-    assert "the group goes on at the first record that is kept" in caplog.text
+    assert "it restarts at the earliest record" in caplog.text
 
 
 def test_group_reads_several_topics_to_their_ends(distlog: Cluster) -> None:
@@ -287,7 +287,7 @@ def test_member_leaves_even_if_commit_fails(
         assert not (await client.describe_group("unlucky")).members
 
     tried(distlog, body)
-    assert "the last offsets are not committed" in caplog.text
+    assert "the final commit failed" in caplog.text
 
 
 def test_impossible_join_fails_at_once(distlog: Cluster) -> None:
@@ -371,4 +371,4 @@ def test_client_closes_even_if_leave_fails(
             distlog.kill()
 
     tried(distlog, body)
-    assert caplog.text.count("left the group without a word") == PARTITION_COUNT
+    assert caplog.text.count("LeaveGroup failed") == PARTITION_COUNT

@@ -122,7 +122,7 @@ def test_hanging_handler_loses_partitions(
             other.commit()
         fill(log, topic, 1)
         assert next(hanging).offset == 3
-    assert "has not asked for a record in time" in caplog.text
+    assert "processing timed out" in caplog.text
 
 
 @pytest.mark.parametrize("is_recreated", [False, True])

@@ -408,7 +408,7 @@ def test_unseen_failure_is_logged_on_exit(
                         with pytest.raises(TopicNotFound):
                             await producer.flush()
             (line,) = [each for each in caplog.records if each.name == "distlog.client.client"]
-            assert "a producer stopped" in line.getMessage()
+            assert "a producer failed" in line.getMessage()
 
     run(scenario())
 

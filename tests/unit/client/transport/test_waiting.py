@@ -43,7 +43,7 @@ def test_wait_for_majority_is_logged_once(caplog: pytest.LogCaptureFixture) -> N
             errors = await asyncio.gather(*calls, return_exceptions=True)
             assert {type(error) for error in errors} == {NoLeader}
             (said,) = caplog.messages
-            assert said.startswith("calls wait for a leader, which needs most of the nodes")
+            assert said.startswith("calls wait for a leader, which needs a majority of the nodes")
 
     run(scenario())
 

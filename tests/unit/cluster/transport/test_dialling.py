@@ -68,7 +68,7 @@ def test_log_is_throttled_by_message_and_kind(
     assert not logged(0.5, "one")
     assert not logged(0.9, "two"), "at most one line of a kind in a second"
     assert logged(0.9, "two", node_id="n3")
-    assert logged(0.9, "two", event="peer not reached")
+    assert logged(0.9, "two", event="cannot reach a peer")
     assert not logged(30.0, "one")
     assert logged(31.0, "two")
     assert logged(61.0, "one")

@@ -190,7 +190,9 @@ def test_garbage_closes_and_only_clients_get_reason(
         await world.loop.until(lambda: second.owner.payloads("n1") == [b"unimpressed"])
 
     simulate(main)
-    assert "see who is at that address peer=? problem=stranger:" in told(caplog, logging.WARNING)
+    assert "check which program uses that address peer=? problem=stranger:" in told(
+        caplog, logging.WARNING
+    )
 
 
 def test_slow_handshake_times_out() -> None:

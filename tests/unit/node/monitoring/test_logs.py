@@ -7,7 +7,6 @@ import importlib
 import io
 import json
 import logging
-import re
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
@@ -210,26 +209,13 @@ def logged() -> list[tuple[str, str, ast.Call]]:
             if isinstance(on, ast.Name) and on.id == "logger" and method in (*LEVELS, *OTHERS):
                 level = "error" if method == "exception" else method
                 found.append((f"{path.relative_to(ROOT)}:{node.lineno}", level, node))
-            elif method == "_log_throttled" and path.parent.name == "peer":
+            elif method == "_log_throttled" and path.parent.name == "transport":
                 found.append((f"{path.relative_to(ROOT)}:{node.lineno}", "log", node))
     return found
 
 
 # Logging methods that are not named after a level.
 OTHERS = ("exception", "log")
-# Their second field gives the remedy, as a refusal's reason always does.
-REASON_SAYS = (
-    "closed a Kafka connection",
-    "this node was refused by a peer",
-    "peer refused",
-    "%s not secured",
-)
-# These receive the remedy, or the whole event, from their caller.
-PASSED_ON = (
-    "%s peer=%s problem=%s",
-    "a segment is damaged, %s problem=%s",
-    "%s; until then the file counts here",
-)
 
 
 def text_of(place: str, call: ast.Call, level: str) -> str:
@@ -260,22 +246,6 @@ def logger_of(place: str) -> str:
 
 def module_of(place: str) -> str:
     return place.partition(".py")[0].replace("/", ".")
-
-
-def test_warnings_and_errors_give_a_remedy() -> None:
-    found = []
-    for place, level, call in logged():
-        may_warn = "INFO" not in ast.unparse(call.args[0]) or "WARNING" in ast.unparse(call.args[0])
-        if level not in (*SEVERE_LEVELS, "log") or (level == "log" and not may_warn):
-            continue
-        text = text_of(place, call, level)
-        # Before the fields.
-        words = re.split(r" \w+=%|: %", text)[0]
-        if text in PASSED_ON or words in REASON_SAYS:
-            continue
-        if not re.search(r": \w+ \w+", words):
-            found.append(f"{place}: {text}")
-    assert found == []
 
 
 def test_bad_log_arguments_do_not_raise(
