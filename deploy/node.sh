@@ -1,11 +1,10 @@
 #!/bin/sh
 # One node of a Procfile:  node.sh NODE_ID CLIENT_PORT PEER_PORT HTTP_PORT [FLAG...]
 #
-# Three empty nodes form a cluster, once.  A node that lost its disk finds the others and waits for them, instead of beginning a second one.
+# Three empty nodes form a cluster once.  A node that lost its disk waits for the others, and does not form a second cluster.
 #
-# It stays when its node is killed: honcho stops every process as soon as one ends, and a cluster that is there to
-# survive the loss of a node must not be taken down by the tool that started it.  A node that says itself that it
-# cannot run (exit status 1 or 2) still ends everything.
+# This script keeps running when its node is killed, because honcho stops all processes as soon as one exits, and the cluster must survive
+# the loss of a node.  If the node cannot run at all (exit status 1 or 2), the script exits too.
 
 id=$1 client=$2 peer=$3 http=$4
 shift 4
@@ -18,7 +17,7 @@ case "$*" in
 *"--discovery serf"*) join= ;;
 *) join=--join=127.0.0.1:8400,127.0.0.1:8410,127.0.0.1:8420 ;;
 esac
-# Its process id is in data/ID.pid while it runs, for whoever wants to kill this node and no other.
+# While the node runs, data/ID.pid holds its process id, so that you can kill just this node.
 mkdir -p data
 sh -c 'echo $$ >"$0"; exec "$@"' "data/$id.pid" \
     distlog serve --node-id "$id" --data-dir "data/$id" \

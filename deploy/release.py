@@ -1,10 +1,10 @@
-"""Build what is published in dist/, install the wheel where nothing else is, and run the first commands of the README with it.
+"""Build the release files in dist/, install the wheel into an empty environment, and run the README's first commands with it.
 
     distlog-VERSION-py3-none-any.whl     the wheel
     distlog-VERSION.tar.gz               the source
     distlog-VERSION-image.tar.gz         the context of the image: docker build --file deploy/docker/Dockerfile - < FILE
 
-Everything comes from the last commit, so that nothing of a working copy gets in.  Run it by `make release`.
+Everything comes from the last commit, so uncommitted changes stay out.  Run it with `make release`.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def free_port() -> int:
 
 
 def try_it(wheel: Path, directory: Path) -> None:
-    """Install the wheel into an empty environment, start a node, and run what the README's first screen has for it."""
+    """Install the wheel into an empty environment, start a node, and run the README's first commands against it."""
     environment = directory / "environment"
     venv.create(environment)
     install = ("install", "--only-binary", ":all:", "--no-binary", "pysyncobj", str(wheel))

@@ -1,10 +1,10 @@
-# The image of a node, and of the command line.  From the root of the repository:
+# The image for nodes and for the command line.  Build it from the root of the repository:
 #
 #     docker build --file deploy/docker/Dockerfile --tag distlog .
 #     docker run --rm distlog --version
 #
-# Python 3.11 on Debian 12 is what the tests run with.  Both stages have the same base, since the environment of the first is
-# copied as it is and links to the interpreter's path.
+# The tests run with Python 3.11 on Debian 12.  Both stages need the same base, because the virtual environment of the first stage links to
+# the interpreter's path.
 ARG BASE=docker.io/library/python:3.11-slim-bookworm
 
 FROM ${BASE} AS build
@@ -13,16 +13,16 @@ RUN python -m venv --without-pip /opt/distlog
 WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY distlog ./distlog
-# Wheels only: there is no compiler here, and none is needed.  pysyncobj is published as source only; it is plain Python.
-# Modules are compiled now, since the user of the image cannot write beside them.  The extra exports traces, if variables ask for it.
+# Install wheels only, because the image has no compiler.  pysyncobj has no wheel, but it is pure Python.  Compile the modules now, because
+# the image's user cannot write to their directory.  The extra `otel` can export traces.
 RUN python -m pip --python /opt/distlog/bin/python install --only-binary :all: --no-binary pysyncobj --compile '.[otel]' \
     && find /opt/distlog -name tests -type d -prune -exec rm -rf {} +
 
 FROM ${BASE}
 LABEL org.opencontainers.image.title="distlog" \
       org.opencontainers.image.licenses="Apache-2.0"
-# A number, so that Kubernetes can see that it is not root.  The directory is that user's in a new volume, too: Docker gives a named
-# volume the owner of what the image has there.
+# The user is numeric, so that Kubernetes can verify that it is not root.  It owns the data directory, and Docker gives a new named volume
+# the same owner.
 RUN groupadd --gid 10001 distlog \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin distlog \
     && install --directory --owner 10001 --group 10001 --mode 0750 /var/lib/distlog
@@ -38,10 +38,10 @@ ENV PATH=/opt/distlog/bin:$PATH \
     DISTLOG_KAFKA_LISTEN=0.0.0.0:9092
 USER 10001:10001
 VOLUME ["/var/lib/distlog"]
-# Clients, nodes, probes and Prometheus, Kafka clients.
+# gRPC clients, other nodes, monitoring, Kafka clients.
 EXPOSE 8400 8401 8404 9092
 STOPSIGNAL SIGTERM
-# Healthy: this node is ready, as it says itself.  A script asks, for there is no curl here; it needs no certificate and no right.
+# The container is healthy when /readyz says so.  A script asks, because the image has no curl.  It needs no certificate.
 HEALTHCHECK --interval=30s --timeout=10s --start-period=60s --retries=3 \
     CMD ["python", "/opt/distlog/health.py"]
 ENTRYPOINT ["distlog"]

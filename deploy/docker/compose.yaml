@@ -1,13 +1,13 @@
-# Three nodes on one machine, for trying things out: one machine survives nothing that three would.
+# Three nodes on one machine, for trying distlog out.  They do not survive the loss of that machine.
 #
 #     docker compose --file deploy/docker/compose.yaml up --build --detach --wait
 #     seq 1000 | docker compose --file deploy/docker/compose.yaml run --rm --no-TTY client produce -
 #     docker compose --file deploy/docker/compose.yaml run --rm client consume --from start --count 3
 #
-# All nodes are started alike: three empty ones form a cluster, once, and find it again whenever they are started later.  They are
-# reached by their names, so clients run in the same network, as `client` does, and no port is published.
+# All nodes start with the same settings.  Three empty nodes form a cluster once, and rejoin it at every later start.  Clients reach the
+# nodes by name, so they must run in the same network, as `client` does.  No port is published.
 #
-# Nothing is encrypted in that network, and everybody in it may do everything: docs/operate/deploy.md says how it is done in earnest.
+# This network has no encryption and no access control.  For production, see docs/operate/deploy.md.
 name: distlog
 
 x-node: &node
@@ -15,7 +15,7 @@ x-node: &node
   build:
     context: ../..
     dockerfile: deploy/docker/Dockerfile
-  # The health check is that of the image, asked more often while a node starts.
+  # Run the image's health check more often while a node starts.
   healthcheck:
     start_period: 60s
     start_interval: 2s

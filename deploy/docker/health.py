@@ -1,7 +1,6 @@
-"""The health check of the image: exit status 0 if the node beside it is ready, as its /readyz says, and 1 with the reason if not.
+"""The image's health check: exits with 0 if the node's /readyz reports ready, and otherwise prints the reason and exits with 1.
 
-It shows no certificate and asks for none: whoever answers here is that node.  So it does not matter which hosts a certificate names,
-and it needs no right.
+It neither sends nor verifies a certificate, because only the container's own node can listen at this address.
 """
 
 from __future__ import annotations
@@ -13,11 +12,11 @@ import sys
 from collections.abc import Callable
 
 DEFAULT = "127.0.0.1:8404"
-# Of each of two attempts; the image gives them 10 s.
+# For each of two attempts.  The image allows 10 s for both.
 TIMEOUT_S = 4.0
-# What is listened on -> where that is reached from here.
+# The loopback address for each wildcard address.
 EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1"}
-# A node without certificates does not understand a handshake, and answers in clear or hangs up.
+# A node without certificates responds to a TLS handshake in plain text, or closes the connection.
 NOT_TLS = (ssl.SSLError, ConnectionResetError, http.client.BadStatusLine)
 
 
@@ -33,7 +32,7 @@ def main() -> int:
 
 
 def ask(host: str, port: int) -> tuple[bool, str]:
-    """Return whether the node is ready, and what it says.  Raises OSError, HTTPException."""
+    """Return whether the node is ready, and the text of its response.  Raises OSError, HTTPException."""
     trusting = ssl.create_default_context()
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
     try:
@@ -48,8 +47,8 @@ def get(connect: Callable[[], http.client.HTTPConnection]) -> tuple[bool, str]:
     connection = connect()
     try:
         connection.request("GET", "/readyz")
-        answer = connection.getresponse()
-        return answer.status == 200, answer.read().decode("utf-8", "replace").strip()
+        response = connection.getresponse()
+        return response.status == 200, response.read().decode("utf-8", "replace").strip()
     finally:
         connection.close()
 

@@ -16,7 +16,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "n1 does not answer"
+              summary: "n1 does not respond"
               runbook: docs/operate/alerts.md#distlognodedown
   - name: NotReady
     interval: 1m
@@ -46,7 +46,7 @@ tests:
               severity: critical
               job: distlog
             exp_annotations:
-              summary: "nobody leads: nothing can be written"
+              summary: "the cluster has no leader, so writes fail"
               runbook: docs/operate/alerts.md#distlognoleader
   - name: MajorityAtRisk
     interval: 1m
@@ -66,9 +66,9 @@ tests:
               severity: warning
               job: distlog
             exp_annotations:
-              summary: "one more node that fails stops all writes"
+              summary: "writes stop if one more node fails"
               runbook: docs/operate/alerts.md#distlogmajorityatrisk
-  - name: MajorityAtRisk, since a node that is ready takes no writes
+  - name: MajorityAtRisk, because a ready node refuses writes
     interval: 1m
     input_series:
       - {series: 'distlog_ready{job="distlog", instance="n1"}', values: '1x10'}
@@ -90,9 +90,9 @@ tests:
               severity: warning
               job: distlog
             exp_annotations:
-              summary: "one more node that fails stops all writes"
+              summary: "writes stop if one more node fails"
               runbook: docs/operate/alerts.md#distlogmajorityatrisk
-  - name: MajorityAtRisk, since a spare that is ready has no vote
+  - name: MajorityAtRisk, because a ready spare has no vote
     interval: 1m
     input_series:
       - {series: 'distlog_ready{job="distlog", instance="n1"}', values: '1x10'}
@@ -110,7 +110,7 @@ tests:
               severity: warning
               job: distlog
             exp_annotations:
-              summary: "one more node that fails stops all writes"
+              summary: "writes stop if one more node fails"
               runbook: docs/operate/alerts.md#distlogmajorityatrisk
   - name: StorageFull
     interval: 1m
@@ -125,7 +125,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "n1 takes no writes: its disk is full, or it can open no file"
+              summary: "n1 refuses writes: its disk is full, or it cannot open files"
               runbook: docs/operate/alerts.md#distlogstoragefull
   - name: DiskFillsUp
     interval: 1m
@@ -191,7 +191,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "the leader changes again and again"
+              summary: "the leader changes often"
               runbook: docs/operate/alerts.md#distlogleaderchanges
   - name: Corruption
     interval: 1m
@@ -238,7 +238,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "the event loop of n1 is held up"
+              summary: "the event loop of n1 is blocked"
               runbook: docs/operate/alerts.md#distlogloopstalls
   - name: ClockWrong
     interval: 1m
@@ -318,9 +318,9 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "the certificate of n1, or of an authority that it trusts, ends soon"
+              summary: "the certificate of n1, or of an authority that it trusts, expires soon"
               runbook: docs/operate/alerts.md#distlogcertificateexpires
-  - name: CertificateExpires, that of an authority
+  - name: CertificateExpires, for a CA
     interval: 1m
     input_series:
       - {series: 'distlog_certificate_expiry_timestamp_seconds{job="distlog", instance="n1"}', values: '31536000x10'}
@@ -334,7 +334,7 @@ tests:
               job: distlog
               instance: n1
             exp_annotations:
-              summary: "the certificate of n1, or of an authority that it trusts, ends soon"
+              summary: "the certificate of n1, or of an authority that it trusts, expires soon"
               runbook: docs/operate/alerts.md#distlogcertificateexpires
   - name: LoggedErrors
     interval: 1m
@@ -403,7 +403,7 @@ tests:
               namespace: logs
               release: b
             exp_annotations:
-              summary: "nobody leads: nothing can be written"
+              summary: "the cluster has no leader, so writes fail"
               runbook: docs/operate/alerts.md#distlognoleader
           - exp_labels:
               severity: critical
@@ -411,9 +411,9 @@ tests:
               namespace: logs
               release: c
             exp_annotations:
-              summary: "nobody leads: nothing can be written"
+              summary: "the cluster has no leader, so writes fail"
               runbook: docs/operate/alerts.md#distlognoleader
-  - name: one cluster whose nodes are all down, which is said once
+  - name: a cluster whose nodes are all down raises one alert
     interval: 1m
     input_series:
       - {series: 'up{job="distlog", instance="n1"}', values: '0x10'}
@@ -426,7 +426,7 @@ tests:
               severity: critical
               job: distlog
             exp_annotations:
-              summary: "nobody leads: nothing can be written"
+              summary: "the cluster has no leader, so writes fail"
               runbook: docs/operate/alerts.md#distlognoleader
   - name: a Prometheus that has lost all its targets
     interval: 1m
@@ -437,9 +437,9 @@ tests:
           - exp_labels:
               severity: critical
             exp_annotations:
-              summary: "nobody leads: nothing can be written"
+              summary: "the cluster has no leader, so writes fail"
               runbook: docs/operate/alerts.md#distlognoleader
-  - name: three healthy nodes, of which nothing is said
+  - name: three healthy nodes raise no alert
     interval: 1m
     input_series:
       - {series: 'up{job="distlog", instance="n1"}', values: '1x60'}

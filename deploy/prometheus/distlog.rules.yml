@@ -1,6 +1,6 @@
-# What should wake somebody, or wait for the morning.  docs/operate/alerts.md says what to do about each.
+# The alerts for distlog.  docs/operate/alerts.md says what to do about each.
 # Targets with job="distlog" and the same labels `namespace` and `release` are the nodes of one cluster.  The Helm chart sets all three.
-# Where one Prometheus asks several clusters without it, give each a `release` of its own: docs/operate/monitoring.md.
+# Without the chart, give each cluster that one Prometheus scrapes its own `release`: docs/operate/monitoring.md.
 groups:
   - name: distlog
     rules:
@@ -11,7 +11,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} does not respond"
           runbook: docs/operate/alerts.md#distlognodedown
       - alert: DistlogNotReady
         expr: >-
@@ -29,7 +29,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "nobody leads: nothing can be written"
+          summary: "the cluster has no leader, so writes fail"
           runbook: docs/operate/alerts.md#distlognoleader
       - alert: DistlogMajorityAtRisk
         expr: >-
@@ -38,7 +38,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "one more node that fails stops all writes"
+          summary: "writes stop if one more node fails"
           runbook: docs/operate/alerts.md#distlogmajorityatrisk
       - alert: DistlogStorageFull
         expr: >-
@@ -47,7 +47,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} takes no writes: its disk is full, or it can open no file"
+          summary: "{{ $labels.instance }} refuses writes: its disk is full, or it cannot open files"
           runbook: docs/operate/alerts.md#distlogstoragefull
       - alert: DistlogDiskFillsUp
         expr: >-
@@ -83,7 +83,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the leader changes again and again"
+          summary: "the leader changes often"
           runbook: docs/operate/alerts.md#distlogleaderchanges
       - alert: DistlogCorruption
         expr: >-
@@ -110,7 +110,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the event loop of {{ $labels.instance }} is held up"
+          summary: "the event loop of {{ $labels.instance }} is blocked"
           runbook: docs/operate/alerts.md#distlogloopstalls
       - alert: DistlogClockWrong
         expr: >-
@@ -155,7 +155,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the certificate of {{ $labels.instance }}, or of an authority that it trusts, ends soon"
+          summary: "the certificate of {{ $labels.instance }}, or of an authority that it trusts, expires soon"
           runbook: docs/operate/alerts.md#distlogcertificateexpires
       - alert: DistlogLoggedErrors
         expr: >-

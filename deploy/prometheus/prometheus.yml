@@ -1,4 +1,4 @@
-# Scrapes the three nodes of the Procfile, and keeps what they say beside their data (`make clean` removes it):
+# Scrapes the three nodes of the Procfile, and stores the samples in data/prometheus (`make clean` removes them):
 #     prometheus --config.file=deploy/prometheus/prometheus.yml --storage.tsdb.path=data/prometheus
 global:
   scrape_interval: 15s

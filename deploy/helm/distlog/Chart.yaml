@@ -2,7 +2,7 @@ apiVersion: v2
 name: distlog
 description: A distributed commit log of three nodes or more
 type: application
-# The chart's; it moves when a template or a value does.
+# The version of the chart.  Raise it when a template or a value changes.
 version: 0.1.0
 appVersion: "0.3.0"
 kubeVersion: ">=1.27.0-0"

@@ -1,6 +1,6 @@
-# Every value, with what it is for.  values.schema.json says what is acceptable, and helm refuses everything else.
+# All values of the chart.  Helm validates them against values.schema.json.
 
-# Nothing is public: build deploy/docker/Dockerfile and push it where the cluster pulls from.
+# There is no public image: build deploy/docker/Dockerfile and push it to your registry.
 image:
   repository: distlog
   # Empty: the chart's appVersion.
@@ -8,26 +8,26 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# How many nodes run.
+# The number of nodes.
 replicas: 3
-# So many empty nodes form the cluster, once, and so many voters it is meant to have.  It means nothing afterwards (distlog cluster
-# target changes it), so it stays as it is when there are more replicas.
+# The number of empty nodes that form the cluster, and its first target number of voters.  Later only `distlog cluster target` changes the
+# target, so leave this value unchanged when you add replicas.
 expect: 3
 
-# One of the two must be said: a node does not listen beyond loopback without certificates unless it is told to.
+# Set either tls.secretName or insecure.  Without one of them, a node listens only on loopback.
 tls:
-  # A secret in the same namespace, made by whoever makes certificates; a renewed one is read without a restart.
+  # A secret with certificates, in the same namespace.  Nodes reload a renewed secret without a restart.
   secretName: ""
-  # Its keys.  $(NODE_ID) stands for the name of the pod, for a secret with a certificate for each node.
+  # The keys in the secret.  If each node has its own certificate, write $(NODE_ID) for the name of the pod.
   certKey: tls.crt
   keyKey: tls.key
   caKey: ca.crt
-# Nothing is encrypted, and every pod that reaches the ports may do everything.
+# No encryption and no access control: every pod that reaches the ports may do everything.
 insecure: false
 
-# Further flags of `distlog serve`, for example ["--durability=os"].
+# More flags for `distlog serve`, for example ["--durability=os"].
 extraArgs: []
-# Further variables of a node, as Kubernetes has them, for example those of OpenTelemetry (docs/operate/monitoring.md#traces):
+# More environment variables, in Kubernetes' format, for example for OpenTelemetry (docs/operate/monitoring.md#traces):
 # [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: "http://collector:4318"}].
 extraEnv: []
 
@@ -41,31 +41,31 @@ resources:
     cpu: 500m
     memory: 512Mi
   limits:
-    # The page cache counts towards it and is given back; a node itself takes about 150 MiB, and up to 512 MiB under load.
+    # This includes the page cache, which the kernel can reclaim.  A node itself needs about 150 MiB, and up to 512 MiB under load.
     memory: 2Gi
 
-# How many nodes may be away because of an eviction: more than a minority is never right.
+# The number of nodes that may be evicted at once.  Keep it below half of the voters.
 disruptionBudget:
   maxUnavailable: 1
 
-# A ServiceMonitor of the Prometheus operator, whose kinds must be in the cluster.
+# A ServiceMonitor for the Prometheus operator, whose CRDs must be installed.
 serviceMonitor:
   enabled: false
   interval: 15s
-  # What the operator's Prometheus selects by.
+  # The labels by which your Prometheus selects ServiceMonitors.
   labels: {}
-  # With certificates: what Prometheus shows and trusts, in a secret of this namespace.
+  # With TLS: the client certificate and the CA for Prometheus, in a secret in this namespace.
   tls:
-    # Empty: that of the nodes, which must have one certificate for all of them then.
+    # Empty: the nodes' secret, which must then hold one certificate for all nodes.
     secretName: ""
-    # Its keys; empty: as in that of the nodes.
+    # The keys in the secret.  Empty: the same as for the nodes.
     certKey: ""
     keyKey: ""
     caKey: ""
-    # A host that every node's certificate names; empty: the service for clients.
+    # A host name in every node's certificate.  Empty: the name of the client service.
     serverName: ""
 
-# Of the pods.
+# Settings of the pods.
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

@@ -1,4 +1,4 @@
-{{/* The name of everything in a release: the release's own if it says what it is, otherwise with the chart's behind it. */}}
+{{/* The name of all resources: the release's name, followed by the chart's unless it contains that already. */}}
 {{- define "distlog.name" -}}
 {{- if contains .Chart.Name .Release.Name -}}
 {{- .Release.Name | trunc 50 | trimSuffix "-" -}}
@@ -7,12 +7,12 @@
 {{- end -}}
 {{- end -}}
 
-{{/* The name that stands for all nodes, also for those that are not ready. */}}
+{{/* The DNS name of all nodes, including those that are not ready. */}}
 {{- define "distlog.nodes" -}}
 {{ include "distlog.name" . }}-nodes
 {{- end -}}
 
-{{/* Where clients reach the nodes that form the cluster: by the names of their pods, which certificates have and addresses have not. */}}
+{{/* The client addresses of the founding nodes.  They use pod names, because certificates contain no IP addresses. */}}
 {{- define "distlog.members" -}}
 {{- $domain := printf "%s.%s.svc" (include "distlog.nodes" .) .Release.Namespace -}}
 {{- range $ordinal := until (int .Values.expect) -}}
@@ -21,7 +21,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* What the services find the pods by.  It never changes: a StatefulSet cannot change it. */}}
+{{/* The selector labels.  Never change them: the selector of a StatefulSet is immutable. */}}
 {{- define "distlog.selector" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -34,12 +34,12 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 
-{{/* How the port for monitoring is spoken to. */}}
+{{/* The scheme of the monitoring port. */}}
 {{- define "distlog.scheme" -}}
 {{ if .Values.insecure }}http{{ else }}https{{ end }}
 {{- end -}}
 
-{{/* One of the two ways to listen is chosen in so many words. */}}
+{{/* Refuses values that contradict each other, and requires an explicit choice for or against TLS. */}}
 {{- define "distlog.checked" -}}
 {{- if and .Values.tls.secretName .Values.insecure -}}
 {{- fail "tls.secretName and insecure are two ways to listen: give one of them" -}}
@@ -52,6 +52,6 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- fail "give serviceMonitor.tls.secretName: the secret of the nodes has a certificate for each of them, and Prometheus needs one of its own" -}}
 {{- end -}}
 {{- if lt (int .Values.replicas) (int .Values.expect) -}}
-{{- fail "replicas must be at least expect: fewer nodes than are expected never form a cluster" -}}
+{{- fail "replicas must be at least expect: fewer nodes can never form a cluster" -}}
 {{- end -}}
 {{- end -}}

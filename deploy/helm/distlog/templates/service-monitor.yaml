@@ -9,7 +9,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # The job of every series is "distlog", by which the alert rules go; otherwise it would be the name of the service.
+  # The alert rules select job="distlog".  By default the job would be the name of the service.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:
@@ -19,7 +19,7 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
-      # By which the alert rules tell this cluster from others in the namespace.
+      # The alert rules use this label to tell the clusters of one namespace apart.
       relabelings:
         - targetLabel: release
           replacement: {{ .Release.Name | quote }}
@@ -27,9 +27,9 @@ spec:
       {{- if not .Values.insecure }}
       {{- $own := .Values.serviceMonitor.tls }}
       {{- $secret := $own.secretName | default .Values.tls.secretName }}
-      # It shows a certificate, without which a node tells its health alone.
+      # Prometheus needs a client certificate.  Without one, a node serves only its health pages.
       tlsConfig:
-        # Pods are asked by their addresses, and certificates name hosts.
+        # Prometheus scrapes pods by IP address, but certificates contain host names.
         serverName: {{ $own.serverName | default (printf "%s.%s.svc" (include "distlog.name" .) .Release.Namespace) }}
         ca:
           secret:

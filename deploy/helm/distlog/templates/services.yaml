@@ -1,4 +1,4 @@
-# For the nodes, and for clients that were told where each is: the name of every node, and one that stands for all of them.
+# The headless service: one DNS name for each node, and one for all of them.  Nodes and redirected clients use it.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +7,7 @@ metadata:
     {{- include "distlog.labels" . | nindent 4 }}
 spec:
   clusterIP: None
-  # Nodes that wait for each other are not ready, and must be found.
+  # Nodes must find each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
     {{- include "distlog.selector" . | nindent 4 }}
@@ -18,12 +18,12 @@ spec:
     - name: peer
       port: 8401
       targetPort: peer
-    # A Kafka client is sent to the leader by its name.
+    # Kafka clients connect to the leader by its name.
     - name: kafka
       port: 9092
       targetPort: kafka
 ---
-# Where clients find the first node; it tells them where the others are.
+# The service for clients.  The first node that a client reaches tells it the addresses of the others.
 apiVersion: v1
 kind: Service
 metadata:
@@ -42,7 +42,7 @@ spec:
       port: 9092
       targetPort: kafka
 ---
-# For monitoring, which wants to hear from nodes that are not ready above all.
+# The service for monitoring.  It includes nodes that are not ready, which matter most.
 apiVersion: v1
 kind: Service
 metadata:

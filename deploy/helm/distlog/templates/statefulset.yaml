@@ -8,8 +8,8 @@ metadata:
 spec:
   serviceName: {{ include "distlog.nodes" . }}
   replicas: {{ .Values.replicas }}
-  # All at once: a node is ready when there is a leader, and there is none before the others have started.  An update goes one by one
-  # all the same, from the last to the first, each when the one before is ready.
+  # Start all pods at once: a node is ready only when there is a leader, which needs the other nodes.  Updates still replace one pod at a
+  # time, from the last to the first, and wait until each is ready.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -34,16 +34,16 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       automountServiceAccountToken: false
-      # Variables of services would begin with DISTLOG_, as settings do, and a node refuses what it does not know.
+      # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
       enableServiceLinks: false
-      # A node hands over leadership, drains and is gone within 5 s.
+      # A node transfers leadership, drains its calls and exits within 5 s.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # A large volume is not walked at every start.
+        # Do not change the owner of every file at every start.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
@@ -62,7 +62,7 @@ spec:
       affinity:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      # Nodes on one machine are lost together.
+      # Spread the nodes, because those on one machine fail together.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -84,7 +84,7 @@ spec:
             - --kafka-listen=0.0.0.0:9092
             - --advertise=$(NODE_ID).{{ include "distlog.nodes" . }}.{{ .Release.Namespace }}.svc:8400
             - --peer-advertise=$(NODE_ID).{{ include "distlog.nodes" . }}.{{ .Release.Namespace }}.svc:8401
-            # The same on every pod, at the first start and at every other: they form a cluster once, and join or find it afterwards.
+            # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
             - --join={{ include "distlog.members" . }}
             - --expect={{ .Values.expect }}
             {{- if .Values.insecure }}
@@ -98,7 +98,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           env:
-            # The name of the pod stays when it moves to another machine, and so does its volume.
+            # A pod keeps its name and its volume when it moves to another machine.
             - name: NODE_ID
               valueFrom:
                 fieldRef:
@@ -115,7 +115,7 @@ spec:
               containerPort: 8404
             - name: kafka
               containerPort: 9092
-          # A start reads what the disk has, which takes as long as it takes: it is ended after 10 minutes without an answer.
+          # Recovery can take long on a large disk, so allow 10 minutes for a start.
           startupProbe:
             httpGet:
               path: /livez
@@ -124,7 +124,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 300
-          # Only a process that does not answer any more is ended: one without a leader or with a full disk does not get better by that.
+          # Restart only a process that stops responding.  A restart does not help a node without a leader or with a full disk.
           livenessProbe:
             httpGet:
               path: /livez
@@ -161,10 +161,10 @@ spec:
         - name: tls
           secret:
             secretName: {{ .Values.tls.secretName }}
-            # With fsGroup its group may read it as well, and nobody else.
+            # With fsGroup, only the owner and the pod's group can read the files.
             defaultMode: 0400
       {{- end }}
-  # The volume of a node that is scaled away stays: whoever removes the node deletes it (docs/operate/deploy.md).
+  # Scaling down keeps the volume.  Delete it when you remove the node (docs/operate/deploy.md).
   volumeClaimTemplates:
     - metadata:
         name: data

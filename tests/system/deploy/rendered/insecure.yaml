@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest db178563d3ea028a8e1fb8e595bb57c09edc99def900aa4abf185067782ce8a5
+# By Helm from the chart with the digest 7c4ed6dbd4df2b15412c2ed4900c35a0b8e27827b642c2d521f58a0603bbf3b1
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -19,7 +19,7 @@ spec:
       app.kubernetes.io/instance: distlog
 ---
 # Source: distlog/templates/services.yaml
-# For the nodes, and for clients that were told where each is: the name of every node, and one that stands for all of them.
+# The headless service: one DNS name for each node, and one for all of them.  Nodes and redirected clients use it.
 apiVersion: v1
 kind: Service
 metadata:
@@ -32,7 +32,7 @@ metadata:
     helm.sh/chart: distlog-0.1.0
 spec:
   clusterIP: None
-  # Nodes that wait for each other are not ready, and must be found.
+  # Nodes must find each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: distlog
@@ -44,13 +44,13 @@ spec:
     - name: peer
       port: 8401
       targetPort: peer
-    # A Kafka client is sent to the leader by its name.
+    # Kafka clients connect to the leader by its name.
     - name: kafka
       port: 9092
       targetPort: kafka
 ---
 # Source: distlog/templates/services.yaml
-# Where clients find the first node; it tells them where the others are.
+# The service for clients.  The first node that a client reaches tells it the addresses of the others.
 apiVersion: v1
 kind: Service
 metadata:
@@ -75,7 +75,7 @@ spec:
       targetPort: kafka
 ---
 # Source: distlog/templates/services.yaml
-# For monitoring, which wants to hear from nodes that are not ready above all.
+# The service for monitoring.  It includes nodes that are not ready, which matter most.
 apiVersion: v1
 kind: Service
 metadata:
@@ -112,8 +112,8 @@ metadata:
 spec:
   serviceName: distlog-nodes
   replicas: 3
-  # All at once: a node is ready when there is a leader, and there is none before the others have started.  An update goes one by one
-  # all the same, from the last to the first, each when the one before is ready.
+  # Start all pods at once: a node is ready only when there is a leader, which needs the other nodes.  Updates still replace one pod at a
+  # time, from the last to the first, and wait until each is ready.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -132,20 +132,20 @@ spec:
         helm.sh/chart: distlog-0.1.0
     spec:
       automountServiceAccountToken: false
-      # Variables of services would begin with DISTLOG_, as settings do, and a node refuses what it does not know.
+      # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
       enableServiceLinks: false
-      # A node hands over leadership, drains and is gone within 5 s.
+      # A node transfers leadership, drains its calls and exits within 5 s.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # A large volume is not walked at every start.
+        # Do not change the owner of every file at every start.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # Nodes on one machine are lost together.
+      # Spread the nodes, because those on one machine fail together.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -168,12 +168,12 @@ spec:
             - --kafka-listen=0.0.0.0:9092
             - --advertise=$(NODE_ID).distlog-nodes.default.svc:8400
             - --peer-advertise=$(NODE_ID).distlog-nodes.default.svc:8401
-            # The same on every pod, at the first start and at every other: they form a cluster once, and join or find it afterwards.
+            # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
             - --join=distlog-0.distlog-nodes.default.svc:8400,distlog-1.distlog-nodes.default.svc:8400,distlog-2.distlog-nodes.default.svc:8400
             - --expect=3
             - --insecure
           env:
-            # The name of the pod stays when it moves to another machine, and so does its volume.
+            # A pod keeps its name and its volume when it moves to another machine.
             - name: NODE_ID
               valueFrom:
                 fieldRef:
@@ -187,7 +187,7 @@ spec:
               containerPort: 8404
             - name: kafka
               containerPort: 9092
-          # A start reads what the disk has, which takes as long as it takes: it is ended after 10 minutes without an answer.
+          # Recovery can take long on a large disk, so allow 10 minutes for a start.
           startupProbe:
             httpGet:
               path: /livez
@@ -196,7 +196,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 300
-          # Only a process that does not answer any more is ended: one without a leader or with a full disk does not get better by that.
+          # Restart only a process that stops responding.  A restart does not help a node without a leader or with a full disk.
           livenessProbe:
             httpGet:
               path: /livez
@@ -227,7 +227,7 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/distlog
-  # The volume of a node that is scaled away stays: whoever removes the node deletes it (docs/operate/deploy.md).
+  # Scaling down keeps the volume.  Delete it when you remove the node (docs/operate/deploy.md).
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -262,7 +262,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
 spec:
-  # The job of every series is "distlog", by which the alert rules go; otherwise it would be the name of the service.
+  # The alert rules select job="distlog".  By default the job would be the name of the service.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:
@@ -273,7 +273,7 @@ spec:
     - port: http
       path: /metrics
       interval: 15s
-      # By which the alert rules tell this cluster from others in the namespace.
+      # The alert rules use this label to tell the clusters of one namespace apart.
       relabelings:
         - targetLabel: release
           replacement: "distlog"

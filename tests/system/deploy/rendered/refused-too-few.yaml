@@ -1,3 +1,3 @@
-# By Helm from the chart with the digest db178563d3ea028a8e1fb8e595bb57c09edc99def900aa4abf185067782ce8a5
-# Error: execution error at (distlog/templates/statefulset.yaml:1:4): replicas must be at least expect: fewer nodes than are expected never form a cluster
+# By Helm from the chart with the digest 7c4ed6dbd4df2b15412c2ed4900c35a0b8e27827b642c2d521f58a0603bbf3b1
+# Error: execution error at (distlog/templates/statefulset.yaml:1:4): replicas must be at least expect: fewer nodes can never form a cluster
 # Use --debug flag to render out invalid YAML
