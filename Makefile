@@ -26,9 +26,6 @@ MISSED_MIB ?= 1536
 FRAME_SEEDS ?= 200
 FLOOD_SEEDS ?= 3
 INPUTS ?= 100000
-# History that `make bench` really writes; it is removed again.
-BENCH_SIZE ?= 10GiB
-TRIALS ?= 50
 
 # All tests at once, the tests of a file in one worker, and the files in the order in which they are collected.  No more workers than real
 # processes, of which a test has three and more, leave room for.  What is named runs without any: it starts sooner, and a debugger works.
@@ -42,7 +39,7 @@ export PYTHONUNBUFFERED := 1
 # What is compiled is kept, whatever the environment says: the tests start hundreds of processes, each for a third less of its time.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-newest check fix lock upgrade metrics reference proto chart kafka-tools kafka-broker simulate torture fuzz small-disk crash-matrix bench bench-failover release clean
+.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-newest check fix lock upgrade metrics reference proto chart kafka-tools kafka-broker simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@sed -n 's/^\([a-z0-9 -]*\):.*## /\1: /p' $(MAKEFILE_LIST)
@@ -95,7 +92,7 @@ upgrade: $(UV) ## lock the newest versions that pyproject.toml allows; `make tes
 metrics: $(VENV)/installed-dev ## write docs/operate/metrics.md from the table of metrics
 	@exec python -m tests.repo.metrics_page
 
-reference: $(VENV)/installed-dev ## write docs/operate/settings.md and docs/use/errors.md from the code
+reference: $(VENV)/installed-dev ## write the manual's pages of settings, limits and errors from the code
 	@exec python -m tests.repo.reference
 
 proto: $(VENV)/installed-dev ## generate distlog/api from proto/, and Kafka's messages from kio
@@ -136,25 +133,16 @@ crash-matrix: $(VENV)/installed-dev ## the crash matrix in full: every damage at
 	python -m pytest tests/crash tests/unit/storage/test_log_model.py \
 	    --full-matrix --timeout 0
 
-bench: $(VENV)/installed-dev ## measure distlog, and write the tables of docs/operate/performance.md; BENCH=--full for 10 GiB
-	python -m benchmarks.cluster_bench --write $(BENCH)
-	python -m benchmarks.kafka --write
-	python -m benchmarks.peers --write
-	python -m benchmarks.where_time_goes --write
-	python -m benchmarks.produce_latency
-	python -m benchmarks.concurrent_calls --write
-	python -m benchmarks.compression
-	python -m benchmarks.embedded
-	python -m benchmarks.raft_round
-	python -m benchmarks.verify
-	python -m benchmarks.authorization
-	python -m benchmarks.tracing
-	python -m benchmarks.scrape
+bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs/operate/performance.md; BENCH=--full or BENCH=--quick
+	python -m benchmarks.speed --write $(BENCH)
+	python -m benchmarks.operations --write $(BENCH)
+	python -m benchmarks.clients $(BENCH)
+	python -m benchmarks.many_clients $(BENCH)
+	python -m benchmarks.overhead $(BENCH)
+	python -m benchmarks.storage $(BENCH)
+	python -m benchmarks.scrape $(BENCH)
+	python -m benchmarks.where_time_goes $(BENCH)
 	python -m benchmarks.request_growth
-	python -m benchmarks.storage --size $(BENCH_SIZE)
-
-bench-failover: $(VENV)/installed-dev ## kill -9 of the leader, TRIALS=50 times: how long until the next write
-	python -m benchmarks.failover --trials $(TRIALS)
 
 clean: ## remove what these targets made, the data of the three nodes included
 	rm -rf $(VENV) build dist *.egg-info data .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -1,1 +1,16 @@
-"""Programs that measure distlog on the machine they run on: `make bench`.  docs/operate/performance.md has the results."""
+"""Programs that measure distlog on this machine.  `make bench` runs them all.
+
+speed            throughput and latency beside etcd and Kafka; writes the first table of docs/operate/performance.md
+operations       failover, membership changes, restarts and memory; writes the second table
+clients          the other ways in which one client writes and reads
+many_clients     hundreds of producers, and the commits of a consumer group
+overhead         the cost of TLS, permissions, metrics, traces, a long history and many topics
+storage          one log on one core, without a node
+scrape           how long a scrape blocks the event loop
+request_growth   how the cost of each request grows with its size
+record_path      the files and functions that one record passes
+where_time_goes  each package's share of the processor time under load
+
+Targets stand in the code beside their measurements, as `at_least` and `at_most` of a `Figure`.  A program prints whether it met them.
+Most targets are ratios to a baseline from the same run, because absolute figures depend on the machine and on its other users.
+"""

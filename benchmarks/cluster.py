@@ -1,8 +1,11 @@
-"""A three-node cluster of real processes on loopback, for measuring."""
+"""A cluster of real processes on loopback, and the loads of `distlog bench` on it."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import itertools
+import json
 import os
 import shutil
 import socket
@@ -10,137 +13,208 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from random import SystemRandom
-from typing import Any
+from typing import Any, TypeVar
 
-from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from benchmarks.processes import processor_s
+from distlog.client import Client
+from distlog.client.tls import tls_credentials
+from distlog.errors import DistlogError
 
-# Of this process alone, so that nobody takes a port that was found free: on 127.0.0.1 every connection of the machine takes one.
+# An address of this process alone.  On 127.0.0.1, any connection of the machine could take a port that was found free.
 HOST = "127." + ".".join(str(octet) for octet in SystemRandom().choices(range(2, 255), k=3))
-START_DEADLINE_S = 60.0
-# On a busy machine a node that writes a profile takes its time.
-STOP_TIMEOUT_S = 60.0
 NAMES = ("n1", "n2", "n3")
+# A fourth node, which can join.
+SPARE = "n4"
 DISTLOG = ("-m", "distlog")
+TIMEOUT_S = 60.0
+POLL_INTERVAL_S = 0.02
+
+Result = TypeVar("Result")
 
 
-def free_ports(count: int, host: str = HOST) -> list[int]:
-    """Return ports of an address of loopback that nobody listens on now."""
+def free_ports(count: int) -> list[int]:
+    """Return ports of HOST that are free now."""
     with contextlib.ExitStack() as stack:
         sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
         for each in sockets:
-            each.bind((host, 0))
+            each.bind((HOST, 0))
         return [each.getsockname()[1] for each in sockets]
 
 
+async def until(
+    condition: Callable[[], Awaitable[Result]], what: str, timeout_s: float = TIMEOUT_S
+) -> Result:
+    """Poll until the condition returns a true value.  An error of distlog counts as false."""
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline:
+        with contextlib.suppress(DistlogError):
+            if result := await condition():
+                return result
+        await asyncio.sleep(POLL_INTERVAL_S)
+    raise SystemExit(f"not within {timeout_s:g} s: {what}")
+
+
 class BenchCluster:
-    """Three nodes on fresh directories below `root`, each a process that can be killed and started again."""
+    """Nodes with their directories below `root`.  Each can be killed and started again."""
 
     def __init__(
         self,
         root: Path,
-        program: Callable[[str], Sequence[str]] = lambda name: DISTLOG,
-        settings: Sequence[str] = (),
         *,
-        with_tls: bool = False,
-        with_http: bool = False,
+        settings: Sequence[str] = (),
+        formation: str = "peers",
+        program: Callable[[str], Sequence[str]] = lambda name: DISTLOG,
         variables: Mapping[str, str] | None = None,
+        with_tls: bool = False,
     ) -> None:
-        """program(name): what runs distlog as this node: modules and arguments of Python before those of distlog.
+        """formation: the flag that forms the cluster: "peers", "bootstrap" or "expect".
 
-        settings: further arguments of every node.  with_tls: they and their clients have certificates.  with_http: they have a port for
-        monitoring.  variables: of the environment of every node.
+        program(name): the arguments of Python that run distlog as this node.  variables: added to each node's environment.
         """
-        self._certificates = root / "certificates" if with_tls else None
-        if self._certificates is not None:
-            made = [sys.executable, *DISTLOG, "certs", str(self._certificates), "--hosts", HOST]
-            subprocess.run(made, check=True, stdout=subprocess.DEVNULL)
+        self.root = root
+        self._settings = settings
+        self._formation = formation
         self._program = program
-        ports = iter(free_ports(4 * len(NAMES)))
-        self._addresses, peers, self._kafka = (
-            {name: f"{HOST}:{next(ports)}" for name in NAMES} for _ in range(3)
-        )
-        self._http = {name: f"127.0.0.1:{next(ports)}" for name in NAMES}
-        self._with_http = with_http
-        # Nothing of whoever measures is for the nodes to trace.
+        # The caller's own settings for tracing must not reach the nodes.
         kept = {name: value for name, value in os.environ.items() if not name.startswith("OTEL_")}
         self._environment = kept | dict(variables or {})
-        self._root = root
-        self._settings = settings
-        self._peers = ",".join(f"{name}={address}" for name, address in peers.items())
+        self._with_tls = with_tls
+        if with_tls:
+            command = [sys.executable, *DISTLOG, "certs", str(root / "pki"), "--hosts", HOST]
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+        keys = list(itertools.product((*NAMES, SPARE), ("grpc", "peer", "kafka", "http")))
+        self._ports = dict(zip(keys, free_ports(len(keys)), strict=True))
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._topic_numbers = itertools.count()
 
-    @property
-    def addresses(self) -> list[str]:
-        """Where clients reach the nodes."""
-        return list(self._addresses.values())
+    def address(self, name: str, protocol: str = "grpc") -> str:
+        """Return the address of a node for "grpc", "peer", "kafka" or "http"."""
+        return f"{HOST}:{self._ports[name, protocol]}"
 
-    @property
-    def kafka_addresses(self) -> list[str]:
-        """Where Kafka clients reach the nodes."""
-        return list(self._kafka.values())
+    def addresses(self, protocol: str = "grpc") -> str:
+        """Return the addresses of the three nodes, with commas."""
+        return ",".join(self.address(name, protocol) for name in NAMES)
 
     @property
     def pids(self) -> dict[str, int]:
-        """The processes of the nodes that run."""
+        """The process of each running node."""
         return {name: process.pid for name, process in self._processes.items()}
 
+    def processor_s(self) -> dict[str, float]:
+        """Return the processor time that each running node has used so far."""
+        return {name: processor_s(pid) for name, pid in self.pids.items()}
+
     def start(self, name: str) -> None:
-        """Start a node that does not run."""
+        """Start a node."""
         command = [sys.executable, *self._program(name), "serve", "--node-id", name]
-        command += ["--peers", self._peers, "--data-dir", str(self._root / name)]
-        command += ["--listen", self._addresses[name], "--kafka-listen", self._kafka[name]]
-        command += ["--http-listen", self._http[name] if self._with_http else "none"]
-        command += ["--log-format", "text", *self._settings, *self._tls_flags(name)]
-        with (self._root / f"{name}.out").open("ab") as output:
+        command += ["--data-dir", str(self.root / name), "--listen", self.address(name)]
+        for protocol in ("peer", "kafka", "http"):
+            command += [f"--{protocol}-listen", self.address(name, protocol)]
+        command += [*self._formation_flags(name), *self._tls_flags(name), *self._settings]
+        with (self.root / f"{name}.out").open("ab") as output:
             self._processes[name] = subprocess.Popen(
                 command, stdout=output, stderr=subprocess.STDOUT, env=self._environment
             )
 
-    @property
-    def http_addresses(self) -> list[str]:
-        """Where the nodes are monitored, if they are."""
-        return list(self._http.values())
-
-    @property
-    def client_flags(self) -> list[str]:
-        """What a command needs beside the addresses."""
-        return self._tls_flags("admin")
-
-    @property
-    def credentials(self) -> Any:
-        """What `Client` needs beside the addresses; None: nothing."""
-        from distlog.client.tls import tls_credentials
-
-        flags = self.client_flags
-        return tls_credentials(*flags[1::2]) if flags else None
+    def _formation_flags(self, name: str) -> list[str]:
+        if self._formation == "peers":
+            return ["--peers", ",".join(f"{each}={self.address(each, 'peer')}" for each in NAMES)]
+        if self._formation == "expect":
+            return ["--join", self.addresses(), "--expect", str(len(NAMES))]
+        return ["--bootstrap"] if name == NAMES[0] else ["--join", self.addresses()]
 
     def _tls_flags(self, name: str) -> list[str]:
-        if self._certificates is None:
+        if not self._with_tls:
             return []
-        stem = self._certificates / name
-        authority = str(self._certificates / "ca.pem")
-        return ["--tls-ca", authority, "--tls-cert", f"{stem}.pem", "--tls-key", f"{stem}.key"]
-
-    def directory(self, name: str) -> Path:
-        """Return where a node keeps its data."""
-        return self._root / name
-
-    def address(self, name: str) -> str:
-        """Return where clients reach a node."""
-        return self._addresses[name]
+        authority, stem = self.root / "pki" / "ca.pem", self.root / "pki" / name
+        return [
+            *("--tls-ca", str(authority)),
+            *("--tls-cert", f"{stem}.pem", "--tls-key", f"{stem}.key"),
+        ]
 
     def kill(self, name: str) -> None:
-        """End a node with -9."""
+        """End a node with SIGKILL."""
         process = self._processes.pop(name)
         process.kill()
         process.wait()
 
-    def close(self) -> None:
-        """Stop the nodes that run."""
-        stop(list(self._processes.values()))
+    def stop(self, *names: str) -> None:
+        """End nodes with SIGTERM."""
+        stop([self._processes.pop(name) for name in names])
+
+    def client(self) -> Client:
+        """Return a new client of the cluster."""
+        files = self._tls_flags("admin")[1::2]
+        credentials = tls_credentials(*files) if files else None
+        return Client(self.addresses().split(","), timeout_s=TIMEOUT_S, credentials=credentials)
+
+    def call(self, action: Callable[[Client], Awaitable[Result]]) -> Result:
+        """Run an action with a new client."""
+
+        async def call() -> Result:
+            async with self.client() as client:
+                return await action(client)
+
+        return asyncio.run(call())
+
+    async def settled(self, client: Client) -> str:
+        """Wait until the running nodes have the same leader and the same entries; return the leader."""
+
+        async def leader() -> str | None:
+            statuses = [await client.node_status(self.address(name)) for name in self.pids]
+            states = {(each.leader_id, each.term, each.applied_index) for each in statuses}
+            return statuses[0].leader_id if len(states) == 1 else None
+
+        return str(await until(leader, "the nodes agree"))
+
+    def roles(self) -> dict[str, str]:
+        """Return the names of the "leader" and of one "follower"."""
+        leader = self.call(self.settled)
+        return {"leader": leader, "follower": next(each for each in NAMES if each != leader)}
+
+    def settle(self) -> None:
+        """Wait until the nodes and the disk have finished earlier work."""
+        self.call(self.settled)
+        subprocess.run(["sync", "--file-system", self.root], check=True)
+
+    @contextlib.contextmanager
+    def topic(self, partition_count: int = 1) -> Iterator[str]:
+        """Create a topic for one load, and delete it afterwards."""
+        name = f"load-{next(self._topic_numbers)}"
+        self.call(lambda client: client.create_topic(name, partition_count=partition_count))
+        yield name
+        self.call(lambda client: client.delete_topic(name))
+
+    def load(self, *arguments: object, program: Sequence[str] = DISTLOG) -> dict[str, Any]:
+        """Run `distlog bench` with these arguments in a process of its own; return its report."""
+        action, *flags = map(str, arguments)
+        command = [sys.executable, *program, "bench", action, "--json"]
+        command += ["--server", self.addresses(), *self._tls_flags("admin"), *flags]
+        done = subprocess.run(command, capture_output=True, text=True)
+        if done.returncode:
+            raise SystemExit(f"distlog bench {action} {' '.join(flags)}: {done.stderr.strip()}")
+        return dict(json.loads(done.stdout))
+
+    def produce(self, topic: str, *flags: object) -> dict[str, Any]:
+        """Run `distlog bench produce` on an empty topic.  The report also has `node_us`: the busiest node's time for a record."""
+        self.settle()
+        before = self.processor_s()
+        report = self.load("produce", "--topic", topic, *flags)
+        spent_s = max(after - before[name] for name, after in self.processor_s().items())
+        # This count includes the warm-up, as the time does.
+        count = self.call(lambda client: client.describe_topic(topic)).high_watermark
+        return report | {"node_us": 1e6 * spent_s / count}
+
+
+async def fill(client: Client, size: int, record_size: int = 1024) -> None:
+    """Append `size` bytes of records to the default topic."""
+    records = [os.urandom(record_size)] * ((1 << 20) // record_size)
+    async with await client.open_producer() as producer:
+        for _ in range(size >> 20):
+            await producer.produce_many(records)
 
 
 def stop(processes: Sequence[subprocess.Popen[bytes]]) -> None:
@@ -149,7 +223,7 @@ def stop(processes: Sequence[subprocess.Popen[bytes]]) -> None:
         process.terminate()
     for process in processes:
         try:
-            process.wait(STOP_TIMEOUT_S)
+            process.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -157,62 +231,16 @@ def stop(processes: Sequence[subprocess.Popen[bytes]]) -> None:
 
 @contextlib.contextmanager
 def running_cluster(
-    directory: Path | None = None,
-    program: Callable[[str], Sequence[str]] = lambda name: DISTLOG,
-    settings: Sequence[str] = (),
-    *,
-    with_tls: bool = False,
-    with_http: bool = False,
-    variables: Mapping[str, str] | None = None,
+    directory: Path, *, is_started: bool = True, **options: Any
 ) -> Iterator[BenchCluster]:
-    """Run three nodes on fresh directories, which are removed afterwards; the others as `BenchCluster` has them."""
-    root = Path(tempfile.mkdtemp(prefix="distlog-bench-", dir=directory))
-    cluster = BenchCluster(
-        root, program, settings, with_tls=with_tls, with_http=with_http, variables=variables
-    )
+    """Run three nodes on fresh directories, and remove these afterwards.  options: those of `BenchCluster`."""
+    cluster = BenchCluster(Path(tempfile.mkdtemp(dir=directory)), **options)
     try:
-        for name in NAMES:
-            cluster.start(name)
+        if is_started:
+            for name in NAMES:
+                cluster.start(name)
+            cluster.call(cluster.settled)
         yield cluster
     finally:
-        cluster.close()
-        shutil.rmtree(root)
-
-
-@contextlib.contextmanager
-def three_nodes(directory: Path | None = None) -> Iterator[list[str]]:
-    """Run three nodes on fresh directories and yield their client addresses, the leader's first."""
-    with running_cluster(directory) as cluster:
-        yield leader_first(cluster.addresses)
-
-
-def leader_first(addresses: list[str]) -> list[str]:
-    """Wait for a leader and return the addresses with its own in front."""
-    import grpc
-
-    deadline = time.monotonic() + START_DEADLINE_S
-    while time.monotonic() < deadline:
-        for address in addresses:
-            try:
-                with grpc.insecure_channel(address) as channel:
-                    stub = log_pb2_grpc.LogStub(channel)
-                    answer = stub.GetServers(log_pb2.GetServersRequest(), timeout=1)
-                    stub.Produce(log_pb2.ProduceRequest(record=b"warm-up"), timeout=1)
-            except grpc.RpcError:
-                continue
-            leaders = [server.rpc_addr for server in answer.servers if server.is_leader]
-            if leaders == [address]:
-                return [address, *(other for other in addresses if other != address)]
-        time.sleep(0.05)
-    raise SystemExit(f"no leader within {START_DEADLINE_S} s")
-
-
-def machine() -> str:
-    """Say what this machine is, in one line."""
-    model = "unknown processor"
-    with contextlib.suppress(OSError):
-        for line in Path("/proc/cpuinfo").read_text().splitlines():
-            if line.startswith("model name"):
-                model = line.partition(":")[2].strip()
-                break
-    return f"{os.cpu_count()} x {model}, Python {sys.version.split()[0]}"
+        cluster.stop(*cluster.pids)
+        shutil.rmtree(cluster.root)

@@ -1,23 +1,25 @@
-"""What a benchmark prints: figures, each beside the limit that was measured in the same run."""
+"""Measured figures, their targets, and Markdown tables of them."""
 
 from __future__ import annotations
 
 import statistics
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+
+HEADINGS = ("", "median", "least", "greatest", "baseline", "ratio", "target", "")
 
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """One thing that was measured, several times."""
+    """One quantity, measured several times."""
 
     name: str
     unit: str
     runs: Sequence[float]
-    # What the same run found possible, in the same unit; empty if there is no such thing.
-    limit_runs: Sequence[float] = ()
-    limit_name: str = ""
-    # The median, or its ratio to the limit's where there is one, is to be at least or at most this.
+    # Another quantity in the same unit, measured in turns with this one.
+    baseline_runs: Sequence[float] = ()
+    baseline_name: str = ""
+    # The target: a bound for the ratio to the baseline, or for the median if there is no baseline.
     at_least: float | None = None
     at_most: float | None = None
 
@@ -26,75 +28,56 @@ class Figure:
         return statistics.median(self.runs)
 
     @property
-    def limit(self) -> float | None:
-        return statistics.median(self.limit_runs) if self.limit_runs else None
+    def baseline(self) -> float | None:
+        return statistics.median(self.baseline_runs) if self.baseline_runs else None
 
     @property
-    def judged(self) -> float:
-        """What the target speaks of."""
-        return self.median if not self.limit else self.median / self.limit
+    def text(self) -> str:
+        return f"{number(self.median)} {self.unit}".strip()
 
     @property
     def is_met(self) -> bool | None:
         """Tell whether the target is met; None if there is none."""
         if self.at_least is None and self.at_most is None:
             return None
-        enough = self.at_least is None or self.judged >= self.at_least
-        return enough and (self.at_most is None or self.judged <= self.at_most)
-
-    def as_dict(self) -> dict[str, object]:
-        """Return the figure as `--json` has it."""
-        return {
-            "name": self.name,
-            "unit": self.unit,
-            "median": self.median,
-            "min": min(self.runs),
-            "max": max(self.runs),
-            "limit": self.limit,
-            "limit_name": self.limit_name,
-            "ratio": self.judged if self.limit else None,
-            "at_least": self.at_least,
-            "at_most": self.at_most,
-            "met": self.is_met,
-        }
+        value = self.median / (self.baseline or 1)
+        enough = self.at_least is None or value >= self.at_least
+        return enough and (self.at_most is None or value <= self.at_most)
 
 
-HEADINGS = ("", "median", "least", "greatest", "limit", "ratio", "target", "")
+def percentile(values: Iterable[float], share: float) -> float:
+    """Return the value below which `share` of the values lie."""
+    ordered = sorted(values)
+    return ordered[min(len(ordered) - 1, int(len(ordered) * share))]
 
 
-def table(figures: Sequence[Figure]) -> str:
-    """Return the figures as a Markdown table, one line each."""
-    lines = [_line(HEADINGS), _line(["---"] * len(HEADINGS))]
-    for figure in figures:
-        limit, target = "", ""
-        if figure.limit:
-            limit = f"{_number(figure.limit)} ({figure.limit_name})"
-        if figure.at_least is not None:
-            target = f">= {_number(figure.at_least)}"
-        elif figure.at_most is not None:
-            target = f"<= {_number(figure.at_most)}"
-        lines.append(
-            _line(
-                (
-                    figure.name,
-                    f"{_number(figure.median)} {figure.unit}",
-                    _number(min(figure.runs)),
-                    _number(max(figure.runs)),
-                    limit,
-                    f"{figure.judged:.2f}" if figure.limit else "",
-                    target,
-                    {None: "", True: "met", False: "MISSED"}[figure.is_met],
-                )
-            )
-        )
+def number(value: float) -> str:
+    """Format a number with at most three significant digits."""
+    rounded = float(f"{value:.3g}")
+    return f"{rounded:,.0f}" if abs(rounded) >= 100 else f"{rounded:g}"
+
+
+def markdown(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Return a Markdown table."""
+    lines = ["| " + " | ".join(cells) + " |" for cells in (headings, *rows)]
+    lines.insert(1, "|---" * len(headings) + "|")
     return "\n".join(lines)
 
 
-def _line(cells: Sequence[str]) -> str:
-    return "| " + " | ".join(cells) + " |"
+def table(figures: Sequence[Figure]) -> str:
+    """Return a table of figures with their spread, baseline and target."""
+    return markdown(HEADINGS, map(_cells, figures))
 
 
-def _number(value: float) -> str:
-    if value == int(value) or abs(value) >= 100:
-        return f"{value:,.0f}"
-    return f"{value:.2f}" if abs(value) < 10 else f"{value:.1f}"
+def _cells(figure: Figure) -> tuple[str, ...]:
+    baseline = ratio = target = ""
+    if figure.baseline:
+        baseline = f"{number(figure.baseline)} ({figure.baseline_name})"
+        ratio = f"{figure.median / figure.baseline:.2f}"
+    if figure.at_least is not None:
+        target = f">= {number(figure.at_least)}"
+    elif figure.at_most is not None:
+        target = f"<= {number(figure.at_most)}"
+    spread = number(min(figure.runs)), number(max(figure.runs))
+    verdict = {None: "", True: "met", False: "MISSED"}[figure.is_met]
+    return (figure.name, figure.text, *spread, baseline, ratio, target, verdict)

@@ -1,4 +1,4 @@
-"""Three nodes of etcd or of Kafka on loopback, for `python -m benchmarks.peers`."""
+"""Three nodes of etcd or of Kafka on loopback, for `python -m benchmarks.speed`."""
 
 from __future__ import annotations
 

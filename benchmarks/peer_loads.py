@@ -1,4 +1,4 @@
-"""The clients of `python -m benchmarks.peers`: the same loads on etcd, on Kafka, and on distlog by Kafka's protocol.
+"""The clients of `python -m benchmarks.speed`: the same loads on etcd, on Kafka, and on distlog by Kafka's protocol.
 
 An object names a topic.  It holds no connection, so another process can use it too.
 """
@@ -11,6 +11,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from functools import cache
 from multiprocessing import get_context
 from multiprocessing.connection import Connection
@@ -19,14 +20,16 @@ from typing import Any, Protocol
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from benchmarks.kafka import write
-
 TIMEOUT_S = 30.0
 WARM_UP_COUNT = 100
 # A consumer that waits gets this many records a second.
 TAIL_RATE = 200
 STAMP_SIZE = 8
 LIST_COUNT = 10_000
+WRITE_COUNT = 1000
+# Bytes that librdkafka queues.  Its default is 100,000 records, however small they are.
+QUEUE_SIZE, QUEUE_PAUSE_S = 100_000_000, 0.005
+WARM_UP_S = 1.0
 
 
 class TopicRecords(Protocol):
@@ -43,6 +46,12 @@ class TopicRecords(Protocol):
 
     def consume(self) -> float:
         """Consume all records of the topic; return records a second."""
+
+
+def in_own_process(load: Callable[..., float], *arguments: Any) -> float:
+    """Run a load in a new process."""
+    with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool:
+        return pool.submit(load, *arguments).result()
 
 
 # --- Latency -------------------------------------------------------------------------------------
@@ -159,7 +168,7 @@ class KafkaTopicRecords:
                 yield message.value()
 
     def produce(self, size: int, seconds: float) -> float:
-        return write(self._addresses, self._topic, size, seconds, is_idempotent=False)
+        return kafka_rate(self._addresses, self._topic, size, seconds)
 
     def consume(self) -> float:
         from confluent_kafka import TopicPartition
@@ -176,6 +185,42 @@ class KafkaTopicRecords:
         rate = (end - 1) / (time.perf_counter() - began_at)
         consumer.close()
         return float(rate)
+
+
+def kafka_rate(
+    addresses: str, topic: str, size: int, seconds: float, is_idempotent: bool = False
+) -> float:
+    """Produce with librdkafka as fast as possible; return acknowledged records a second."""
+    from confluent_kafka import Producer
+
+    errors: list[Any] = []
+    queue_count = QUEUE_SIZE // size
+    settings = {
+        "bootstrap.servers": addresses,
+        "delivery.report.only.error": True,
+        "enable.idempotence": is_idempotent,
+        "queue.buffering.max.messages": queue_count,
+    }
+    producer = Producer(settings)
+
+    def write_for(seconds: float) -> int:
+        sent, ends_at = 0, time.perf_counter() + seconds
+        while not sent or time.perf_counter() < ends_at:
+            if len(producer) + WRITE_COUNT > queue_count:
+                producer.poll(QUEUE_PAUSE_S)
+                continue
+            records = [{"value": b"x" * size} for _ in range(WRITE_COUNT)]
+            sent += producer.produce_batch(
+                topic, records, on_delivery=lambda error, _: errors.append(error)
+            )
+            producer.poll(0)
+        if producer.flush(TIMEOUT_S) or errors:
+            raise SystemExit(f"records were not acknowledged: {errors[:1]}")
+        return sent
+
+    write_for(min(WARM_UP_S, seconds))
+    began_at = time.perf_counter()
+    return write_for(seconds) / (time.perf_counter() - began_at)
 
 
 def delete_topic(addresses: str, topic: str) -> None:

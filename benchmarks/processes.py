@@ -1,40 +1,36 @@
-"""What Linux tells of a process: the processor's time that it took, and its memory."""
+"""Processor time and memory of processes, as Linux reports them."""
 
 from __future__ import annotations
 
 import os
+import sys
 import time
 from pathlib import Path
 
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
-# Of /proc/PID/stat, counted behind the name, which may hold anything.
-USER_TICKS, SYSTEM_TICKS = 11, 12
-# Of the first line of /proc/stat, behind its name: the columns in which no process has a processor, and the first that counts twice.
+# Columns of the first line of /proc/stat.  Those from GUEST on are also counted in earlier ones.
 IDLE, WAITING_FOR_DISK, GUEST = 3, 4, 8
 
 
 def processor_s(pid: int) -> float:
-    """Return the seconds of processor time that a process took so far."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[USER_TICKS]) + int(fields[SYSTEM_TICKS])) / TICKS_PER_S
+    """Return the processor time that a process has used so far."""
+    # The clock id of another process, as clock_getcpuclockid(3) computes it.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def memory_size(pid: int, *fields: str) -> int:
+    """Return the sum of these fields of /proc/PID/status, in bytes."""
+    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+    found = dict(line.split(":", 1) for line in lines)
+    return 1024 * sum(int(found[field].split()[0]) for field in fields)
 
 
 def resident_mb(pid: int) -> float:
-    """Return the memory of a process that is no mapped file, in 10^6 bytes."""
-    found = {
-        name: int(text.split()[0])
-        for name, _, text in (
-            line.partition(":") for line in Path(f"/proc/{pid}/status").read_text().splitlines()
-        )
-        if name in ("RssAnon", "RssShmem")
-    }
-    if len(found) < 2:
-        raise SystemExit("/proc does not tell RssAnon: this needs Linux")
-    return sum(found.values()) * 1024 / 1e6
+    """Return the memory of a process without its mapped files, in 10^6 bytes."""
+    return memory_size(pid, "RssAnon", "RssShmem") / 1e6
 
 
 def busy_percent(seconds: float) -> float:
-    """Return the share of all processors that was taken, by this machine or by its host, in the next so many seconds."""
+    """Wait, and return the share of all processors that this machine or its host used meanwhile."""
     before = _ticks()
     time.sleep(seconds)
     spent = [after - each for after, each in zip(_ticks(), before, strict=True)]
@@ -44,3 +40,11 @@ def busy_percent(seconds: float) -> float:
 def _ticks() -> list[int]:
     line = Path("/proc/stat").read_text().partition("\n")[0]
     return [int(each) for each in line.split()[1 : 1 + GUEST]]
+
+
+def machine() -> str:
+    """Describe this machine in one line."""
+    lines = Path("/proc/cpuinfo").read_text().splitlines()
+    models = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
+    model = models[0] if models else "unknown processor"
+    return f"{os.cpu_count()} x {model}, Python {sys.version.split()[0]}"

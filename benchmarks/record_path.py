@@ -40,8 +40,9 @@ from typing import Any
 import grpc
 
 import distlog
-from benchmarks.cluster import NAMES, BenchCluster, machine, running_cluster
-from benchmarks.where_time_goes import instrumented, roles_of
+from benchmarks.cluster import BenchCluster, running_cluster
+from benchmarks.instrumented import instrumented
+from benchmarks.processes import machine, processor_s
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.record_size import SMALL
 
@@ -218,12 +219,6 @@ class KafkaRecords:
 # --- Measurement ---------------------------------------------------------------------------------
 
 
-def processor_ns(pid: int) -> int:
-    """Return the processor time that a process has used so far."""
-    # The clock id of another process, as clock_getcpuclockid(3) computes it.
-    return time.clock_gettime_ns(~pid << 3 | 2)
-
-
 def wait_for_sleep(pids: Sequence[int]) -> None:
     """Wait until these processes have finished their work."""
     count, ends_at = 0, time.monotonic() + TIMEOUT_S
@@ -268,13 +263,13 @@ class Request:
         self, pids: dict[str, int], count: int
     ) -> tuple[list[RequestTimes], dict[str, float]]:
         """Send the request `count` times; return when, and the microseconds of processor time that one costs each node."""
-        found: dict[tuple[str, bool], list[int]] = defaultdict(list)
+        found: dict[tuple[str, bool], list[float]] = defaultdict(list)
         all_times = []
         for number in range(2 * count):
             # Every second time nothing is sent: background work alone.
             is_sent = number % 2 == 0
             time.sleep(random.uniform(0, PAUSE_MAX_S))
-            before = {role: processor_ns(pids[role]) for role in self.roles}
+            before = {role: processor_s(pids[role]) for role in self.roles}
             sent_at = time.monotonic_ns()
             if is_sent:
                 self.send()
@@ -282,11 +277,11 @@ class Request:
             wait_for_sleep(list(pids.values()))
             if is_sent:
                 all_times.append(RequestTimes(sent_at, answered_at, time.monotonic_ns()))
-            for role, ns in before.items():
-                found[role, is_sent].append(processor_ns(pids[role]) - ns)
+            for role, seconds in before.items():
+                found[role, is_sent].append(processor_s(pids[role]) - seconds)
         typical = {key: sorted(each)[len(each) // 4] for key, each in found.items()}
         costs = {
-            role: max(0.0, typical[role, True] - typical[role, False]) / 1000 for role in self.roles
+            role: max(0.0, typical[role, True] - typical[role, False]) * 1e6 for role in self.roles
         }
         return all_times, costs
 
@@ -296,15 +291,15 @@ def measure(directory: Path, protocol: str, count: int) -> list[RecordPath]:
     outputs = Path(tempfile.mkdtemp(dir=directory))
     with ExitStack() as stack:
         program = lambda name: instrumented("called", outputs / name)  # noqa: E731
-        cluster = stack.enter_context(running_cluster(directory, program))
-        roles = roles_of(cluster)
+        cluster = stack.enter_context(running_cluster(directory, program=program))
+        roles = cluster.roles()
         pids = {role: cluster.pids[name] for role, name in roles.items()}
         requests = requests_of(cluster, roles, protocol, stack)
         costs = [each.repeat(pids, count)[1] for each in requests]
         for pid in pids.values():
             os.kill(pid, signal.SIGUSR1)
         profiled = [each.repeat(pids, count) for each in requests]
-        if roles_of(cluster) != roles:
+        if cluster.roles() != roles:
             raise SystemExit("the leader changed during the measurement: run this again")
     # Each node wrote its profile when it stopped.
     profiles = {role: Profile.read(outputs / name) for role, name in roles.items()}
@@ -326,7 +321,7 @@ def requests_of(
         if protocol == "grpc":
             clients[role] = GrpcRecords(cluster.address(name))
         else:
-            clients[role] = KafkaRecords(cluster.kafka_addresses[NAMES.index(name)])
+            clients[role] = KafkaRecords(cluster.address(name, "kafka"))
         stack.callback(clients[role].close)
     produce = clients["leader"].produce
     offset = [produce() for _ in range(WARM_UP_COUNT)][-1]

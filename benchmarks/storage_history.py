@@ -1,4 +1,4 @@
-"""What a log of any size costs: to open after a kill -9, in memory, in descriptors, and at every append and read.
+"""The cost of a long log: the time to open it after kill -9, memory, descriptors, and the time of appends and reads.
 
 Each step is a process of its own, so that it finds nothing in memory that a start would not find either:
 
@@ -19,6 +19,7 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import Figure
+from benchmarks.processes import memory_size
 from benchmarks.storage_speed import LIMITS, MIB, block_of, timed
 from distlog.base.disk import RealDisk
 from distlog.records.block import Block
@@ -27,7 +28,8 @@ from distlog.storage.log import Log, SegmentLimits
 # Bytes between two syncs while the history is written, as a checkpoint would have it.
 SYNC_INTERVAL = 256 * MIB
 SMALL_SIZE = MIB
-SAMPLES = 200
+# A small run has a short tail, and takes few samples.
+SAMPLES_PER_MIB = 12
 
 
 def history_figures(directory: Path, runs: int, size: int, tail: int) -> list[Figure]:
@@ -129,9 +131,10 @@ def measure_open(path: str, tail: int) -> None:
     begin = time.perf_counter()
     log = Log.open_at(RealDisk(), path, LIMITS, mark)
     result["open_at_s"] = time.perf_counter() - begin
-    result |= _costs(log, path)
+    sample_count = SAMPLES_PER_MIB * tail // MIB
+    result |= _costs(log, path, sample_count)
     random = Random(1)
-    for _ in range(SAMPLES):
+    for _ in range(sample_count):
         log.read(random.randrange(log.start_offset, log.next_offset), MIB)
     result["memory_read_mib"] = _anonymous_mib() - before
     log.begin_sync()()
@@ -151,7 +154,7 @@ def _tail_check_s(log: Log, offset: int, size: int, count: int) -> float:
     return time.perf_counter() - begin
 
 
-def _costs(log: Log, path: str) -> dict[str, float]:
+def _costs(log: Log, path: str, sample_count: int) -> dict[str, float]:
     """Return what an append and reads cost here and in a log of 1 MiB beside it, in turns, in microseconds."""
     small_path = f"{path}-small"
     block = block_of(256 << 10)
@@ -170,7 +173,7 @@ def _costs(log: Log, path: str) -> dict[str, float]:
         ranges[name] = (base_offset, base_offset + SMALL_SIZE // block.size * block.record_count)
         for offset in range(*ranges[name], block.record_count):
             each.read(offset, block.size)
-    for _ in range(SAMPLES):
+    for _ in range(sample_count):
         for name, each in (("", log), ("_small", small)):
             offset = random.randrange(*ranges[name])
             actions: dict[str, Callable[[], object]] = {
@@ -193,11 +196,7 @@ def _append(log: Log, block: Block) -> None:
 
 
 def _anonymous_mib() -> float:
-    """Return the memory of this process that is no file's."""
-    for line in Path("/proc/self/status").read_text().splitlines():
-        if line.startswith("RssAnon:"):
-            return int(line.split()[1]) / 1024
-    raise SystemExit("/proc/self/status has no RssAnon: this needs Linux")
+    return memory_size(os.getpid(), "RssAnon") / MIB
 
 
 def _descriptors() -> list[str]:

@@ -1,4 +1,4 @@
-"""How fast one log takes and gives back blocks, beside what memory and the file system give in the same run."""
+"""Speed of appending to one log, reading it and verifying it, beside copies and checksums of the same bytes."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from benchmarks.figures import Figure
 from distlog.base.disk import RealDisk
 from distlog.records.block import Block, crc32c
 from distlog.storage.log import Log, SegmentLimits
+from distlog.storage.survey import survey_log
 
 MIB = 1 << 20
 LIMITS = SegmentLimits(store_size_max=64 * MIB, row_count_max=1 << 20)
 RECORD = bytes(range(100))
-# Bytes of a block's frames that the targets speak of.
+# Sizes of the blocks that are measured.
 BLOCK_SIZES = (256 << 10, 1 << 20)
 COPY_NAME = "copy into a fresh map"
 READ_NAME = "bytes(memoryview)"
@@ -32,7 +33,7 @@ def block_of(size: int) -> Block:
 
 @contextmanager
 def new_log(directory: Path, limits: SegmentLimits = LIMITS) -> Iterator[Log]:
-    """Lend an empty log; it is removed afterwards."""
+    """Create an empty log, and remove it afterwards."""
     path = directory / "log"
     log = Log.create(RealDisk(), str(path), limits)
     try:
@@ -49,7 +50,7 @@ def fill(log: Log, block: Block, size: int) -> None:
 
 
 def timed(action: Callable[[], object]) -> float:
-    """Return the processor's seconds in `action`, the kernel's included: nothing here waits for a disk, and the machine may be shared."""
+    """Return the processor time of `action` in seconds, including the kernel's."""
     begin = time.thread_time()
     action()
     return time.thread_time() - begin
@@ -108,29 +109,6 @@ def _append_speed(directory: Path, block: Block, size: int, encoded: bytes | Non
         return count * block.size / timed(append) / 1e6
 
 
-def latency_figures(directory: Path, runs: int, count: int) -> list[Figure]:
-    """Measure single appends: of one record, and of the hundred that a busy client sends."""
-    figures = []
-    for records in (1, 100):
-        block = Block.from_records([RECORD] * records)
-        quantiles: dict[str, list[float]] = {"p10": [], "p50": [], "p99": [], "greatest": []}
-        for _ in range(runs):
-            with new_log(directory) as log:
-                laps = []
-                for number in range(count):
-                    begin = time.perf_counter()
-                    log.append(block, timestamp_ms=number, raft_index=number, term=1)
-                    laps.append(time.perf_counter() - begin)
-            laps.sort()
-            for name, share in (("p10", 0.1), ("p50", 0.5), ("p99", 0.99), ("greatest", 1.0)):
-                quantiles[name].append(1e6 * laps[min(count - 1, int(count * share))])
-        noun = "1 record" if records == 1 else f"{records} records"
-        figures += [
-            Figure(f"append of {noun}, {name}", "us", values) for name, values in quantiles.items()
-        ]
-    return figures
-
-
 # --- Read ---------------------------------------------------------------------------------------------
 
 
@@ -155,7 +133,7 @@ def read_figures(directory: Path, runs: int, size: int) -> list[Figure]:
                     reads.append(_read_speed(log, block, count))
             label = f"read, blocks of {block_size >> 10} KiB, {name}"
             figures.append(Figure(label, "MB/s", reads, copies, READ_NAME, at_least=2 / 3))
-            figures.append(Figure(f"CRC-32C alone, {block_size >> 10} KiB", "MB/s", checks))
+            figures.append(Figure(f"{label}: CRC-32C alone", "MB/s", checks))
     return figures + record_figures(directory, runs, size)
 
 
@@ -221,3 +199,38 @@ def _record_us(log: Log, end: int) -> float:
             log.read_record(offset)
 
     return 1e6 * timed(read) / len(offsets)
+
+
+# --- Verify -------------------------------------------------------------------------------------------
+
+
+def verify_figures(directory: Path, runs: int, size: int) -> list[Figure]:
+    """Measure the checks of `distlog verify`, in turns with reading the same files and computing their CRC."""
+    figures = []
+    path = directory / "verified"
+
+    def verify() -> None:
+        assert not survey_log(RealDisk(), str(path), deep=True).faults
+
+    def checksum() -> None:
+        for each in path.glob("0*"):
+            with each.open("rb", buffering=0) as file:
+                while data := file.read(MIB):
+                    crc32c(data)
+
+    for name, block, log_size, target in (
+        ("batches of 256 KiB", block_of(256 << 10), size, 0.5),
+        ("batches of one record", block_of(0), size // 16, None),
+    ):
+        log = Log.create(RealDisk(), str(path), SegmentLimits())
+        fill(log, block, log_size)
+        log.close()
+        gib = sum(each.stat().st_size for each in path.glob("0*")) / (1 << 30)
+        verify()
+        turns = [(gib / timed(verify), gib / timed(checksum)) for _ in range(runs)]
+        shutil.rmtree(path)
+        speeds, baseline = zip(*turns, strict=True)
+        figures.append(
+            Figure(f"verify, {name}", "GiB/s", speeds, baseline, "CRC-32C", at_least=target)
+        )
+    return figures

@@ -1,10 +1,8 @@
-"""How long the event loop is held up: by a reader of cold segments in another thread, and by appends while the disk is busy."""
+"""How long the event loop is blocked by a reader of cold segments in another thread, and by appends while the disk is busy."""
 
 from __future__ import annotations
 
 import asyncio
-import mmap
-import os
 import subprocess
 import sys
 import time
@@ -13,7 +11,7 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.figures import Figure
+from benchmarks.figures import Figure, percentile
 from benchmarks.storage_history import forget_cached
 from benchmarks.storage_speed import LIMITS, MIB, block_of, fill, new_log
 from distlog.base.runtime import ThreadWorker
@@ -31,7 +29,7 @@ PAUSE_S = 0.0005
 def stall_figures(directory: Path, runs: int, size: int) -> list[Figure]:
     """Tick each millisecond on a loop, alone and while a worker reads sealed segments that are not in memory."""
     alone, beside, speeds = [], [], []
-    with new_log(directory, SegmentLimits(16 * MIB, LIMITS.row_count_max)) as log:
+    with new_log(directory, SegmentLimits(min(16 * MIB, size // 2), LIMITS.row_count_max)) as log:
         fill(log, block_of(256 << 10), size)
         log.begin_sync()()
         for _ in range(runs):
@@ -42,7 +40,7 @@ def stall_figures(directory: Path, runs: int, size: int) -> list[Figure]:
             speeds.append(size / (time.perf_counter() - begin) / 1e6)
 
     def of(results: list[list[float]], share: float) -> list[float]:
-        return [1e3 * laps[min(len(laps) - 1, int(len(laps) * share))] for laps in results]
+        return [1e3 * percentile(laps, share) for laps in results]
 
     return [
         Figure("reading cold sealed segments in a worker", "MB/s", speeds),
@@ -82,20 +80,16 @@ async def _read_all(log: Log | None, worker: ThreadWorker, done: asyncio.Event) 
 
 
 def load_figures(directory: Path, runs: int, seconds: float) -> list[Figure]:
-    """Append for `seconds` while another process writes and syncs; and do the same through a map, in turns."""
-    files, copies = [], []
+    """Append for `seconds` while another process writes and syncs."""
+    files = []
     for _ in range(runs):
         with _BusyDisk(directory / "load"), new_log(directory) as log:
             files.append(_paced(lambda: _append(log), seconds))
             log.begin_sync()()
-        with _BusyDisk(directory / "load"):
-            copies.append(_paced_map(directory / "copy", seconds))
     return [
         Figure("append of 100 records while the disk is busy, p50", "us", [1e6 * laps[len(laps) // 2] for laps in files]),
         Figure("the same, p99.9", "ms", [1e3 * laps[int(len(laps) * 0.999)] for laps in files]),
         Figure("the same, greatest", "ms", [1e3 * laps[-1] for laps in files], at_most=STALL_MAX_MS),
-        Figure("a copy into a map instead, p99.9", "ms", [1e3 * laps[int(len(laps) * 0.999)] for laps in copies]),
-        Figure("a copy into a map instead, greatest", "ms", [1e3 * laps[-1] for laps in copies]),
     ]  # fmt: skip
 
 
@@ -131,7 +125,7 @@ def _paced(action: Callable[[], None], seconds: float) -> list[float]:
     """Return how long each call took, ascending, but for the time in which other processes had the processor."""
     laps = []
     end = time.perf_counter() + seconds
-    while time.perf_counter() < end:
+    while not laps or time.perf_counter() < end:
         waited = _waited_s()
         begin = time.perf_counter()
         action()
@@ -144,24 +138,3 @@ def _paced(action: Callable[[], None], seconds: float) -> list[float]:
 def _waited_s() -> float:
     """Return how long this thread was ready to run, and others ran."""
     return int(Path("/proc/thread-self/schedstat").read_text().split()[1]) / 1e9
-
-
-def _paced_map(path: Path, seconds: float) -> list[float]:
-    size = 64 * MIB
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT)
-    try:
-        os.posix_fallocate(descriptor, 0, size)
-        with mmap.mmap(descriptor, size) as memory:
-            position = 0
-
-            def copy() -> None:
-                nonlocal position
-                if position + BLOCK.size > size:
-                    position = 0
-                memory[position : position + BLOCK.size] = BLOCK.frames
-                position += BLOCK.size
-
-            return _paced(copy, seconds)
-    finally:
-        os.close(descriptor)
-        path.unlink()

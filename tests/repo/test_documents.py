@@ -14,6 +14,8 @@ from tests.support.dashboard import is_known
 from tests.support.paths import ROOT
 
 DECISIONS = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
+# Numbers of decisions that were removed.
+WITHDRAWN = {36}
 INDEX = ROOT / "docs" / "decisions" / "README.md"
 # A link to a page of ours, to a heading of one, or both.
 LINK = re.compile(r"\[[^\]]+\]\((?!https?:)([^)#]*)#?([^)]*)\)")
@@ -95,7 +97,11 @@ def test_a_decision_is_one_short_page(page: Path) -> None:
 
 
 def test_decisions_are_numbered_without_gaps() -> None:
-    assert [int(page.name[:4]) for page in DECISIONS] == list(range(1, len(DECISIONS) + 1))
+    assert [int(page.name[:4]) for page in DECISIONS] == [
+        number
+        for number in range(1, len(DECISIONS) + len(WITHDRAWN) + 1)
+        if number not in WITHDRAWN
+    ]
 
 
 def test_the_index_of_decisions_lists_each() -> None:

@@ -1,0 +1,112 @@
+"""Targets, tables, and the command line of the benchmarks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from types import FrameType, SimpleNamespace
+from typing import cast
+
+import pytest
+
+from benchmarks import speed
+from benchmarks.figures import Figure, number, table
+from benchmarks.instrumented import REST, part_of
+from benchmarks.pages import PAGE, ROOT, write_table
+from benchmarks.program import Bench, run
+
+MARKED = "before\n<!-- benchmarks.speed writes from here -->\n{}\n<!-- to here -->\nafter\n"
+
+
+@pytest.mark.parametrize(
+    ("figure", "is_met"),
+    [
+        (Figure("a", "us", [4.0, 6.0, 5.0], at_most=5.0), True),
+        (Figure("a", "us", [5.1], at_most=5.0), False),
+        (Figure("a", "MB/s", [50.0], [100.0], "copy", at_least=0.5), True),
+        (Figure("a", "MB/s", [49.0], [100.0], "copy", at_least=0.5), False),
+        (Figure("a", "MB/s", [1.0]), None),
+    ],
+)
+def test_target_bounds_median_or_ratio(figure: Figure, is_met: bool | None) -> None:
+    assert figure.is_met is is_met
+
+
+def test_table_shows_missed_target() -> None:
+    lines = table([Figure("a", "MB/s", [49.0], [100.0], "copy", at_least=0.5)]).splitlines()
+    assert lines[2] == "| a | 49 MB/s | 49 | 49 | 100 (copy) | 0.49 | >= 0.5 | MISSED |"
+
+
+def test_numbers_have_three_digits() -> None:
+    values = (0.0123, 1.234, 12.34, 99.97, 1234567.8)
+    assert [number(each) for each in values] == ["0.0123", "1.23", "12.3", "100", "1,230,000"]
+
+
+def test_speed_target_needs_its_peer() -> None:
+    runs = {speed.GRPC: [dict.fromkeys(speed.UNITS, 1.6)]}
+    assert {figure.is_met for figure in speed.figures_of(runs)} == {None}
+    runs[speed.ETCD] = [dict.fromkeys(speed.UNITS, 1.0)]
+    missed = [figure.name for figure in speed.figures_of(runs) if figure.is_met is False]
+    assert missed == [f"{speed.ONE}: {speed.GRPC}"]
+
+
+def test_write_replaces_table_and_headline(tmp_path: Path) -> None:
+    page, readme = tmp_path / PAGE, tmp_path / "README.md"
+    page.parent.mkdir(parents=True)
+    page.write_text(MARKED.format("old"))
+    readme.write_text("| read | 1 MB/s |\n| other | 2 |\n")
+    write_table("speed", "Method.", ["", "a", "b"], [["read", "3 MB/s", "4 MB/s"]], tmp_path)
+    written = "\n|  | a | b |\n|---|---|---|\n| read | 3 MB/s | 4 MB/s |\n\nMethod.\n"
+    assert page.read_text() == MARKED.format(written)
+    assert readme.read_text() == "| read | 3 MB/s |\n| other | 2 |\n"
+    with pytest.raises(SystemExit, match="lacks the lines"):
+        write_table("operations", "", [], [], tmp_path)
+    assert page.read_text() == MARKED.format(written)
+
+
+def test_readme_repeats_figures_of_the_manual() -> None:
+    page, readme = ((ROOT / name).read_text("utf-8") for name in (PAGE, "README.md"))
+    rows = re.findall(r"^\| [^|]+ \| \d[^|]+ \|$", readme, re.M)
+    assert rows
+    assert [row for row in rows if row not in page] == []
+    for program in ("speed", "operations"):
+        assert f"<!-- benchmarks.{program} writes from here -->" in page
+
+
+def test_only_whole_runs_are_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    written: list[Figure] = []
+
+    def write(figures: Sequence[Figure], _method: str) -> None:
+        written.extend(figures)
+
+    sections = {name: lambda _, name=name: [Figure(name, "s", [1.0])] for name in "ab"}
+    run("", sections, ["--quick", "--only", "b", "--directory", str(tmp_path)], write)
+    assert capsys.readouterr().out.splitlines()[4:] == ["| b | 1 s | 1 | 1 |  |  |  |  |"]
+    run("", sections, ["--write", "--quick"], write)
+    assert written == []
+    run("", sections, ["--write"], write)
+    assert [figure.name for figure in written] == ["a", "b"]
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_small_disk_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(SystemExit, match="name another --directory"):
+        Bench(tmp_path, "quick", 1).require_space(1 << 60)
+
+
+@pytest.mark.parametrize(
+    ("files", "package"),
+    [
+        (["/distlog/distlog/cluster/raft/voter.py", "/x/numpy/core.py"], "cluster/raft"),
+        (["/x/distlog/cluster/raft/voter.py", "/x/pysyncobj/syncobj.py"], "pysyncobj"),
+        (["/x/distlog/state/machine.py", "/distlog/.venv/lib/numpy/core.py"], "state"),
+        (["/x/distlog/cli/serve.py", "/x/asyncio/runners.py"], REST),
+        (["<frozen importlib._bootstrap>", "/x/distlog/records/block.py"], None),
+    ],
+)
+def test_sample_counts_for_innermost_package(files: list[str], package: str | None) -> None:
+    frame = None
+    for file in files:
+        frame = SimpleNamespace(f_code=SimpleNamespace(co_filename=file), f_back=frame)
+    assert part_of(cast(FrameType, frame)) == package
