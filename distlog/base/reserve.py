@@ -13,9 +13,10 @@ programs compete.  `Reserve` detects this and counts only the space that is free
 
 from __future__ import annotations
 
+# Not from `queue`, where gevent puts a class that real threads cannot share.
+from _queue import SimpleQueue
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from queue import SimpleQueue
 from typing import TypeVar
 
 from distlog.base.disk import BLOCK_SIZE, NAME_SIZE, Disk, DiskFile, DiskLock, DiskMap, Octets

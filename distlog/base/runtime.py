@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import queue
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
-from queue import SimpleQueue
+from functools import partial
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from distlog.base.addresses import is_wildcard
@@ -35,8 +37,10 @@ class Clock(Protocol):
 class SystemClock:
     """The clock of the machine."""
 
-    # Read a dozen times for each record.
-    monotonic = staticmethod(time.monotonic)
+    # Read a dozen times for each record.  The clock of `time.monotonic`, by a function that freezegun leaves alone.
+    monotonic = staticmethod(
+        partial(time.clock_gettime, getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC))
+    )
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -65,7 +69,7 @@ class ThreadWorker:
     """
 
     def __init__(self, name: str) -> None:
-        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        self._jobs: queue.SimpleQueue[_Job | None] = _job_queue()
         # Number of calls whose future is not done.
         self._unsettled_count = 0
         # Created with the first sync, then never changes.
@@ -113,6 +117,14 @@ class ThreadWorker:
     ) -> None:
         self._unsettled_count -= 1
         _settle(future, result, error)
+
+
+def _job_queue() -> queue.SimpleQueue[Any]:
+    """Return a queue that suits the threads of this process, which gevent or eventlet may have turned into greenlets."""
+    if "gevent" in sys.modules or "eventlet" in sys.modules:
+        # Slower, but it waits with the locks of `threading`.  The C queue blocks all greenlets, and gevent's fails with real threads.
+        return queue._PySimpleQueue()  # type: ignore[attr-defined, no-any-return]
+    return queue.SimpleQueue()
 
 
 class _KernelSyncs:

@@ -14,7 +14,9 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
+from distlog.base.runtime import SystemClock
 from distlog.client.forks import FORKS
+from distlog.client.monkey_patches import green_threads, patcher_of
 from distlog.errors import InvalidRequest, OutcomeUnknown
 
 Result = TypeVar("Result")
@@ -100,7 +102,12 @@ class LoopThread:
         loop.call_soon_threadsafe(call.begin)
         # The garbage collector may call this in the loop's own thread, which must not wait for itself.
         if threading.current_thread() is not thread:
-            call.outcome.result()
+            try:
+                call.outcome.result()
+            finally:
+                # A greenlet's loop counts as running in the whole real thread, and would keep the next one from starting.
+                if green_threads():
+                    thread.join(CLOSE_TIMEOUT_S)
 
     async def _end(self, last: Callable[[], Work[None]]) -> None:
         try:
@@ -126,8 +133,8 @@ class LoopThread:
             if self.is_ended:
                 raise InvalidRequest("client", "it is closed: make another one")
             if self._loop is None:
+                self._loop = _new_loop()
                 FORKS.opened(self)
-                self._loop = asyncio.new_event_loop()
                 # A daemon thread, because Python joins other threads at exit before it runs the code that would end this one.
                 self._thread = threading.Thread(
                     target=_serve, args=(self._loop,), name="distlog client", daemon=True
@@ -165,6 +172,24 @@ class _Call(Generic[Result]):
             self.outcome.set_exception(error)
         else:
             self.outcome.set_result(task.result())
+
+
+def _new_loop() -> asyncio.AbstractEventLoop:
+    """Return an event loop that works whatever the program has patched.  Raises InvalidRequest if there can be none."""
+    if library := green_threads():
+        if asyncio._get_running_loop() is not None:
+            problem = f"{library} has replaced the threads of this process, so only one event loop can run: close the other log first"
+            raise InvalidRequest("client", problem)
+    elif patcher_of("select", "selectors"):
+        # The patched selectors do not work in another real thread, and uvloop uses none.
+        import uvloop
+
+        return uvloop.new_event_loop()
+    loop = asyncio.new_event_loop()
+    if isinstance(loop, asyncio.BaseEventLoop):
+        # Timers must go on while a test has frozen `time.monotonic`.
+        vars(loop)["time"] = SystemClock.monotonic
+    return loop
 
 
 def _serve(loop: asyncio.AbstractEventLoop) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import grpc
 
-from distlog.base.runtime import SystemClock
+from distlog.client.monkey_patches import real_wall_s
 from distlog.errors import ConfigurationInvalid
 from distlog.security.certificates import CA, CERT, KEY, TlsPaths
 from distlog.security.files import DiskFileReader
@@ -24,5 +24,4 @@ def tls_credentials(ca: str, cert: str = "", key: str = "") -> grpc.ChannelCrede
     if bool(cert) != bool(key):
         flag, other = (KEY, CERT) if cert else (CERT, KEY)
         raise ConfigurationInvalid(flag, f"is required with {other}: a certificate and its key")
-    now_s = SystemClock().wall_ms() / 1000
-    return client_credentials(TlsPaths(cert, key, ca), DiskFileReader(), now_s)
+    return client_credentials(TlsPaths(cert, key, ca), DiskFileReader(), real_wall_s())

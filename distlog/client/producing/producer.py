@@ -25,6 +25,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.client.arguments import key_of, record_time, several
 from distlog.client.forks import FORKS
+from distlog.client.monkey_patches import check_timers
 from distlog.client.producing.identities import open_identity
 from distlog.client.producing.partitioning import Turns, partition_of_key
 from distlog.client.producing.window import BATCH_SIZE_MAX, BatchLimits, Window
@@ -390,6 +391,7 @@ class Producer:
 
     def _begin(self) -> None:
         """Wake the task: the first record after an idle period has arrived."""
+        check_timers(self._loop)
         self._progress_at = self._loop.time()
         self._idle.clear()
         self._work.set()

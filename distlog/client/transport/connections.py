@@ -22,6 +22,7 @@ import grpc.aio
 from distlog.api.login import login_metadata
 from distlog.api.status import DETAILS_KEY
 from distlog.client.forks import FORKS
+from distlog.client.monkey_patches import is_wall_clock_patched
 from distlog.errors import InvalidRequest
 
 MESSAGE_SIZE_MAX = 64 << 20
@@ -145,7 +146,10 @@ class Connections:
             connection = self._take()
             try:
                 method = self._method(connection, "unary_unary", path, serializers, options)
-                response = await method(*arguments, **settings)
+                if is_wall_clock_patched():
+                    response = await _with_own_timer(method, *arguments, **settings)
+                else:
+                    response = await method(*arguments, **settings)
             except grpc.aio.AioRpcError as failure:
                 self._learn_from(failure, connection, began_at)
                 raise
@@ -263,6 +267,18 @@ class Connections:
             make = getattr(connection.channel, kind)
             connection.methods[path] = make(path, *serializers, **options)
         return connection.methods[path]
+
+
+async def _with_own_timer(
+    method: Any, *arguments: Any, timeout: float | None = None, **settings: Any
+) -> Any:
+    """Make a call without gRPC's deadline, which adds the timeout to `time.time` and compares that with the real time."""
+    try:
+        async with asyncio.timeout(timeout):
+            return await method(*arguments, **settings)
+    except TimeoutError:
+        code, nothing = grpc.StatusCode.DEADLINE_EXCEEDED, grpc.aio.Metadata()
+        raise grpc.aio.AioRpcError(code, nothing, nothing, details="Deadline Exceeded") from None
 
 
 def cancelled_elsewhere() -> grpc.aio.AioRpcError:

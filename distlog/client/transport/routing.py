@@ -25,6 +25,7 @@ from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.wake_ups import all_wake_ups_read
 from distlog.base.addresses import host_and_port, split_address
 from distlog.client.forks import FORKS
+from distlog.client.monkey_patches import check_threads, check_timers
 from distlog.client.responses import leader_of, servers_of, told_address
 from distlog.client.transport.attempts import (
     AMBIGUOUS,
@@ -239,7 +240,7 @@ class Routing:
         return self._nodes[address]
 
     def _check_use(self) -> None:
-        """Raise InvalidRequest if the client is closed or used in a second event loop, and ClientForked in a forked child process."""
+        """Raise InvalidRequest if the client is closed or cannot work in this event loop, and ClientForked in a forked child process."""
         FORKS.check()
         loop = asyncio.get_running_loop()
         if self._is_closed:
@@ -247,6 +248,9 @@ class Routing:
         if self._loop not in (None, loop):
             problem = "it was used in another event loop before: make one in each `asyncio.run`"
             raise InvalidRequest("client", problem)
+        if self._loop is None and self._in_process is None:
+            check_threads()
+        check_timers(loop)
         self._loop = loop
 
     async def verified_node(self, address: str, *, is_idle: bool = False) -> RemoteNode:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from importlib import import_module
 from types import TracebackType
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, Self
 
 from distlog.base.runtime import ThreadWorker
 from distlog.client import Client, SyncClient
+from distlog.client.monkey_patches import check_timers
 from distlog.node.embedded.address import ADDRESS
 
 if TYPE_CHECKING:
@@ -99,6 +101,7 @@ class NodeTransport:
         self._node: EmbeddedNode | None = None
 
     async def start(self) -> None:
+        check_timers(asyncio.get_running_loop())
         worker = ThreadWorker("distlog-import")
         try:
             # In a thread, because the import takes long enough to stall the event loop.
