@@ -68,12 +68,43 @@ def test_acknowledged_records_survive_crash(tmp_path: Path) -> None:
 def test_directory_cannot_be_opened_twice(tmp_path: Path) -> None:
     with distlog.open(tmp_path / "data") as log:
         with (
-            pytest.raises(DataDirectoryInUse, match="data is in use"),
+            pytest.raises(
+                DataDirectoryInUse, match="data is in use by another distlog.open of this"
+            ),
             distlog.open(tmp_path / "data"),
         ):
             pass
         assert log.produce(b"undisturbed") == 0
     assert values(tmp_path / "data") == [b"undisturbed"]
+
+
+def test_another_holder_is_blamed_only_after_this_process_has_closed_the_log(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "link").symlink_to("data")
+    with distlog.open(tmp_path / "data"), pytest.raises(DataDirectoryInUse, match="this process"):
+        distlog.open(tmp_path / "link").list_topics()
+    with (
+        DataDirectory.hold(RealDisk(), str(tmp_path / "data")),
+        pytest.raises(DataDirectoryInUse, match="another process"),
+    ):
+        distlog.open(tmp_path / "data").list_topics()
+
+
+def test_log_works_without_with(tmp_path: Path) -> None:
+    # Dropping the log closes it.
+    assert distlog.open(tmp_path).produce(b"dropped") == 0
+    log = distlog.open(tmp_path)
+    assert not hasattr(log, "prodcue")
+    assert log.produce(b"closed") == 1
+    log.close()
+    assert values(tmp_path) == [b"dropped", b"closed"]
+
+
+def test_parent_of_a_data_directory_is_refused_with_its_name(tmp_path: Path) -> None:
+    DataDirectory.open(RealDisk(), str(tmp_path / "n1"), "n1", Random(1)).close()
+    with pytest.raises(DataDirectoryUnusable, match="contains the data directory n1"):
+        values(tmp_path)
 
 
 def test_directory_of_multi_node_cluster_is_refused(tmp_path: Path) -> None:
