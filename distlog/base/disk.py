@@ -45,6 +45,8 @@ BLOCK_SIZE = 4096
 NAME_SIZE = BLOCK_SIZE
 # How file systems say that they do not have a call.
 UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
+# The Finder of macOS leaves this file in directories that it shows.  It does not count as content.
+FINDER_FILE = ".DS_Store"
 # Bytes that `rewrite` copies at once.
 CHUNK_SIZE = 1 << 20
 
@@ -174,7 +176,7 @@ class RealDisk:
 
     def list_directory(self, path: str) -> list[str]:
         try:
-            return sorted(os.listdir(path))
+            return sorted(name for name in os.listdir(path) if name != FINDER_FILE)
         except OSError as error:
             raise _refusal("list", path, error) from error
 
@@ -207,6 +209,8 @@ class RealDisk:
     def remove(self, path: str) -> None:
         try:
             if os.path.isdir(path):
+                if os.path.lexists(f"{path}/{FINDER_FILE}"):
+                    os.unlink(f"{path}/{FINDER_FILE}")
                 os.rmdir(path)
             else:
                 os.unlink(path)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -236,6 +237,37 @@ def test_a_failed_fdatasync_is_an_error(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setattr(os, "fdatasync", refuse)
     with pytest.raises(DiskFailed, match=r"sync .*: Input/output error"):
         file.sync()
+
+
+@pytest.mark.parametrize("number", [errno.ENOTSUP, errno.EIO])
+def test_fsync_replaces_a_full_sync_only_if_that_is_unsupported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    def refuse(_descriptor: int, command: int) -> None:
+        assert command == 51
+        raise OSError(number, os.strerror(number))
+
+    synced: list[int] = []
+    file = RealDisk().open(f"{tmp_path}/a", create=True)
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", refuse)
+    monkeypatch.setattr(os, "fsync", synced.append)
+    if number == errno.EIO:
+        with pytest.raises(DiskFailed, match="Input/output error"):
+            file.sync()
+    else:
+        file.sync()
+    assert synced == ([] if number == errno.EIO else [file.descriptor()])
+    file.close()
+
+
+def test_directory_with_only_the_file_of_the_finder_is_empty(tmp_path: Path) -> None:
+    directory = tmp_path / "shown"
+    directory.mkdir()
+    (directory / ".DS_Store").touch()
+    assert RealDisk().list_directory(str(directory)) == []
+    RealDisk().remove(str(directory))
+    assert not directory.exists()
 
 
 # --- The simulated disk ---------------------------------------------------------------------------

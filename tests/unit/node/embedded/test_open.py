@@ -69,7 +69,7 @@ def test_directory_cannot_be_opened_twice(tmp_path: Path) -> None:
     with distlog.open(tmp_path / "data") as log:
         with (
             pytest.raises(
-                DataDirectoryInUse, match="data is in use by another distlog.open of this"
+                DataDirectoryInUse, match=r"data is in use by another distlog\.open of this"
             ),
             distlog.open(tmp_path / "data"),
         ):
