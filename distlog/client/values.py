@@ -180,6 +180,11 @@ class TopicRange:
         )
         return (first, *self.others)
 
+    @property
+    def record_count(self) -> int:
+        """The number of readable records in all partitions."""
+        return sum(each.high_watermark - each.start_offset for each in self.partitions)
+
 
 @dataclass(frozen=True, slots=True)
 class TimePosition:

@@ -20,7 +20,7 @@ import google_crc32c
 from distlog.base.disk import Disk
 from distlog.errors import CorruptCheckpoint, DistlogError, EntryUnknown, FormatUnsupported
 from distlog.records.block import crc32c
-from distlog.records.partitions import SEPARATOR, split_log_name
+from distlog.records.partitions import TopicPartition, log_name, split_log_name
 from distlog.security.policy import NO_POLICY, Policy
 from distlog.state.access import decode_rules, encode_rules
 from distlog.state.commands import FIRST_LEVEL, HIGHEST_LEVEL
@@ -69,12 +69,12 @@ ROWS_PER_PART = 4096
 TEMPORARY_SUFFIX = ".new"
 
 
-class TopicImage(NamedTuple):
+class PartitionImage(NamedTuple):
     """The checkpointed state of one partition.  It is a plain tuple because a checkpoint creates thousands at once."""
 
-    topic_id: int
-    # The log name (see `distlog.partitions`).
-    name: str
+    partition_id: int
+    name: TopicPartition
+    # The topic's limits and retention.  The format repeats them for each partition.
     limits: SegmentLimits
     mark: LogMark
     retention: Retention = KEEP_ALL
@@ -82,7 +82,7 @@ class TopicImage(NamedTuple):
     @property
     def has_files(self) -> bool:
         """Tell whether the log has a directory.  A partition above 0 gets one with its first append."""
-        return self.mark != EMPTY_MARK or SEPARATOR not in self.name
+        return self.mark != EMPTY_MARK or self.name.partition == 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class CheckpointImage:
     # Replicated time.
     now_ms: int
     # Every partition of every topic, in the order of their creation.
-    topics: tuple[TopicImage, ...]
+    partitions: tuple[PartitionImage, ...]
     # Rows of the producer table, the least recently used first.
     producer_rows: Sequence[bytes]
     policy: Policy = NO_POLICY
@@ -193,14 +193,14 @@ def _version(image: CheckpointImage) -> int:
 
 
 def _body_parts(image: CheckpointImage) -> Iterator[bytes]:
-    topics, rows = image.topics, image.producer_rows
-    yield BODY_HEAD.pack(image.now_ms, 0, len(topics), len(rows), image.configuration.target)
+    partitions, rows = image.partitions, image.producer_rows
+    yield BODY_HEAD.pack(image.now_ms, 0, len(partitions), len(rows), image.configuration.target)
     for entry in (image.previous, image.last):
         yield ENTRY_HEAD.pack(entry.raft_index, entry.term, len(entry.payload))
         yield entry.payload
     yield CONFIGURATION_HEAD.pack(image.configuration.raft_index)
     yield encode_configuration(image.configuration)
-    yield b"".join([_encode_topic(topic) for topic in topics])
+    yield b"".join([_encode_partition(partition) for partition in partitions])
     for first in range(0, len(rows), ROWS_PER_PART):
         yield b"".join(rows[first : first + ROWS_PER_PART])
     if image.policy.rules or image.level > FIRST_LEVEL:
@@ -224,10 +224,10 @@ def _encode_string(text: str) -> bytes:
     return STRING_SIZE.pack(len(data)) + data
 
 
-def _encode_topic(topic: TopicImage) -> bytes:
-    limits, mark, retention = topic.limits, topic.mark, topic.retention
+def _encode_partition(partition: PartitionImage) -> bytes:
+    limits, mark, retention = partition.limits, partition.mark, partition.retention
     head = TOPIC.pack(
-        topic.topic_id,
+        partition.partition_id,
         limits.store_size_max,
         limits.row_count_max,
         mark.start_offset,
@@ -236,7 +236,11 @@ def _encode_topic(topic: TopicImage) -> bytes:
         mark.segment_base_offset,
         mark.store_position,
     )
-    return head + _encode_string(topic.name) + RETENTION.pack(retention.size, retention.age_ms)
+    return (
+        head
+        + _encode_string(log_name(*partition.name))
+        + RETENTION.pack(retention.size, retention.age_ms)
+    )
 
 
 def decode_checkpoint(data: bytes, path: str) -> CheckpointImage:
@@ -265,11 +269,11 @@ def decode_checkpoint(data: bytes, path: str) -> CheckpointImage:
 
 
 def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
-    now_ms, _, topic_count, producer_count, target = reader.unpack(BODY_HEAD)
+    now_ms, _, partition_count, producer_count, target = reader.unpack(BODY_HEAD)
     previous, last = reader.entry(), reader.entry()
     configuration = reader.configuration(target)
-    topics = tuple([reader.topic() for _ in range(topic_count)])
-    _check_partitions(topics)
+    partitions = tuple([reader.partition() for _ in range(partition_count)])
+    _check_partitions(partitions)
     rows = [reader.producer_row() for _ in range(producer_count)]
     policy = reader.policy()
     level = reader.level()
@@ -280,7 +284,7 @@ def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
         configuration=configuration,
         durable_sequence=durable_sequence,
         now_ms=now_ms,
-        topics=topics,
+        partitions=partitions,
         producer_rows=rows,
         policy=policy,
         level=level,
@@ -288,14 +292,14 @@ def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
     )
 
 
-def _check_partitions(topics: Sequence[TopicImage]) -> None:
+def _check_partitions(partitions: Sequence[PartitionImage]) -> None:
     """Raise ValueError unless the partitions of each topic appear exactly once, in order."""
     counts: dict[str, int] = {}
-    for topic in topics:
-        name, partition = split_log_name(topic.name)
-        if counts.get(name, 0) != partition:
-            raise ValueError(f"log {topic.name} does not follow the partition before it")
-        counts[name] = partition + 1
+    for each in partitions:
+        topic, number = each.name
+        if counts.get(topic, 0) != number:
+            raise ValueError(f"partition {number} of {topic} does not follow the one before it")
+        counts[topic] = number + 1
 
 
 class _Unknown(Exception):
@@ -338,12 +342,12 @@ class _Reader:
         found, self._position = decode_configuration(self._body, self._position, raft_index)
         return replace(found, target=target)
 
-    def topic(self) -> TopicImage:
-        topic_id, store_size_max, row_count_max, *mark = self.unpack(TOPIC)
-        name = self.string()
+    def partition(self) -> PartitionImage:
+        partition_id, store_size_max, row_count_max, *mark = self.unpack(TOPIC)
+        name = split_log_name(self.string())
         retention = Retention(*self.unpack(RETENTION))
         limits = SegmentLimits(store_size_max, row_count_max)
-        return TopicImage(topic_id, name, limits, LogMark(*mark), retention)
+        return PartitionImage(partition_id, name, limits, LogMark(*mark), retention)
 
     def producer_row(self) -> bytes:
         if self._position + PRODUCER_HEAD.size > len(self._body):

@@ -213,7 +213,7 @@ class StateMachine:
             topics.restore(())
             topics.create(FIRST_INDEX, DEFAULT_TOPIC, DEFAULT_LIMITS, FIRST_INDEX)
             return cls(topics, ProducerTable(topics.partitions), KafkaProducerTable(), GroupTable())
-        topics.restore(image.topics, tell)
+        topics.restore(image.partitions, tell)
         others = [row for row in image.producer_rows if not is_kafka_row(row)]
         producers = ProducerTable.restore(topics.partitions, others, image.now_ms)
         # `capture` puts the Kafka rows last.
@@ -693,7 +693,7 @@ class StateMachine:
         """
         assert last.raft_index == self.last_applied_index == previous.raft_index + 1
         assert last.term == self.last_applied_term
-        topics, syncs = self._topics.capture()
+        partitions, syncs = self._topics.capture()
         group_rows, offset_rows = self.groups.capture()
         sections = {
             GROUPS: group_rows,
@@ -708,7 +708,7 @@ class StateMachine:
             configuration=configuration,
             durable_sequence=durable_sequence,
             now_ms=self.producers.now_ms,
-            topics=topics,
+            partitions=partitions,
             producer_rows=self.producers.capture() + self.kafka_producers.capture(),
             policy=self.policy,
             level=self.level,
@@ -722,7 +722,7 @@ class StateMachine:
         Returns a function that unlinks them: run it once, in a worker.  Files that a reader holds stay, and `are_files_held` becomes true.
         A later call, which may pass the same image, releases them.
         """
-        return self._topics.checkpointed(image.raft_index, image.topics)
+        return self._topics.checkpointed(image.raft_index, image.partitions)
 
     @property
     def are_files_held(self) -> bool:

@@ -16,8 +16,8 @@ from functools import partial
 
 from distlog.base.disk import Disk
 from distlog.records.block import Block
-from distlog.records.partitions import TopicPartition, log_name, split_log_name
-from distlog.state.checkpoint import TopicImage
+from distlog.records.partitions import TopicPartition
+from distlog.state.checkpoint import PartitionImage
 from distlog.state.settings import (
     NO_SETTINGS,
     TopicConfiguration,
@@ -73,7 +73,7 @@ class Partition:
     name: TopicPartition
     log: Log
     # The cached image for checkpoints; None if the partition has changed since the last capture.
-    image: TopicImage | None = None
+    image: PartitionImage | None = None
 
 
 class Topics:
@@ -101,7 +101,7 @@ class Topics:
         self._created_at = 0
 
     def restore(
-        self, images: Sequence[TopicImage], tell: Callable[[str], None] = lambda _words: None
+        self, images: Sequence[PartitionImage], tell: Callable[[str], None] = lambda _words: None
     ) -> None:
         """Open the topics of a checkpoint, and cut their logs back to it.  Remove the files of all other logs.
 
@@ -110,24 +110,24 @@ class Topics:
         Raises CorruptBatch if a log's last segment does not match the checkpoint.  The log sets aside earlier segments that are missing or
         cut short.
         """
-        kept = {image.topic_id for image in images if image.has_files}
+        kept = {image.partition_id for image in images if image.has_files}
         for name in self._disk.list_directory(self._path):
             if LOG_NAME.fullmatch(name) and int(name) not in kept:
                 remove_log(self._disk, f"{self._path}/{name}")
         for number, image in enumerate(images):
             tell(f"{number} of {len(images)} partitions are opened")
-            path = self._log_path(image.topic_id)
+            path = self._log_path(image.partition_id)
             if image.has_files:
                 log = Log.open_at(self._disk, path, image.limits, image.mark, self._cache)
             else:
-                log = self._log_without_files(image.topic_id, image.limits)
+                log = self._log_without_files(image.partition_id, image.limits)
             self._restore(image, log)
 
-    def _restore(self, image: TopicImage, log: Log) -> None:
-        name, number = split_log_name(image.name)
+    def _restore(self, image: PartitionImage, log: Log) -> None:
+        name, number = image.name
         if number == 0:
-            self._add_topic(Topic(image.topic_id, name, image.limits, image.retention))
-        self._add_partition(self.by_name[name], image.topic_id, log).image = image
+            self._add_topic(Topic(image.partition_id, name, image.limits, image.retention))
+        self._add_partition(self.by_name[name], image.partition_id, log).image = image
 
     # --- Changes ---------------------------------------------------------------------------------
 
@@ -260,7 +260,7 @@ class Topics:
 
     def capture(
         self,
-    ) -> tuple[tuple[TopicImage, ...], list[Callable[[], Callable[[], None]]]]:
+    ) -> tuple[tuple[PartitionImage, ...], list[Callable[[], Callable[[], None]]]]:
         """Return the images of all partitions, and the functions that start to sync their logs (see `CheckpointImage.syncs`).
 
         This must be fast: it handles up to thousands of partitions in one step of the event loop.
@@ -272,13 +272,13 @@ class Topics:
         ]
         if self._created_at:
             syncs.append(lambda: partial(self._disk.sync_directory, self._path))
-        images: list[TopicImage] = []
+        images: list[PartitionImage] = []
         for partition in partitions.values():
             image = partition.image
             if image is None:
-                image = partition.image = TopicImage(
+                image = partition.image = PartitionImage(
                     partition.partition_id,
-                    log_name(*partition.name),
+                    partition.name,
                     partition.topic.limits,
                     partition.log.mark(),
                     partition.topic.retention,
@@ -286,7 +286,7 @@ class Topics:
             images.append(image)
         return tuple(images), syncs
 
-    def checkpointed(self, raft_index: int, images: Sequence[TopicImage]) -> Callable[[], None]:
+    def checkpointed(self, raft_index: int, images: Sequence[PartitionImage]) -> Callable[[], None]:
         """Release obsolete files, now that the checkpoint with `images` at `raft_index` is durable.
 
         Returns a function that unlinks them: run it once, in a worker.  Files that a reader holds stay, and `are_files_held` becomes true.
@@ -297,7 +297,7 @@ class Topics:
         for image in images:
             start_offset = image.mark.start_offset
             if start_offset > 0:
-                partition = self.partitions.get(image.topic_id)
+                partition = self.partitions.get(image.partition_id)
                 if partition is not None and partition.log.has_trimmed(start_offset):
                     unlinks.append(partition.log.begin_remove_trimmed(start_offset))
                     self.are_files_held |= partition.log.has_trimmed(start_offset)

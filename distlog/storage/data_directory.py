@@ -225,9 +225,9 @@ class DataDirectory:
     def topics_path(self) -> str:
         return f"{self.group_path}/topics"
 
-    def topic_path(self, topic_id: int) -> str:
+    def partition_path(self, partition_id: int) -> str:
         """Return the directory of a topic's log.  It is named by the topic's id, since a name may be used again."""
-        return f"{self.topics_path}/{topic_id:020d}"
+        return f"{self.topics_path}/{partition_id:020d}"
 
     def form(self, cluster_id: str, voters: Mapping[str, str]) -> None:
         """Write the id and the voters of the cluster that this node belongs to, once and durably.  Blocks."""

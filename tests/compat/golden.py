@@ -13,8 +13,9 @@ from random import Random
 
 from distlog.cluster.snapshot.install import encode_install_marker
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
+from distlog.records.partitions import TopicPartition
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
-from distlog.state.checkpoint import CheckpointImage, TopicImage, write_checkpoint
+from distlog.state.checkpoint import CheckpointImage, PartitionImage, write_checkpoint
 from distlog.state.commands import (
     AddPartitions,
     Append,
@@ -114,9 +115,13 @@ def image() -> CheckpointImage:
         configuration=CONFIGURATION,
         durable_sequence=17,
         now_ms=TIME_MS,
-        topics=(
-            TopicImage(1, "default", SegmentLimits(), LogMark(0, 0, 0, 0, 0), KEEP_ALL),
-            TopicImage(7, "orders", LIMITS, mark, Retention(1 << 30, 604_800_000)),
+        partitions=(
+            PartitionImage(
+                1, TopicPartition("default", 0), SegmentLimits(), LogMark(0, 0, 0, 0, 0), KEEP_ALL
+            ),
+            PartitionImage(
+                7, TopicPartition("orders", 0), LIMITS, mark, Retention(1 << 30, 604_800_000)
+            ),
         ),
         producer_rows=producers.capture(),
     )
@@ -143,14 +148,16 @@ def level_2_image() -> CheckpointImage:
     kafka_producers = KafkaProducerTable()
     stamp = ProducerStamp(0x4000000000020000, 1, 0, is_kafka=True)
     kafka_producers.record(stamp, 7, 2, 40, now_ms=TIME_MS)
-    orders = before.topics[1]
+    orders = before.partitions[1]
     others = [
-        orders._replace(topic_id=7 + (1 << 48), name="orders:1"),
-        orders._replace(topic_id=7 + (2 << 48), name="orders:2", mark=EMPTY_MARK),
+        orders._replace(partition_id=7 + (1 << 48), name=TopicPartition("orders", 1)),
+        orders._replace(
+            partition_id=7 + (2 << 48), name=TopicPartition("orders", 2), mark=EMPTY_MARK
+        ),
     ]
     return replace(
         before,
-        topics=(*before.topics, *others),
+        partitions=(*before.partitions, *others),
         producer_rows=[*before.producer_rows, *kafka_producers.capture()],
         level=2,
     )

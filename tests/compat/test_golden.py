@@ -161,7 +161,7 @@ def test_level_2_additions_are_read() -> None:
     assert comparable(entry.commands) == comparable(LEVEL_2_COMMANDS)
     image = decode_checkpoint(kept("checkpoint-level-2"), "checkpoint")
     assert image == level_2_image()
-    assert [topic.has_files for topic in image.topics] == [True, True, True, False]
+    assert [each.has_files for each in image.partitions] == [True, True, True, False]
 
 
 def test_the_block_is_read() -> None:

@@ -17,7 +17,7 @@ from distlog.cli.main import main
 from distlog.cli.offline.stopped_node import DirectorySurvey, survey_directory
 from distlog.cli.offline.stored_records import producer_of, record_of
 from distlog.cluster.replica.checkpoints import recover
-from distlog.records.partitions import split_log_name
+from distlog.records.partitions import log_name, split_log_name
 from distlog.security.passwords import is_password_of
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.storage.data_directory import DataDirectory
@@ -80,7 +80,7 @@ def test_release_has_expected_contents(release: Path) -> None:
     assert (look.all_faults(), look.all_notes()) == ([], [])
     expected = holds(release)
     # A partition without records may have no files.
-    assert {topic.name: topic.topic_id for topic in look.topics} == {
+    assert {each.log_name: each.partition_id for each in look.partitions} == {
         name: topic["topic_id"] for name, topic in expected["topics"].items() if topic["records"]
     }
     assert look.journal is not None
@@ -94,7 +94,7 @@ def test_release_has_expected_contents(release: Path) -> None:
 
 
 def shown_records(look: DirectorySurvey, name: str, start_offset: int) -> list[dict[str, Any]]:
-    (log,) = (topic.log for topic in look.topics if topic.name == name)
+    (log,) = (each.log for each in look.partitions if each.log_name == name)
     shown = []
     for offset in range(start_offset, log.next_offset):
         record = record_of(RealDisk(), log, offset)
@@ -123,14 +123,14 @@ def test_a_release_opens_at_its_checkpoint(release: Path) -> None:
     producers = [producer_of(row) for row in image.producer_rows]
     expected = holds(release)["producers"]
     assert {str(each.producer_id) for each in producers} == set(expected)
-    names = {topic.topic_id: topic.name for topic in image.topics}
+    names = {each.partition_id: log_name(*each.name) for each in image.partitions}
     for each in producers:
         if each.is_kafka:
             (window,) = each.windows
             sequences = expected[str(each.producer_id)]["next_sequence"]
             assert window.next_sequence == sequences[names[window.topic_id]]
     assert recovered.journal.last_index == holds(release)["last_index"]
-    marks = {topic.topic_id: topic.mark for topic in image.topics}
+    marks = {each.partition_id: each.mark for each in image.partitions}
     logs = {each.partition_id: each.log.mark() for each in recovered.state_machine.partitions()}
     assert logs == marks
     recovered.state_machine.close()

@@ -26,6 +26,7 @@ from distlog.state.results import AppendResult
 from distlog.storage.log import StoredBatch
 from tests.support.history import History
 from tests.support.kafka_batches import kafka_batch
+from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import PowerCut
 
@@ -223,7 +224,7 @@ class KafkaProducer:
                 batch.is_on_its_way = True
                 answer = connection.ask(
                     lambda log, batch=batch: log.propose_append(  # type: ignore[misc]
-                        partition.name, batch.block, batch.stamp
+                        partition_named(partition.name), batch.block, batch.stamp
                     )
                 )
                 task = asyncio.ensure_future(self._follow(connection, partition, batch, answer))

@@ -365,7 +365,7 @@ class FakeCluster:
     def add_to(self, topic: FakeTopic, partition_count: int) -> None:
         """Grow a topic to the given partition count."""
         while len(topic.partitions) < partition_count:
-            topic.others.append(FakeTopic(partition_id=self._new_id()))
+            topic.others.append(FakeTopic(topic_id=self._new_id()))
 
     def _new_id(self) -> int:
         self._topic_count += 1

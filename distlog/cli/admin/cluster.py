@@ -8,6 +8,7 @@ import dataclasses
 import json
 from collections import Counter
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from distlog.cli.admin import leave, members, wait
@@ -357,11 +358,24 @@ async def status_of(client: Client, server: Server) -> NodeStatus | DistlogError
         return None
 
 
-def topics_of(status: NodeStatus | None) -> dict[str, dict[str, int]]:
-    return {
-        topic.name: {"start_offset": topic.start_offset, "high_watermark": topic.high_watermark}
-        for topic in (status.topics if status else ())
-    }
+def topics_of(status: NodeStatus | None) -> dict[str, dict[str, Any]]:
+    """Return each topic's offsets, added up over its partitions as in the metrics.  Several partitions are listed, too."""
+    topics: dict[str, dict[str, Any]] = {}
+    for topic in status.topics if status else ():
+        partitions = [
+            {
+                "partition": each.partition,
+                "start_offset": each.start_offset,
+                "high_watermark": each.high_watermark,
+            }
+            for each in topic.partitions
+        ]
+        topics[topic.name] = {
+            key: sum(each[key] for each in partitions) for key in ("start_offset", "high_watermark")
+        }
+        if len(partitions) > 1:
+            topics[topic.name]["partitions"] = partitions
+    return topics
 
 
 def level_max_of(node_id: str, status: NodeStatus | None, member: Member | None) -> int | None:
@@ -434,18 +448,27 @@ def plan_rows(planned: Sequence[dict[str, str]]) -> list[list[str]]:
 
 
 def topic_columns(nodes: Sequence[dict[str, Any]]) -> list[str]:
-    return ["TOPIC", "START OFFSET", *(f"HIGH WATERMARK {node['node_id']}" for node in nodes)]
+    partition = ["PARTITION"] if _has_partitions(nodes) else []
+    marks = [f"HIGH WATERMARK {node['node_id']}" for node in nodes]
+    return ["TOPIC", *partition, "START OFFSET", *marks]
 
 
 def topic_rows(nodes: Sequence[dict[str, Any]]) -> list[list[str]]:
-    names = sorted({name for node in nodes for name in node["topics"]})
+    """Return one row for each partition that any node knows."""
+    has_partitions = _has_partitions(nodes)
     rows = []
-    for name in names:
-        ranges = [node["topics"].get(name) for node in nodes]
-        start = max(known["start_offset"] for known in ranges if known)
-        marks = [cell(known["high_watermark"] if known else None) for known in ranges]
-        rows.append([name, cell(start), *marks])
+    for name in sorted({name for node in nodes for name in node["topics"]}):
+        topics = [node["topics"].get(name) for node in nodes]
+        partitions = [topic.get("partitions", [topic]) if topic else [] for topic in topics]
+        for number, ranges in enumerate(zip_longest(*partitions)):
+            start = max(known["start_offset"] for known in ranges if known)
+            marks = [cell(known["high_watermark"] if known else None) for known in ranges]
+            rows.append([name, *([str(number)] if has_partitions else []), cell(start), *marks])
     return rows
+
+
+def _has_partitions(nodes: Sequence[dict[str, Any]]) -> bool:
+    return any("partitions" in topic for node in nodes for topic in node["topics"].values())
 
 
 # --- The health of nodes --------------------------------------------------------------------------

@@ -389,7 +389,7 @@ def description(topic: TopicRange) -> str:
         ("topic", topic.name),
         ("id", str(topic.topic_id)),
         *(
-            [("partitions", str(len(topic.partitions)))]
+            [("partitions", str(len(topic.partitions))), ("records", str(topic.record_count))]
             if topic.others
             else [
                 ("start offset", str(topic.start_offset)),
@@ -432,15 +432,16 @@ def show_last(*partitions: PartitionRange) -> str:
 def topic_fields(topic: TopicRange) -> dict[str, Any]:
     """Return a topic for `--json`; a retention of null keeps all records.
 
-    For a topic with several partitions, offsets and time are those of partition 0, and `partitions` has those of all.
+    For a topic with several partitions, the offsets are those of partition 0, and `partitions` has those of all.
     """
+    times = [each.last_timestamp_ms for each in topic.partitions if each.high_watermark]
     fields = {
         "name": topic.name,
         "topic_id": topic.topic_id,
         "start_offset": topic.start_offset,
         "high_watermark": topic.high_watermark,
         "size": topic.size,
-        "last_timestamp_ms": topic.last_timestamp_ms if topic.high_watermark else None,
+        "last_timestamp_ms": max(times, default=None),
         "segment_size_max": topic.segment_size_max,
         "segment_record_count_max": topic.segment_record_count_max,
         "retention_size": topic.retention_size or None,
@@ -448,6 +449,7 @@ def topic_fields(topic: TopicRange) -> dict[str, Any]:
         "record_size_max": topic.record_size_max or None,
     }
     if topic.others:
+        fields["record_count"] = topic.record_count
         fields["partitions"] = [partition_fields(each) for each in topic.partitions]
     return fields
 

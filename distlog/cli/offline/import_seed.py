@@ -17,7 +17,8 @@ from distlog.cli.console.terminal import ProgressBar
 from distlog.cli.console.units import count_text
 from distlog.errors import DataDirectoryUnusable
 from distlog.node.config import SETTINGS, ServeConfig, load
-from distlog.state.checkpoint import CheckpointImage, TopicImage, write_checkpoint
+from distlog.records.partitions import TopicPartition
+from distlog.state.checkpoint import CheckpointImage, PartitionImage, write_checkpoint
 from distlog.state.commands import NO_OP
 from distlog.state.configuration import Configuration
 from distlog.state.machine import (
@@ -122,7 +123,7 @@ def _fill(
     mark = import_seed(
         disk,
         segments,
-        directory.topic_path(FIRST_INDEX),
+        directory.partition_path(FIRST_INDEX),
         timestamp_ms=now_ms,
         raft_index=FIRST_INDEX,
         limits=DEFAULT_LIMITS,
@@ -135,7 +136,9 @@ def _fill(
         configuration=configuration,
         durable_sequence=_write_journal(disk, directory),
         now_ms=now_ms,
-        topics=(TopicImage(FIRST_INDEX, DEFAULT_TOPIC, DEFAULT_LIMITS, mark),),
+        partitions=(
+            PartitionImage(FIRST_INDEX, TopicPartition(DEFAULT_TOPIC, 0), DEFAULT_LIMITS, mark),
+        ),
         producer_rows=(),
     )
     write_checkpoint(disk, directory.checkpoint_path, image)

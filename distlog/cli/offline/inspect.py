@@ -1,7 +1,7 @@
 """Show the contents of the data directory of a stopped node.
 
 PATH is the data directory of a node, the directory of one log, or a data directory of the system that preceded distlog. The command
-changes nothing. Without a flag, it shows the node, its checkpoint, its journal and the segments of each topic. Each flag shows one of
+changes nothing. Without a flag, it shows the node, its checkpoint, its journal and the segments of each partition. Each flag shows one of
 these in full.
 """
 
@@ -10,8 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Iterable
-from itertools import chain
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from distlog.base.disk import Disk, RealDisk
@@ -23,11 +22,18 @@ from distlog.cli.offline.inspect_lines import (
     producer_lines,
     record_lines,
     survey_lines,
+    title,
 )
 from distlog.cli.offline.journal_survey import operation_json, operation_line, operations_of
-from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey, survey_directory
+from distlog.cli.offline.stopped_node import DirectorySurvey, PartitionSurvey, survey_directory
 from distlog.cli.offline.stored_records import batches_of, record_of
-from distlog.errors import ConfigurationInvalid, DataDirectoryUnusable, TopicNotFound
+from distlog.errors import (
+    ConfigurationInvalid,
+    DataDirectoryUnusable,
+    OffsetOutOfRange,
+    PartitionNotFound,
+    TopicNotFound,
+)
 from distlog.state.machine import DEFAULT_TOPIC
 
 EXAMPLES = (
@@ -40,6 +46,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("path", metavar="PATH", help="the data directory")
     parser.add_argument(
         "--topic", help=f"the topic for --batches and --record (default {DEFAULT_TOPIC})"
+    )
+    parser.add_argument(
+        "--partition",
+        metavar="N",
+        type=count,
+        help="the partition for --batches (default all) and --record (default 0)",
     )
     one = parser.add_mutually_exclusive_group()
     one.add_argument("--batches", action="store_true", help="each batch")
@@ -72,7 +84,7 @@ def run(namespace: argparse.Namespace) -> int:
     disk = RealDisk()
     directory_survey = survey_directory(disk, namespace.path, deep=False)
     if namespace.raw:
-        record = record_of(disk, chosen(directory_survey, namespace.topic).log, namespace.record)
+        record = record_of(disk, with_record(directory_survey, namespace).log, namespace.record)
         sys.stdout.buffer.write(record.value or b"")
         sys.stdout.buffer.flush()
     elif namespace.json:
@@ -93,12 +105,17 @@ def asked_json(
 ) -> dict[str, Any]:
     """Return the result of a flag under its JSON name."""
     if namespace.batches:
-        topic = chosen(directory_survey, namespace.topic)
-        batches = batches_of(disk, topic.log, *offsets(namespace.offsets))
-        return {"batches": [batch_json(batch) for batch in batches]}
+        batches = []
+        for each in chosen(directory_survey, namespace.topic, namespace.partition):
+            named = (
+                {"partition": each.name.partition} if each.name and each.partition_count > 1 else {}
+            )
+            found = batches_of(disk, each.log, *offsets(namespace.offsets))
+            batches += [batch_json(batch) | named for batch in found]
+        return {"batches": batches}
     if namespace.record is not None:
-        topic = chosen(directory_survey, namespace.topic)
-        return {"record": record_json(topic, record_of(disk, topic.log, namespace.record))}
+        partition = with_record(directory_survey, namespace)
+        return {"record": record_json(partition, record_of(disk, partition.log, namespace.record))}
     if namespace.journal:
         path = journal_path(directory_survey)
         return {"operations": [operation_json(path, each) for each in operations_of(disk, path)]}
@@ -116,14 +133,11 @@ def asked_lines(
 ) -> Iterable[str]:
     """Return the result of a flag as text; long lists come line by line."""
     if namespace.batches:
-        topic = chosen(directory_survey, namespace.topic)
-        if topic.log.is_seed:
-            return ["the old system kept no batches"]
-        batches = batches_of(disk, topic.log, *offsets(namespace.offsets))
-        return chain.from_iterable(map(batch_lines, batches))
+        partitions = chosen(directory_survey, namespace.topic, namespace.partition)
+        return _batches_lines(disk, partitions, *offsets(namespace.offsets))
     if namespace.record is not None:
-        topic = chosen(directory_survey, namespace.topic)
-        return record_lines(topic, record_of(disk, topic.log, namespace.record))
+        partition = with_record(directory_survey, namespace)
+        return record_lines(partition, record_of(disk, partition.log, namespace.record))
     if namespace.journal:
         return map(operation_line, operations_of(disk, journal_path(directory_survey)))
     if namespace.checkpoint:
@@ -133,14 +147,48 @@ def asked_lines(
     return survey_lines(directory_survey)
 
 
-def chosen(directory_survey: DirectorySurvey, name: str | None) -> TopicSurvey:
-    """Return the topic that `--topic` names; by default `default`, or the only log."""
-    if name is None and len(directory_survey.topics) == 1:
-        return directory_survey.topics[0]
-    for topic in directory_survey.topics:
-        if topic.name == (name or DEFAULT_TOPIC):
-            return topic
-    raise TopicNotFound(name or DEFAULT_TOPIC)
+def _batches_lines(
+    disk: Disk, partitions: list[PartitionSurvey], first: int, end: int
+) -> Iterator[str]:
+    for partition in partitions:
+        if partition.log.is_seed:
+            yield "the old system kept no batches"
+            continue
+        if partition.partition_count > 1:
+            yield f"{title(partition)}:"
+        for batch in batches_of(disk, partition.log, first, end):
+            yield from batch_lines(batch)
+
+
+def chosen(
+    directory_survey: DirectorySurvey, topic: str | None, number: int | None
+) -> list[PartitionSurvey]:
+    """Return the partitions with files that `--topic` and `--partition` name.  The default topic is `default`, or the only log.
+
+    Raises TopicNotFound, PartitionNotFound.
+    """
+    found = directory_survey.partitions
+    if topic is not None or len(found) != 1:
+        topic = topic or DEFAULT_TOPIC
+        # `--topic` also takes a name from the JSON output, such as orders:3.
+        found = [each for each in found if each.name and topic in (each.name.topic, each.log_name)]
+    if not found:
+        raise TopicNotFound(topic or DEFAULT_TOPIC)
+    if number is None:
+        return found
+    if number >= found[0].partition_count:
+        raise PartitionNotFound(topic or DEFAULT_TOPIC, number)
+    return [each for each in found if each.name is None or each.name.partition == number]
+
+
+def with_record(
+    directory_survey: DirectorySurvey, namespace: argparse.Namespace
+) -> PartitionSurvey:
+    """Return the partition that `--record` reads.  Raises as `chosen` does, and OffsetOutOfRange if it has no files."""
+    found = chosen(directory_survey, namespace.topic, namespace.partition)
+    if not found:
+        raise OffsetOutOfRange(namespace.record, 0, 0)
+    return found[0]
 
 
 def offsets(text: str | None) -> tuple[int, int]:

@@ -6,15 +6,16 @@ import dataclasses
 from typing import Any
 
 from distlog.cli.offline.journal_survey import configuration_json
-from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey
+from distlog.cli.offline.stopped_node import DirectorySurvey, PartitionSurvey
 from distlog.cli.offline.stored_records import ShownBatch, ShownRecord, producer_of
 from distlog.cli.records.json_records import text_fields
+from distlog.records.partitions import log_name
 from distlog.state.checkpoint import (
     COMMITTED_OFFSETS,
     GROUPS,
     USERS,
     CheckpointImage,
-    TopicImage,
+    PartitionImage,
 )
 from distlog.state.kafka_producers import is_kafka_row
 from distlog.storage.invariants import Fault
@@ -31,7 +32,7 @@ def survey_json(directory_survey: DirectorySurvey) -> dict[str, Any]:
         if directory_survey.checkpoint is None
         else _checkpoint_json(directory_survey.checkpoint),
         "journal": _journal_json(directory_survey),
-        "topics": [topic_json(topic) for topic in directory_survey.topics],
+        "topics": [partition_json(partition) for partition in directory_survey.partitions],
         "faults": [fault_json(fault) for fault in directory_survey.all_faults()],
         "notes": directory_survey.all_notes(),
     }
@@ -72,7 +73,7 @@ def _checkpoint_json(image: CheckpointImage) -> dict[str, Any]:
         "configuration": configuration_json(image.configuration),
         "previous_entry": _entry_json(image.previous),
         "last_entry": _entry_json(image.last),
-        "topics": [_topic_image_json(topic) for topic in image.topics],
+        "topics": [_partition_image_json(partition) for partition in image.partitions],
         "producer_count": len(image.producer_rows) - kafka_window_count,
         "kafka_window_count": kafka_window_count,
         "level": image.level,
@@ -87,13 +88,13 @@ def _entry_json(entry: JournalEntry) -> dict[str, Any]:
     return {"raft_index": entry.raft_index, "term": entry.term, "size": len(entry.payload)}
 
 
-def _topic_image_json(topic: TopicImage) -> dict[str, Any]:
+def _partition_image_json(partition: PartitionImage) -> dict[str, Any]:
     return {
-        "topic_id": topic.topic_id,
-        "name": topic.name,
-        "limits": dataclasses.asdict(topic.limits),
-        "retention": dataclasses.asdict(topic.retention),
-        "mark": topic.mark._asdict(),
+        "topic_id": partition.partition_id,
+        "name": log_name(*partition.name),
+        "limits": dataclasses.asdict(partition.limits),
+        "retention": dataclasses.asdict(partition.retention),
+        "mark": partition.mark._asdict(),
     }
 
 
@@ -115,12 +116,19 @@ def _journal_json(directory_survey: DirectorySurvey) -> dict[str, Any] | None:
     }
 
 
-def topic_json(topic: TopicSurvey) -> dict[str, Any]:
+def name_json(partition: PartitionSurvey) -> dict[str, Any]:
+    """Return the fields that identify a log.  A topic with several partitions has more of them."""
+    fields: dict[str, Any] = {"name": partition.log_name, "topic_id": partition.partition_id}
+    if partition.name is not None and partition.partition_count > 1:
+        fields |= partition.name._asdict() | {"partition_count": partition.partition_count}
+    return fields
+
+
+def partition_json(partition: PartitionSurvey) -> dict[str, Any]:
     """Return the overview of a log."""
-    log = topic.log
+    log = partition.log
     return {
-        "name": topic.name,
-        "topic_id": topic.topic_id,
+        **name_json(partition),
         "path": log.path,
         "format": "seed" if log.is_seed else "distlog",
         "start_offset": log.start_offset,
@@ -154,9 +162,9 @@ def batch_json(batch: ShownBatch) -> dict[str, Any]:
     return {**dataclasses.asdict(batch), "next_offset": batch.next_offset}
 
 
-def record_json(topic: TopicSurvey, record: ShownRecord) -> dict[str, Any]:
+def record_json(partition: PartitionSurvey, record: ShownRecord) -> dict[str, Any]:
     fields: dict[str, Any] = {
-        "topic": topic.name,
+        "topic": partition.log_name,
         "offset": record.offset,
         "path": record.path,
         "byte": record.position,

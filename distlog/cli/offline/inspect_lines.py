@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from distlog.cli.console.units import count_text, size_text, time_text
 from distlog.cli.offline.journal_survey import member_lines
-from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey
+from distlog.cli.offline.stopped_node import (
+    DirectorySurvey,
+    PartitionSurvey,
+    partition_names,
+    partition_text,
+)
 from distlog.cli.offline.stored_records import (
     ShownBatch,
     ShownRecord,
@@ -20,7 +26,7 @@ from distlog.state.checkpoint import (
     TOPIC_SETTINGS,
     USERS,
     CheckpointImage,
-    TopicImage,
+    PartitionImage,
 )
 from distlog.state.kafka_producers import is_kafka_row
 from distlog.storage.survey import SegmentSurvey
@@ -29,10 +35,12 @@ from distlog.storage.survey import SegmentSurvey
 def survey_lines(directory_survey: DirectorySurvey) -> list[str]:
     """Return the overview."""
     lines = _node_lines(directory_survey)
-    for topic in directory_survey.topics:
+    for partition in directory_survey.partitions:
         if lines:
             lines.append("")
-        lines += _topic_lines(topic)
+        lines += _partition_lines(partition)
+    if totals := total_lines(directory_survey):
+        lines += ["", *totals]
     lines += [f"note: {note}" for note in directory_survey.all_notes()]
     lines += [
         f"fault: {fault.path} at byte {fault.position}: {fault.problem}"
@@ -69,9 +77,11 @@ def _node_lines(directory_survey: DirectorySurvey) -> list[str]:
     return lines
 
 
-def _topic_lines(topic: TopicSurvey) -> list[str]:
-    lines = [f"{title(topic)}: {extent_text(topic)}"]
-    return lines + [_segment_line(segment, topic.log.is_seed) for segment in topic.log.segments]
+def _partition_lines(partition: PartitionSurvey) -> list[str]:
+    lines = [f"{title(partition)}: {extent_text(partition)}"]
+    return lines + [
+        _segment_line(segment, partition.log.is_seed) for segment in partition.log.segments
+    ]
 
 
 def _segment_line(segment: SegmentSurvey, is_seed: bool) -> str:
@@ -92,16 +102,31 @@ def _range_text(singular: str, plural: str, first: int, last: int) -> str:
     return f"{singular} {first}" if first == last else f"{plural} {first} to {last}"
 
 
-def title(topic: TopicSurvey) -> str:
+def title(partition: PartitionSurvey) -> str:
     """Return the name of a log."""
-    if topic.topic_id is None:
-        return "a log of the old system" if topic.log.is_seed else "a log"
-    return f"topic {topic.name}" if topic.name else f"a topic with id {topic.topic_id}"
+    if partition.partition_id is None:
+        return "a log of the old system" if partition.log.is_seed else "a log"
+    if partition.name is None:
+        return f"a topic with id {partition.partition_id}"
+    return partition_text(partition.name, partition.partition_count)
 
 
-def extent_text(topic: TopicSurvey) -> str:
+def total_lines(directory_survey: DirectorySurvey) -> list[str]:
+    """Return the number of records of each topic that has several partitions."""
+    totals: Counter[tuple[str, int]] = Counter()
+    for each in directory_survey.partitions:
+        if each.name is not None and each.partition_count > 1:
+            record_count = each.log.next_offset - each.log.start_offset
+            totals[each.name.topic, each.partition_count] += record_count
+    return [
+        f"topic {topic}: {count_text(record_count, 'record')} in {partition_count} partitions"
+        for (topic, partition_count), record_count in totals.items()
+    ]
+
+
+def extent_text(partition: PartitionSurvey) -> str:
     """Return what a log contains, in words."""
-    log = topic.log
+    log = partition.log
     if log.next_offset == log.start_offset:
         return f"no records, next offset {log.next_offset}"
     return (
@@ -128,11 +153,11 @@ def batch_lines(batch: ShownBatch) -> list[str]:
     return [line, *map(kafka_batch_line, batch.kafka_batches)]
 
 
-def record_lines(topic: TopicSurvey, record: ShownRecord) -> list[str]:
+def record_lines(partition: PartitionSurvey, record: ShownRecord) -> list[str]:
     """Return one record; bytes that are not text are escaped."""
     batch = record.batch
     lines = [
-        f"{title(topic)}, offset {record.offset}",
+        f"{title(partition)}, offset {record.offset}",
         f"  where: {record.path}, bytes {record.position} to {record.position + record.size - 1}",
     ]
     if batch.timestamp_ms is not None:
@@ -177,8 +202,9 @@ def checkpoint_lines(directory_survey: DirectorySurvey) -> list[str]:
         f"cluster {configuration.cluster_id}",
     ]
     lines += member_lines(configuration)
-    for topic in image.topics:
-        lines += _image_lines(topic)
+    names = partition_names(image)
+    for partition in image.partitions:
+        lines += _image_lines(partition, partition_text(*names[partition.partition_id]))
     kafka_window_count = sum(map(is_kafka_row, image.producer_rows))
     lines.append(count_text(len(image.producer_rows) - kafka_window_count, "producer"))
     if kafka_window_count:
@@ -204,15 +230,15 @@ def _section_lines(image: CheckpointImage) -> list[str]:
     return lines
 
 
-def _image_lines(topic: TopicImage) -> list[str]:
-    mark, limits, kept = topic.mark, topic.limits, topic.retention
+def _image_lines(partition: PartitionImage, name: str) -> list[str]:
+    mark, limits, kept = partition.mark, partition.limits, partition.retention
     retention = []
     if kept.size:
         retention.append(f"the newest {size_text(kept.size)}")
     if kept.age_ms:
         retention.append(f"records younger than {kept.age_ms / 1000:g} s")
     return [
-        f"topic {topic.name}, id {topic.topic_id}",
+        f"{name}, id {partition.partition_id}",
         f"  offsets from {mark.start_offset} to before {mark.next_offset}, the last of {time_text(mark.last_timestamp_ms)}",
         f"  active segment {mark.segment_base_offset:020d}, durable up to byte {mark.store_position}",
         f"  segments of {size_text(limits.store_size_max)} or {count_text(limits.row_count_max, 'record')}",
@@ -223,7 +249,7 @@ def _image_lines(topic: TopicImage) -> list[str]:
 def producer_lines(directory_survey: DirectorySurvey) -> Iterator[str]:
     """Yield each producer in the checkpoint, the least recently used first."""
     image: CheckpointImage | None = directory_survey.checkpoint
-    names = {topic.topic_id: topic.name for topic in image.topics} if image else {}
+    names = {each: partition_text(*found) for each, found in partition_names(image).items()}
     if not image or not image.producer_rows:
         yield "the checkpoint has no producers"
     for row in image.producer_rows if image else ():
@@ -232,5 +258,5 @@ def producer_lines(directory_survey: DirectorySurvey) -> Iterator[str]:
         yield f"{kind} {producer.producer_id}, epoch {producer.epoch}, last used {time_text(producer.last_used_ms)}"
         for window in producer.windows:
             known = ", ".join(f"{each} at {offset}" for each, offset in window.offsets.items())
-            name = names.get(window.topic_id, f"with id {window.topic_id}")
-            yield f"  topic {name}: next sequence {window.next_sequence}; sequences {known or '-'}"
+            name = names.get(window.topic_id, f"topic with id {window.topic_id}")
+            yield f"  {name}: next sequence {window.next_sequence}; sequences {known or '-'}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 from array import array
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -16,10 +17,11 @@ from distlog.cli.console.units import count_text, size_text, time_text
 from distlog.cluster.replica.checkpoints import misfit
 from distlog.errors import CorruptJournal, DiskFailed, EntryCorrupt, EntryUnknown
 from distlog.records.block import Block
-from distlog.records.partitions import log_name
+from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import CheckpointImage
 from distlog.state.commands import (
     NO_OP,
+    AddPartitions,
     Append,
     ChangePolicy,
     Command,
@@ -59,8 +61,8 @@ class JournalSurvey:
     durable_sequence: int = 0
     # Base names and sizes of the files, oldest first.
     files: list[tuple[str, int]] = field(default_factory=list)
-    # Names of the logs that entries create with their topics, by raft index; only if `deep`.
-    created: dict[int, list[str]] = field(default_factory=dict)
+    # The commands that create partitions, by raft index; only if `deep`.
+    created: dict[int, list[CreateTopic | AddPartitions]] = field(default_factory=dict)
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -77,11 +79,25 @@ class JournalSurvey:
             return self.terms[raft_index - self.first_index]
         return None
 
-    def topic_name(self, topic_id: int) -> str | None:
-        """Return the name in the command that creates the topic with this id, if the journal has it."""
-        names = self.created.get(topic_id & (1 << TOPIC_ID_SHIFT) - 1, [])
-        number = topic_id >> TOPIC_ID_SHIFT
-        return names[number] if number < len(names) else None
+    def add_created(self, topics: dict[int, list[tuple[int, TopicPartition]]], after: int) -> None:
+        """Add the partitions that the entries after the raft index `after` create.
+
+        topics: topic id -> the id and the name of each of its partitions, in order.
+        """
+        for raft_index, commands in self.created.items():
+            # As the state machine assigns them.
+            ids = itertools.count(raft_index, 1 << TOPIC_ID_SHIFT)
+            for command in commands if raft_index > after else ():
+                if isinstance(command, CreateTopic):
+                    topic_id = next(ids)
+                    topics[topic_id] = [(topic_id, TopicPartition(command.name, 0))]
+                else:
+                    topic_id = command.topic_id
+                if partitions := topics.get(topic_id):
+                    name = partitions[0][1].topic
+                    count = min(command.partition_count, PARTITION_COUNT_MAX)
+                    for number in range(len(partitions), count):
+                        partitions.append((next(ids), TopicPartition(name, number)))
 
     def provenance(self, last_applied: int) -> Provenance:
         """Return a function that finds rows whose entry has another term, or was not applied by `last_applied`."""
@@ -163,7 +179,7 @@ def _take(journal: JournalSurvey, operation: Operation) -> None:
 
 
 def _check_entry(journal: JournalSurvey, operation: Operation) -> None:
-    """Check an entry and its blocks, and note the topics that it creates."""
+    """Check an entry and its blocks, and note the partitions that it creates."""
     try:
         entry = entry_of(operation.payload)
     except (EntryCorrupt, EntryUnknown) as error:
@@ -172,14 +188,9 @@ def _check_entry(journal: JournalSurvey, operation: Operation) -> None:
         fault = Fault(path, operation.position, None, problem, Invariant.ENTRY_READABLE)
         journal.faults.append(fault)
         return
-    names = [
-        log_name(command.name, partition)
-        for command in entry.commands
-        if isinstance(command, CreateTopic)
-        for partition in range(min(command.partition_count, PARTITION_COUNT_MAX))
-    ]
-    if names:
-        journal.created[operation.raft_index] = names
+    created = [each for each in entry.commands if isinstance(each, CreateTopic | AddPartitions)]
+    if created:
+        journal.created[operation.raft_index] = created
 
 
 def entry_of(payload: bytes) -> Entry:

@@ -62,10 +62,10 @@ def _restore(fault: Fault, directory_survey: DirectorySurvey) -> str:
     ):
         members = {directory.node_id, *directory_survey.checkpoint.configuration.members}
     alone = len(members) < 2
-    is_topic = fault.path.startswith(directory.topics_path + "/")
+    is_partition = fault.path.startswith(directory.topics_path + "/")
     if alone:
         return "restore the data directory from a backup: no other node has a copy"
-    if fault.invariant in WHOLE or not is_topic or not os.path.splitext(fault.path)[1]:
+    if fault.invariant in WHOLE or not is_partition or not os.path.splitext(fault.path)[1]:
         return (
             "do not start this node as it is, because it may have lost entries that it acknowledged: let the node come back as a "
             f"new member, distlog cluster rejoin --data-dir {shlex.quote(directory_survey.path)}"
@@ -86,11 +86,13 @@ def _restore(fault: Fault, directory_survey: DirectorySurvey) -> str:
 def _is_sealed(fault: Fault, directory_survey: DirectorySurvey) -> bool:
     """Tell whether a fault is in a segment that the node no longer writes to."""
     folder, _, name = fault.path.rpartition("/")
-    topics = directory_survey.checkpoint.topics if directory_survey.checkpoint is not None else ()
-    marks = {f"{topic.topic_id:020d}": topic.mark for topic in topics}
+    partitions = (
+        directory_survey.checkpoint.partitions if directory_survey.checkpoint is not None else ()
+    )
+    marks = {f"{partition.partition_id:020d}": partition.mark for partition in partitions}
     mark, digits = marks.get(folder.rpartition("/")[2]), os.path.splitext(name)[0]
     return mark is not None and digits.isdecimal() and int(digits) < mark.segment_base_offset
 
 
 def _is_seed(directory_survey: DirectorySurvey) -> bool:
-    return any(topic.log.is_seed for topic in directory_survey.topics)
+    return any(partition.log.is_seed for partition in directory_survey.partitions)

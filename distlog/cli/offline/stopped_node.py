@@ -14,7 +14,8 @@ from functools import partial
 from distlog.base.disk import Disk
 from distlog.cli.offline.journal_survey import JournalSurvey, survey_journal
 from distlog.errors import CorruptCheckpoint, DataDirectoryUnusable, DiskFailed
-from distlog.state.checkpoint import CheckpointImage, TopicImage, read_checkpoint
+from distlog.records.partitions import TopicPartition, log_name
+from distlog.state.checkpoint import CheckpointImage, PartitionImage, read_checkpoint
 from distlog.state.configuration import Configuration
 from distlog.state.machine import DEFAULT_TOPIC, FIRST_INDEX
 from distlog.state.topics import LOG_NAME, synced_log
@@ -39,16 +40,28 @@ TEMPORARY_NAMES = re.compile(r"(FORMAT|node\.json)\.tmp|checkpoint\.new")
 
 
 @dataclass(frozen=True, slots=True)
-class TopicSurvey:
-    """One log, and its topic."""
+class PartitionSurvey:
+    """One log, and the partition that it stores."""
 
     # None if unknown.
-    name: str | None
+    name: TopicPartition | None
     # None outside a data directory.
-    topic_id: int | None
+    partition_id: int | None
     log: LogSurvey
-    # The topic in the checkpoint; None if it is not there.
-    image: TopicImage | None = None
+    # The partition in the checkpoint; None if it is not there.
+    image: PartitionImage | None = None
+    # The number of partitions of its topic, including those without files.
+    partition_count: int = 1
+
+    @property
+    def log_name(self) -> str | None:
+        """The name as text, such as `orders:3`."""
+        return None if self.name is None else log_name(*self.name)
+
+
+def partition_text(name: TopicPartition, partition_count: int) -> str:
+    """Return a partition's name in words.  The only partition of a topic goes by the topic's name."""
+    return f"topic {name.topic}" + (f", partition {name.partition}" if partition_count > 1 else "")
 
 
 @dataclass(slots=True)
@@ -60,19 +73,24 @@ class DirectorySurvey:
     directory: DataDirectory | None = None
     checkpoint: CheckpointImage | None = None
     journal: JournalSurvey | None = None
-    topics: list[TopicSurvey] = field(default_factory=list)
+    # Those that have files.  The partitions of a topic are adjacent and in order.
+    partitions: list[PartitionSurvey] = field(default_factory=list)
     # Faults outside the logs and the journal, which have lists of their own.
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
     def all_faults(self) -> list[Fault]:
         journal = self.journal.faults if self.journal else []
-        logs = [fault for topic in self.topics for fault in topic.log.faults]
+        logs = [fault for partition in self.partitions for fault in partition.log.faults]
         return [*self.faults, *journal, *logs]
 
     def all_notes(self) -> list[str]:
         journal = self.journal.notes if self.journal else []
-        return [*self.notes, *journal, *(note for topic in self.topics for note in topic.log.notes)]
+        return [
+            *self.notes,
+            *journal,
+            *(note for partition in self.partitions for note in partition.log.notes),
+        ]
 
 
 def survey_directory(
@@ -92,7 +110,7 @@ def survey_directory(
     if not DataDirectory.is_at(disk, path):
         _require_unlocked(disk, path)
         log = survey_log(disk, path, deep=deep, progress=progress)
-        directory_survey = DirectorySurvey(path, topics=[TopicSurvey(None, None, log)])
+        directory_survey = DirectorySurvey(path, partitions=[PartitionSurvey(None, None, log)])
         _note_strangers(disk, directory_survey, path, LOG_FILES)
         return directory_survey
     try:
@@ -112,7 +130,7 @@ def survey_directory(
             disk, directory.journal_path, directory_survey.checkpoint, deep=deep
         )
         _check_without_checkpoint(disk, directory_survey, directory)
-        _check_topics(disk, directory_survey, directory, deep, progress)
+        _check_partitions(disk, directory_survey, directory, deep, progress)
     finally:
         directory.close()
     return directory_survey
@@ -238,67 +256,86 @@ def _has_synced_log(disk: Disk, path: str) -> bool:
         return False
 
 
-def _topic_names(disk: Disk, directory: DataDirectory) -> list[str]:
+def _log_directories(disk: Disk, directory: DataDirectory) -> list[str]:
     path = directory.topics_path
     names = disk.list_directory(path) if disk.is_directory(path) else []
     return [name for name in names if LOG_NAME.fullmatch(name)]
 
 
-def _check_topics(
+def _check_partitions(
     disk: Disk,
     directory_survey: DirectorySurvey,
     directory: DataDirectory,
     deep: bool,
     progress: Progress,
 ) -> None:
-    known = (
-        {topic.topic_id: topic for topic in directory_survey.checkpoint.topics}
-        if directory_survey.checkpoint
-        else {}
-    )
-    topic_ids = {int(name) for name in _topic_names(disk, directory)}
+    checkpoint = directory_survey.checkpoint
+    known = {each.partition_id: each for each in checkpoint.partitions} if checkpoint else {}
+    on_disk = {int(name) for name in _log_directories(disk, directory)}
+    names = partition_names(checkpoint, directory_survey.journal)
     checked = 0
-    for topic_id in sorted(known.keys() | topic_ids):
-        path, topic = directory.topic_path(topic_id), known.get(topic_id)
-        if topic_id not in topic_ids:
-            if topic is None or topic.has_files:
+    for partition_id in [*names, *sorted(on_disk - names.keys())]:
+        path, image = directory.partition_path(partition_id), known.get(partition_id)
+        if image is not None and not image.has_files:
+            # If the log exists, its first append came after the checkpoint.
+            image = None
+        if partition_id not in on_disk:
+            if image is not None:
                 fault = Fault(path, 0, None, "the directory is missing", Invariant.FILE_PRESENT)
                 directory_survey.faults.append(fault)
             continue
-        name = _name(directory_survey, topic_id, topic)
-        if topic is not None and not topic.has_files:
-            # A log whose first append came after the checkpoint.
-            topic = None
         log = _survey(
-            disk, directory_survey, path, topic, deep, partial(_report, progress, checked)
+            disk, directory_survey, path, image, deep, partial(_report, progress, checked)
         )
         if log is None:
             continue
         checked += log.store_size
-        directory_survey.topics.append(TopicSurvey(name, topic_id, log, topic))
+        name, count = names.get(partition_id, (None, 1))
+        partition = PartitionSurvey(name, partition_id, log, image, count)
+        directory_survey.partitions.append(partition)
         _note_strangers(disk, directory_survey, path, LOG_FILES)
-        if topic is None and directory_survey.checkpoint is not None:
-            directory_survey.notes.append(_unknown(path, name))
+        if image is None and checkpoint is not None:
+            directory_survey.notes.append(_unknown(path, partition))
+
+
+def partition_names(
+    checkpoint: CheckpointImage | None, journal: JournalSurvey | None = None
+) -> dict[int, tuple[TopicPartition, int]]:
+    """Return the name of each partition and its topic's number of partitions, by partition id, topic after topic."""
+    topics: dict[int, list[tuple[int, TopicPartition]]] = {}
+    topic_ids: dict[str, int] = {}
+    if checkpoint is None:
+        topics[FIRST_INDEX] = [(FIRST_INDEX, TopicPartition(DEFAULT_TOPIC, 0))]
+    for each in checkpoint.partitions if checkpoint else ():
+        topic_id = topic_ids.setdefault(each.name.topic, each.partition_id)
+        topics.setdefault(topic_id, []).append((each.partition_id, each.name))
+    if journal is not None:
+        journal.add_created(topics, checkpoint.raft_index if checkpoint else 0)
+    return {
+        partition_id: (name, len(partitions))
+        for partitions in topics.values()
+        for partition_id, name in partitions
+    }
 
 
 def _survey(
     disk: Disk,
     directory_survey: DirectorySurvey,
     path: str,
-    topic: TopicImage | None,
+    partition: PartitionImage | None,
     deep: bool,
     progress: Progress,
 ) -> LogSurvey | None:
-    """Read the log of one topic; return None and report why if that is impossible."""
+    """Read the log of one partition; return None and report why if that is impossible."""
     journal, image = directory_survey.journal, directory_survey.checkpoint
-    if topic is None and not disk.exists(f"{path}/{MARK_NAME}"):
+    if partition is None and not disk.exists(f"{path}/{MARK_NAME}"):
         # A log writes its mark first.  A directory without one, inside a data directory, is not a log of the old system either.
         directory_survey.notes.append(
             f"{path} holds no log: its creation, or its removal, was interrupted"
         )
         return None
     # The next start removes a log that no checkpoint has, and creates it again from the journal; it has no acknowledged records of its
-    # own.  If the checkpoint or the journal is lost, the mark of the log says which topic it was.
+    # own.  If the checkpoint or the journal is lost, the mark of the log says which partition it was.
     lost = _is_checkpoint_lost(directory_survey) or bool(journal and journal.faults)
     without = None if lost else EMPTY_MARK
     provenance = None
@@ -309,9 +346,9 @@ def _survey(
         return survey_log(
             disk,
             path,
-            topic.mark if topic else without,
+            partition.mark if partition else without,
             deep=deep,
-            is_removed=topic is None,
+            is_removed=partition is None,
             fault_count_max=remaining,
             provenance=provenance,
             progress=progress,
@@ -330,19 +367,12 @@ def _is_checkpoint_lost(directory_survey: DirectorySurvey) -> bool:
     )
 
 
-def _name(directory_survey: DirectorySurvey, topic_id: int, topic: TopicImage | None) -> str | None:
-    if topic is not None:
-        return topic.name
-    if topic_id == FIRST_INDEX:
-        return DEFAULT_TOPIC
-    return directory_survey.journal.topic_name(topic_id) if directory_survey.journal else None
-
-
-def _unknown(path: str, name: str | None) -> str:
+def _unknown(path: str, partition: PartitionSurvey) -> str:
     """Return what the next start does with a log that is not in the checkpoint."""
-    if name is None:
+    if partition.name is None:
         return f"{path} is not in the checkpoint: the next start removes it, unless the journal creates it"
-    return f"{path} is topic {name}, created after the checkpoint: the next start creates it again from the journal"
+    name = partition_text(partition.name, partition.partition_count)
+    return f"{path} is {name}, created after the checkpoint: the next start creates it again from the journal"
 
 
 def _report(progress: Progress, before: int, size: int) -> None:

@@ -16,10 +16,10 @@ from typing import Any
 from distlog.base.disk import Disk, RealDisk
 from distlog.cli.console.terminal import ProgressBar
 from distlog.cli.console.units import count_text
-from distlog.cli.offline.inspect_json import fault_json
-from distlog.cli.offline.inspect_lines import extent_text, title
+from distlog.cli.offline.inspect_json import fault_json, name_json
+from distlog.cli.offline.inspect_lines import extent_text, title, total_lines
 from distlog.cli.offline.remedies import DIFFERENT, remedy_of
-from distlog.cli.offline.stopped_node import DirectorySurvey, TopicSurvey, survey_directory
+from distlog.cli.offline.stopped_node import DirectorySurvey, PartitionSurvey, survey_directory
 from distlog.errors import ConfigurationInvalid, DataDirectoryUnusable
 from distlog.storage.comparison import common_offsets, compare_logs
 from distlog.storage.invariants import Fault
@@ -83,20 +83,20 @@ def compare(disk: Disk, one: DirectorySurvey, other: DirectorySurvey) -> Compari
         problem = f"{one.path} and {other.path} are directories of different kinds"
         raise DataDirectoryUnusable(path=other.path, problem=problem)
     comparison = Comparison()
-    others = {topic.topic_id: topic for topic in other.topics}
-    for topic in one.topics:
-        twin = others.pop(topic.topic_id, None)
+    others = {partition.partition_id: partition for partition in other.partitions}
+    for partition in one.partitions:
+        twin = others.pop(partition.partition_id, None)
         if twin is None:
             comparison.both_empty = False
-            comparison.notes.append(f"only {one.path} has {title(topic)}")
+            comparison.notes.append(f"only {one.path} has {title(partition)}")
             continue
-        comparison.record_count += len(common_offsets(topic.log, twin.log))
-        comparison.both_empty &= _are_empty(topic.log, twin.log)
-        comparison.differences += compare_logs(disk, topic.log, twin.log)
-        comparison.notes += compared_text(one, topic, other, twin)
-    for topic in others.values():
+        comparison.record_count += len(common_offsets(partition.log, twin.log))
+        comparison.both_empty &= _are_empty(partition.log, twin.log)
+        comparison.differences += compare_logs(disk, partition.log, twin.log)
+        comparison.notes += compared_text(one, partition, other, twin)
+    for partition in others.values():
         comparison.both_empty = False
-        comparison.notes.append(f"only {other.path} has {title(topic)}")
+        comparison.notes.append(f"only {other.path} has {title(partition)}")
     return comparison
 
 
@@ -109,23 +109,23 @@ def _are_empty(one: LogSurvey, other: LogSurvey) -> bool:
 
 
 def compared_text(
-    one: DirectorySurvey, topic: TopicSurvey, other: DirectorySurvey, twin: TopicSurvey
+    one: DirectorySurvey, partition: PartitionSurvey, other: DirectorySurvey, twin: PartitionSurvey
 ) -> list[str]:
     """Return which offsets of two logs were compared, and which only one of them has."""
-    logs = (topic.log, twin.log)
+    logs = (partition.log, twin.log)
     common = common_offsets(*logs)
     if not common:
-        return [f"{title(topic)}: no common offset"]
+        return [f"{title(partition)}: no common offset"]
     first, end = common.start, common.stop
-    sentences = [f"{title(topic)}: compared offsets {first} to {end - 1}"]
+    sentences = [f"{title(partition)}: compared offsets {first} to {end - 1}"]
     for directory_survey, log in zip((one, other), logs, strict=True):
         if log.start_offset < first:
             sentences.append(
-                f"{title(topic)}: only {directory_survey.path} has offsets {log.start_offset} to {first - 1}"
+                f"{title(partition)}: only {directory_survey.path} has offsets {log.start_offset} to {first - 1}"
             )
         if log.next_offset > end:
             sentences.append(
-                f"{title(topic)}: only {directory_survey.path} has offsets {end} to {log.next_offset - 1}"
+                f"{title(partition)}: only {directory_survey.path} has offsets {end} to {log.next_offset - 1}"
             )
     return sentences
 
@@ -140,7 +140,7 @@ def as_json(looks: list[DirectorySurvey], comparison: Comparison | None) -> dict
         "directories": [
             {
                 "path": directory_survey.path,
-                "topics": [_topic_json(topic) for topic in directory_survey.topics],
+                "topics": [_partition_json(partition) for partition in directory_survey.partitions],
                 "faults": [
                     _fault_json(fault, remedy_of(fault, directory_survey))
                     for fault in directory_survey.all_faults()
@@ -156,13 +156,12 @@ def as_json(looks: list[DirectorySurvey], comparison: Comparison | None) -> dict
     }
 
 
-def _topic_json(topic: TopicSurvey) -> dict[str, Any]:
+def _partition_json(partition: PartitionSurvey) -> dict[str, Any]:
     return {
-        "name": topic.name,
-        "topic_id": topic.topic_id,
-        "start_offset": topic.log.start_offset,
-        "next_offset": topic.log.next_offset,
-        "store_size": topic.log.store_size,
+        **name_json(partition),
+        "start_offset": partition.log.start_offset,
+        "next_offset": partition.log.next_offset,
+        "store_size": partition.log.store_size,
     }
 
 
@@ -175,11 +174,12 @@ def as_lines(looks: list[DirectorySurvey], comparison: Comparison | None) -> lis
     compared = comparison or Comparison()
     lines: list[str] = []
     for directory_survey in looks:
-        for topic in directory_survey.topics:
-            verdict = "damaged" if topic.log.faults else "whole"
+        for partition in directory_survey.partitions:
+            verdict = "damaged" if partition.log.faults else "whole"
             lines.append(
-                f"{directory_survey.path}: {title(topic)}: {extent_text(topic)}: {verdict}"
+                f"{directory_survey.path}: {title(partition)}: {extent_text(partition)}: {verdict}"
             )
+        lines += [f"{directory_survey.path}: {line}" for line in total_lines(directory_survey)]
         lines += [f"note: {note}" for note in directory_survey.all_notes()]
         remedies: set[str] = set()
         for fault in directory_survey.all_faults():
@@ -216,9 +216,9 @@ def conclusion(looks: list[DirectorySurvey], comparison: Comparison | None) -> s
         if count
     ]
     records = sum(
-        topic.log.next_offset - topic.log.start_offset
+        partition.log.next_offset - partition.log.start_offset
         for directory_survey in looks
-        for topic in directory_survey.topics
+        for partition in directory_survey.partitions
     )
     said = " and ".join(wrong) or f"nothing is wrong with {records} records"
     return said if comparison is None else said + _compared_words(comparison)

@@ -54,16 +54,16 @@ def put_in_place(
 ) -> None:
     """Make a copied checkpoint the current one.  Blocks.  Logs and journal must be closed, and `open_state` must follow.
 
-    listings: the segments of each changed topic, staged or in this node's own log.  durable_sequence: of its own journal.  Raises
+    listings: the segments of each changed partition, staged or in this node's own log.  durable_sequence: of its own journal.  Raises
     SnapshotIncomplete, StorageFull and DiskFailed.  After SnapshotIncomplete nothing has changed.
     """
     disk = incoming.disk
     for partition_id, segments in listings.items():
         _require_all(incoming, partition_id, segments)
-    for topic in image.topics:
-        # A topic without records has nothing to copy.  A log of this node may have a name that is not synced yet.
-        if topic.has_files:
-            disk.make_directory(incoming.own_path(topic.topic_id), durable=False)
+    for partition in image.partitions:
+        # A partition without records has nothing to copy.  A log of this node may have a name that is not synced yet.
+        if partition.has_files:
+            disk.make_directory(incoming.own_path(partition.partition_id), durable=False)
     disk.sync_directory(incoming.topics_path)
     image = replace(image, durable_sequence=durable_sequence, syncs=())
     disk.make_directory(incoming.path)
@@ -93,7 +93,7 @@ def _require_all(incoming: Incoming, partition_id: int, listings: Sequence[Segme
             disk, own, listing, exact=True
         ):
             raise SnapshotIncomplete(
-                f"topic {partition_id} lacks the segment of offset {listing.base_offset}"
+                f"log {partition_id} lacks the segment of offset {listing.base_offset}"
             )
     if listings and disk.exists(own):
         first, end = listings[0].base_offset, listings[-1].next_offset

@@ -1,6 +1,6 @@
 """One round of a copy: a checkpoint, and all segments that it needs and that this node lacks.
 
-    checkpoint -> the peer's list of segments for each changed topic -> segments, several at once -> Copied
+    checkpoint -> the peer's list of segments for each changed partition -> segments, several at once -> Copied
 
 If a round fails, staged segments stay (storage/incoming.py).  The next round, perhaps with another checkpoint from another peer, copies
 only what is missing.
@@ -63,7 +63,7 @@ class TransferredSnapshot:
     """The result of a round: everything that a switch needs."""
 
     image: CheckpointImage
-    # The segments of each topic whose log differs from this node's.
+    # The segments of each partition whose log differs from this node's.
     listings: dict[int, list[SegmentListing]] = field(default_factory=dict)
 
 
@@ -96,7 +96,7 @@ class SegmentFetcher:
         self._request_slots = asyncio.Semaphore(REQUESTS_AT_ONCE)
 
     async def listing_of(self, partition_id: int, mark: LogMark) -> list[SegmentListing]:
-        """Return the segments of a topic up to a mark.  Raises TransferFailed."""
+        """Return the segments of a partition up to a mark.  Raises TransferFailed."""
         listing: list[SegmentListing] = []
         while True:
             from_base = listing[-1].next_offset if listing else 0
@@ -109,12 +109,10 @@ class SegmentFetcher:
             if response.is_last:
                 break
             if not more or more[0].base_offset < from_base:
-                raise self.nonsense(
-                    f"a list of the segments of topic {partition_id} that has no end"
-                )
+                raise self.nonsense(f"a list of the segments of log {partition_id} that has no end")
         problem = check_listing(listing, mark)
         if problem:
-            raise self.nonsense(f"of the segments of topic {partition_id}: {problem}")
+            raise self.nonsense(f"of the segments of log {partition_id}: {problem}")
         return listing
 
     def nonsense(self, problem: str) -> TransferFailed:
@@ -210,8 +208,8 @@ class Round:
         own_mark: Callable[[int], LogMark | None],
         checked: set[tuple[int, SegmentListing]],
     ) -> None:
-        """own_mark(partition_id): the end of this node's own log of a topic; None if there is none.  checked: the segments of its own logs
-        that were fully checked during this copy, with their topics.  A round adds to them.
+        """own_mark(partition_id): the end of this node's own log of a partition; None if there is none.  checked: the segments of its own
+        logs that were fully checked during this copy, with their partitions.  A round adds to them.
         """
         self._fetch = fetch
         self._own_mark = own_mark
@@ -230,11 +228,14 @@ class Round:
             image.raft_index,
         )
         copied = TransferredSnapshot(image)
-        for topic in image.topics:
+        for partition in image.partitions:
             # An empty log has nothing to copy, and may have no directory.
-            if topic.mark != EMPTY_MARK and self._own_mark(topic.topic_id) != topic.mark:
-                listing = await self._fetch.listing_of(topic.topic_id, topic.mark)
-                copied.listings[topic.topic_id] = listing
+            if (
+                partition.mark != EMPTY_MARK
+                and self._own_mark(partition.partition_id) != partition.mark
+            ):
+                listing = await self._fetch.listing_of(partition.partition_id, partition.mark)
+                copied.listings[partition.partition_id] = listing
         wanted = {
             partition_id: {listing.base_offset for listing in listings}
             for partition_id, listings in copied.listings.items()

@@ -59,10 +59,10 @@ def entries(random: Random, count: int) -> list[JournalEntry]:
     commands: list[Command | None] = [None, CreateTopic("orders", SMALL)]
     offset = 0
     while len(commands) < count:
-        topic_id = random.choice((1, ORDERS, ORDERS))
+        partition_id = random.choice((1, ORDERS, ORDERS))
         records = [random.randbytes(random.choice((30, 700, 1500))) for _ in range(2)]
-        commands.append(Append(topic_id, Block.from_records(records), None))
-        offset += 2 if topic_id == ORDERS else 0
+        commands.append(Append(partition_id, Block.from_records(records), None))
+        offset += 2 if partition_id == ORDERS else 0
         if len(commands) % 9 == 0 and offset > 4:
             commands.append(TrimTopic(ORDERS, offset - 4))
     return [
@@ -151,14 +151,16 @@ class SwitchLife:
         assert image is not None
         incoming = Incoming(disk, node.incoming, node.topics)
         listings: dict[int, list[SegmentListing]] = {}
-        for topic in image.topics:
-            path = f"{source.topics}/{topic.topic_id:020d}"
-            listings[topic.topic_id], _ = list_log(disk, path, topic.mark, 0, 1000)
+        for partition in image.partitions:
+            path = f"{source.topics}/{partition.partition_id:020d}"
+            listings[partition.partition_id], _ = list_log(disk, path, partition.mark, 0, 1000)
         incoming.keep_only({})
-        for topic_id, segments in listings.items():
+        for partition_id, segments in listings.items():
             for listing in segments:
-                if not incoming.has(topic_id, listing) and not incoming.lives_on(topic_id, listing):
-                    self._copy_segment(incoming, source, topic_id, listing)
+                if not incoming.has(partition_id, listing) and not incoming.lives_on(
+                    partition_id, listing
+                ):
+                    self._copy_segment(incoming, source, partition_id, listing)
         recovered = node.open(disk)
         self._all_applied(recovered, [])
         recovered.state_machine.close()
@@ -172,15 +174,15 @@ class SwitchLife:
         recovered.journal.close()
 
     def _copy_segment(
-        self, incoming: Incoming, source: Place, topic_id: int, listing: SegmentListing
+        self, incoming: Incoming, source: Place, partition_id: int, listing: SegmentListing
     ) -> None:
         def read(suffix: str, position: int, size: int) -> bytes:
-            path = f"{source.topics}/{topic_id:020d}"
+            path = f"{source.topics}/{partition_id:020d}"
             file = self.disk.open(segment_path(path, listing.base_offset, suffix), writable=False)
             return file.read_at(position, size - position)
 
         sizes = dict(zip(SUFFIXES, listing.sizes, strict=True))
-        part: SegmentPart = incoming.begin(topic_id, listing, read(TABLE, 0, sizes[TABLE]))
+        part: SegmentPart = incoming.begin(partition_id, listing, read(TABLE, 0, sizes[TABLE]))
         for place, suffix in enumerate(SUFFIXES[:2]):
             start = part.sizes[place]
             part.write(suffix, start, read(suffix, start, sizes[suffix]))

@@ -157,7 +157,7 @@ def read_journal(data: bytes) -> object:
 
 def read_checkpoint_and_producers(data: bytes) -> CheckpointImage:
     image = decode_checkpoint(data, "checkpoint")
-    ids = [topic.topic_id for topic in image.topics]
+    ids = [each.partition_id for each in image.partitions]
     ProducerTable.restore(ids, image.producer_rows, image.now_ms)
     return image
 

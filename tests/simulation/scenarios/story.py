@@ -274,7 +274,9 @@ class Story:
         else:
             led_by = "another"
         ends = {
-            name: state.topics[0].high_watermark for name, state in states.items() if state.topics
+            name: state.topics[0].partitions[0].high_watermark
+            for name, state in states.items()
+            if state.topics
         }
         parts = [f"leader {led_by}", f"up {' '.join(states) or '-'}"]
         full = [name for name, state in states.items() if state.is_storage_full]

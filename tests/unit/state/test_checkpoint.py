@@ -13,12 +13,13 @@ from hypothesis import strategies as st
 
 from distlog.errors import CorruptCheckpoint, DiskFailed, FormatUnsupported, StorageFull
 from distlog.records.block import crc32c
+from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Permission, Policy, RoleMembership
 from distlog.state.checkpoint import (
     COMMITTED_OFFSETS,
     GROUPS,
     CheckpointImage,
-    TopicImage,
+    PartitionImage,
     decode_checkpoint,
     encode_checkpoint,
     read_checkpoint,
@@ -63,11 +64,16 @@ IMAGE = CheckpointImage(
     ),
     durable_sequence=40,
     now_ms=1000,
-    topics=(
-        TopicImage(1, "default", SegmentLimits(64 << 20, 1 << 20), LogMark(0, 5, 999, 0, 60)),
-        TopicImage(
+    partitions=(
+        PartitionImage(
+            1,
+            TopicPartition("default", 0),
+            SegmentLimits(64 << 20, 1 << 20),
+            LogMark(0, 5, 999, 0, 60),
+        ),
+        PartitionImage(
             7,
-            "orders",
+            TopicPartition("orders", 0),
             SegmentLimits(4096, 16),
             LogMark(0, 0, 0, 0, 0),
             Retention(1 << 30, 604_800_000),
@@ -98,7 +104,9 @@ def images() -> st.SearchStrategy[CheckpointImage]:
     entries = st.builds(JournalEntry, st.binary(max_size=50), u64, u64)
     marks = st.builds(LogMark, u64, u64, milliseconds, u64, u64)
     retentions = st.builds(Retention, u64, u64)
-    topic = st.builds(TopicImage, u64, names, limits, marks, retentions)
+    topic = st.builds(
+        PartitionImage, u64, st.builds(TopicPartition, names, st.just(0)), limits, marks, retentions
+    )
     topics = st.lists(topic, max_size=4, unique_by=lambda topic: topic.name)
     return st.builds(
         CheckpointImage,
@@ -107,7 +115,7 @@ def images() -> st.SearchStrategy[CheckpointImage]:
         configuration=configurations(),
         durable_sequence=u64,
         now_ms=milliseconds,
-        topics=topics.map(tuple),
+        partitions=topics.map(tuple),
         producer_rows=st.integers(0, 5).map(producer_rows),
         policy=st.sampled_from((NO_POLICY, IMAGE.policy)),
         syncs=st.just(()),

@@ -200,11 +200,14 @@ def test_delete_removes_files_of_all_partitions() -> None:
     ids=str,
 )
 def test_partition_gap_in_checkpoint_is_corrupt(
-    names: list[str],
+    names: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     image = replica_with(3).capture()
-    wrong = [image.topics[0]._replace(name=name) for name in names]
-    data = b"".join(encode_checkpoint(type(image)(**_fields(image) | {"topics": tuple(wrong)})))
+    # Store each text as it is, even one that `log_name` never returns.
+    split = [name.partition(":") for name in names]
+    monkeypatch.setattr("distlog.state.checkpoint.log_name", lambda *parts: "".join(parts))
+    wrong = [image.partitions[0]._replace(name=name) for name in split]
+    data = b"".join(encode_checkpoint(type(image)(**_fields(image) | {"partitions": tuple(wrong)})))
     with pytest.raises(CorruptCheckpoint):
         decode_checkpoint(data, "checkpoint")
 

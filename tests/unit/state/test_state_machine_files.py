@@ -192,7 +192,7 @@ def test_topic_has_one_id_everywhere() -> None:
     replica.apply(CreateTopic("orders", SMALL))
     orders = topic_id(replica, "orders")
     image = replica.checkpoint()
-    assert [(topic.topic_id, topic.name) for topic in image.topics] == [
+    assert [(each.partition_id, each.name.topic) for each in image.partitions] == [
         (1, "default"),
         (orders, "orders"),
     ]

@@ -66,7 +66,7 @@ def test_group_files_have_fixed_paths() -> None:
     assert directory.journal_path == "/data/groups/0/journal"
     assert directory.checkpoint_path == "/data/groups/0/checkpoint"
     assert directory.topics_path == "/data/groups/0/topics"
-    assert directory.topic_path(17) == "/data/groups/0/topics/00000000000000000017"
+    assert directory.partition_path(17) == "/data/groups/0/topics/00000000000000000017"
     assert disk.is_directory(directory.journal_path)
     assert disk.is_directory(directory.topics_path)
 

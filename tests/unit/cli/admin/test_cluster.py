@@ -23,6 +23,7 @@ from distlog.cli.admin.cluster import (
     view,
 )
 from distlog.cli.console.terminal import table
+from distlog.client import Client
 from distlog.errors import (
     DistlogError,
     LeadershipNotTransferred,
@@ -289,6 +290,29 @@ def test_the_tables_have_a_column_for_each_node() -> None:
         "HIGH WATERMARK n2",
     ]
     assert topic_rows(nodes) == [["default", "3", "12", "-"]]
+
+
+def test_status_shows_every_partition() -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            async with Client(cluster.addresses) as client:
+                await client.create_topic("jobs", partition_count=3)
+            cluster.fill([b"x"] * 2, "jobs", 1)
+            cluster.fill([b"x"] * 5, "jobs", 2)
+            nodes = await looked(cluster)
+            assert nodes[0]["topics"]["default"] == {"start_offset": 0, "high_watermark": 0}
+            assert nodes[0]["topics"]["jobs"]["high_watermark"] == 7
+            # This node has not applied the added partitions yet.
+            nodes[2]["topics"]["jobs"] = {"start_offset": 0, "high_watermark": 0}
+            assert topic_columns(nodes)[:3] == ["TOPIC", "PARTITION", "START OFFSET"]
+            assert topic_rows(nodes) == [
+                ["default", "0", "0", "0", "0", "0"],
+                ["jobs", "0", "0", "0", "0", "0"],
+                ["jobs", "1", "0", "2", "2", "-"],
+                ["jobs", "2", "0", "5", "5", "-"],
+            ]
+
+    run(scenario())
 
 
 def test_durability_is_shown_if_a_node_skips_fsync() -> None:

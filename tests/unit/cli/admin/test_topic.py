@@ -263,6 +263,7 @@ def test_multiple_partitions_are_shown(capsys: pytest.CaptureFixture[str]) -> No
                 "topic:          orders",
                 "id:             2",
                 "partitions:     3",
+                "records:        2",
                 "size:           2.0 KiB",
                 "last record:    2023-11-14T22:13:20.000Z",
                 "keeps:          everything",
@@ -274,6 +275,8 @@ def test_multiple_partitions_are_shown(capsys: pytest.CaptureFixture[str]) -> No
                 "2          0             2               2.0 KiB  2023-11-14T22:13:20.000Z",
             ]
             described = await said_json(cluster, capsys, "describe", "orders")
+            assert described["record_count"] == 2
+            assert described["last_timestamp_ms"] == 1_700_000_000_000
             assert described["partitions"][2] == {
                 "partition": 2,
                 "start_offset": 0,

@@ -104,7 +104,7 @@ def test_import_is_atomic_under_power_cuts() -> None:
             continue
         look = survey_directory(survivor, "/n1", deep=True)
         assert look.all_faults() == []
-        assert [topic.log.next_offset for topic in look.topics] == [8]
+        assert [topic.log.next_offset for topic in look.partitions] == [8]
         outcomes.add("whole")
     assert outcomes == {"refused", "whole"}
     assert len(survivors) > 100

@@ -70,7 +70,7 @@ def expect(
     assert main(["inspect", str(seed), "--json"]) == 0
     (topic,) = json.loads(capsys.readouterr().out)["topics"]
     assert (topic["start_offset"], topic["next_offset"]) == (first, first + len(records))
-    survey = survey_directory(RealDisk(), str(seed), deep=False).topics[0].log
+    survey = survey_directory(RealDisk(), str(seed), deep=False).partitions[0].log
     for row in range(0, len(records), 1 + len(records) // 50):
         assert record_of(RealDisk(), survey, first + row).value == records[row]
     assert imported_records(RealDisk(), str(seed), f"{tmp_path}/adopted") == records
@@ -163,7 +163,7 @@ def test_truncated_store_keeps_earlier_records() -> None:
         log = Log.open(disk, "/seed", LIMITS)
         assert [log.read_record(offset) for offset in range(log.next_offset)] == whole
         look = survey_directory(disk, "/seed", deep=True)
-        assert (look.all_faults(), look.topics[0].log.next_offset) == ([], len(whole))
+        assert (look.all_faults(), look.partitions[0].log.next_offset) == ([], len(whole))
         torn = size < ends[-1] and files[f"{NAME}.log"][([0, *ends])[len(whole)] : size].strip(
             b"\0"
         )
@@ -303,7 +303,7 @@ def test_all_readers_agree_after_any_damage(number: int) -> None:
         disk.open(f"/seed/{name}", create=True).write_at(0, [bytes(data)])
     log = Log.open(disk, "/seed", LIMITS)
     opened = [log.read_record(offset) for offset in range(log.next_offset)]
-    survey = survey_directory(disk, "/seed", deep=True).topics[0].log
+    survey = survey_directory(disk, "/seed", deep=True).partitions[0].log
     assert survey.next_offset == log.next_offset
     assert [record_of(disk, survey, offset).value for offset in range(log.next_offset)] == opened
     assert imported_records(disk, "/seed", "/adopted") == opened

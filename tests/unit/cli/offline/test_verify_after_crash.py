@@ -90,7 +90,9 @@ def start(disk: SimulatedDisk) -> None:
 
 def is_synced_ahead(disk: SimulatedDisk, look: DirectorySurvey) -> bool:
     """Tell whether a log was synced beyond its checkpoint."""
-    marks = [(MarkFile.open(disk, each.log.path), each.image) for each in look.topics if each.image]
+    marks = [
+        (MarkFile.open(disk, each.log.path), each.image) for each in look.partitions if each.image
+    ]
     return any(own is not None and own.mark != image.mark for own, image in marks)
 
 

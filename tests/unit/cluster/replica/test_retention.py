@@ -12,6 +12,7 @@ from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.retention import PARTITIONS_PER_STEP, Trimmer, plan_partitions
 from distlog.errors import Overloaded, StorageFull
 from distlog.state.commands import (
+    AddPartitions,
     Command,
     ConfigureTopic,
     CreateTopic,
@@ -84,11 +85,11 @@ class Leader:
         self.proposed.append((command, future))
         return future
 
-    def fill(self, count: int, topic_id: int = EVENTS) -> None:
+    def fill(self, count: int, partition_id: int = EVENTS) -> None:
         """Append records, each of which becomes a segment, a second apart."""
         for _ in range(count):
             self.clock.now += 1
-            command = append(RECORD, partition_id=topic_id)
+            command = append(RECORD, partition_id=partition_id)
             self.replica.apply(command, timestamp_ms=self.clock.wall_ms())
 
     def round(self, ticks: int = 3) -> list[Command]:
@@ -308,3 +309,14 @@ def test_trim_is_independent_of_local_clock() -> None:
     topic = other.machine.partition_by_id(EVENTS)
     assert topic is not None
     assert topic.log.start_offset == leader.start_offset == 5
+
+
+def test_added_partition_is_trimmed_and_logged_by_number(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "distlog")
+    leader = Leader()
+    leader.replica.apply(AddPartitions(EVENTS, 3))
+    last = leader.replica.partition("events:2")
+    leader.fill(4, last.partition_id)
+    assert leader.round() == [TrimTopic(last.partition_id, 3)]
+    leader.settle()
+    assert "trimmed topic=events partition=2 start_offset=3" in caplog.messages
