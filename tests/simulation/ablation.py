@@ -19,15 +19,15 @@ from distlog.state.commands import HIGHEST_LEVEL
 from tests.simulation.campaign import start_pool
 from tests.simulation.schedule import Run, simulate
 from tests.support.election_schedules import (
-    a_candidate_that_gets_a_vote_twice,
-    a_leader_that_gets_an_old_acknowledgement,
+    candidate_gets_duplicate_vote,
+    leader_gets_old_ack,
 )
 from tests.support.membership_schedules import (
-    a_learner_that_has_nothing_is_made_a_voter,
-    a_learner_that_hears_no_leader,
-    a_restart_that_forgets_who_votes,
-    a_wiped_voter_votes,
-    two_majorities_without_a_common_voter,
+    disjoint_majorities,
+    empty_learner_is_promoted,
+    learner_misses_leader,
+    restart_forgets_voters,
+    wiped_voter_votes,
 )
 from tests.support.missing_rules import MISSING, without
 from tests.support.simulated_cluster import SimulatedCluster
@@ -102,14 +102,14 @@ def print_ablation(names: str) -> int:
 
 
 def a_vote_arrives_twice(rules: Any) -> str | None:
-    cluster = a_candidate_that_gets_a_vote_twice(rules)
+    cluster = candidate_gets_duplicate_vote(rules)
     if cluster["a"].raft.is_leader:
         return "one leader per term: two votes elect a leader of five"
     return None
 
 
 def an_acknowledgement_of_an_older_term_arrives(rules: Any) -> str | None:
-    cluster = a_leader_that_gets_an_old_acknowledgement(rules)
+    cluster = leader_gets_old_ack(rules)
     if cluster.acknowledged():
         return "committed means durable: an entry is acknowledged that one voter of three has"
     return None
@@ -169,9 +169,9 @@ DIRECTED: dict[str, Callable[[Any], str | None]] = {
     "acknowledgements": an_acknowledgement_of_an_older_term_arrives,
     "send_window": a_voter_comes_back_that_lacks_fifteen_megabytes,
     "pre_vote": a_voter_comes_back_that_was_cut_off,
-    "configuration_log": a_restart_that_forgets_who_votes,
-    "one_change": two_majorities_without_a_common_voter,
-    "caught_up": a_learner_that_has_nothing_is_made_a_voter,
-    "identity": a_wiped_voter_votes,
-    "candidacy": a_learner_that_hears_no_leader,
+    "configuration_log": restart_forgets_voters,
+    "one_change": disjoint_majorities,
+    "caught_up": empty_learner_is_promoted,
+    "identity": wiped_voter_votes,
+    "candidacy": learner_misses_leader,
 }

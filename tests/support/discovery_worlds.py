@@ -1,7 +1,7 @@
 """Test worlds for discovery backends: nodes start, stop, get isolated and reuse each other's names.
 
-A world creates nodes of one backend and applies these events to them.  Its `Powers` say which events the backend cannot detect, and the
-suite checks that too.
+A world creates nodes of one backend and applies these events to them.  Its `Capabilities` say which events the backend cannot detect,
+and the suite checks that too.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CLUSTER_ID = "c0ffee"
 
 
 @dataclass(frozen=True, slots=True)
-class Powers:
+class Capabilities:
     """The events that a backend can detect."""
 
     # Detects a node that no configuration names.
@@ -49,7 +49,7 @@ class Powers:
 class World(Protocol):
     """Nodes of one backend, on the running loop."""
 
-    powers: Powers
+    capabilities: Capabilities
 
     async def start(self, node_id: str) -> Discovery:
         """Start a node, or the next run of one that was killed or has closed."""
@@ -115,7 +115,7 @@ def on_virtual_time(world: Callable[[], World], story: Callable[[World], Awaitab
 class VirtualWorld:
     """The base of worlds on virtual time."""
 
-    powers = Powers()
+    capabilities = Capabilities()
 
     def __init__(self, seed: int = 1) -> None:
         loop = asyncio.get_running_loop()
@@ -177,7 +177,7 @@ class VirtualWorld:
 class StaticWorld(VirtualWorld):
     """Three nodes that all name each other."""
 
-    powers = Powers(
+    capabilities = Capabilities(
         sees_joins=False,
         hears_others=False,
         sees_failures=False,
@@ -197,7 +197,7 @@ class StaticWorld(VirtualWorld):
 class DnsWorld(VirtualWorld):
     """A name that resolves to the running machines, and the nodes that answer there."""
 
-    powers = Powers(sees_leaving=False, forgets_everywhere=False, fails_alone=False)
+    capabilities = Capabilities(sees_leaving=False, forgets_everywhere=False, fails_alone=False)
 
     def make(self, place: str, own: NodeDescription) -> Discovery:
         async def resolve(_name: str) -> Sequence[str]:

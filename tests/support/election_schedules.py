@@ -8,7 +8,7 @@ from distlog.cluster.raft.messages import AppendReply, VoteReply
 from tests.support.voters import Voters
 
 
-def a_leader_that_gets_an_old_acknowledgement(rules: Any) -> Voters:
+def leader_gets_old_ack(rules: Any) -> Voters:
     cluster = Voters(rules=rules)
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")
@@ -22,7 +22,7 @@ def a_leader_that_gets_an_old_acknowledgement(rules: Any) -> Voters:
     return cluster
 
 
-def a_candidate_that_gets_a_vote_twice(rules: Any) -> Voters:
+def candidate_gets_duplicate_vote(rules: Any) -> Voters:
     cluster = Voters("abcde", rules=rules)
     cluster.clock.now += 2
     cluster["a"].raft.tick()

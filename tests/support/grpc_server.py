@@ -57,7 +57,7 @@ class Serving:
         return grpc.aio.insecure_channel(f"127.0.0.1:{self.port}", CHANNEL_OPTIONS)
 
 
-async def calls_are_over() -> None:
+async def drain_calls() -> None:
     """Let both ends of every call notice that it has ended.
 
     A completion that gRPC delivers after its event loop has closed would be reported in a later test.
@@ -93,7 +93,7 @@ async def serving(
             yield served
         finally:
             await listener.stop(timeout_s=0)
-    await calls_are_over()
+    await drain_calls()
 
 
 def serve(

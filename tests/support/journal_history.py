@@ -22,11 +22,11 @@ def sync(journal: Journal) -> None:
     """Make everything queued durable; with durability OS, only write it."""
     ticket = journal.begin_sync()
     if ticket is not None:
-        carry_out(ticket)
+        run_ticket(ticket)
         journal.finish_sync(ticket)
 
 
-def carry_out(ticket: SyncTicket) -> None:
+def run_ticket(ticket: SyncTicket) -> None:
     """Write and sync as a node does."""
     if ticket.write is None:
         ticket.run()

@@ -26,7 +26,7 @@ def grow(cluster: Voters, leader: str, name: str, *helpers: str) -> None:
     cluster.promote(leader, *helpers, name)
 
 
-def two_majorities_without_a_common_voter(rules: RulesMaker) -> str | None:
+def disjoint_majorities(rules: RulesMaker) -> str | None:
     """V9.  A leader without its followers adds four voters, one after the other, and commits with them."""
     cluster = led_by_a("abc", rules)
     cluster.lose(*"abc")
@@ -34,14 +34,14 @@ def two_majorities_without_a_common_voter(rules: RulesMaker) -> str | None:
         cluster.start_empty(name)
     for name in "defg":
         cluster.add_learner("a", name)
-        quickly(cluster, "a", *"defg")
+        exchange_briefly(cluster, "a", *"defg")
     for _ in range(12):
         # Long enough to have caught up, and too short for the leader to miss its followers.
         cluster["a"].membership.step()
-        quickly(cluster, "a", *"defg")
+        exchange_briefly(cluster, "a", *"defg")
     cluster.propose("a", b"w")
     for _ in range(4):
-        quickly(cluster, "a", *"defg")
+        exchange_briefly(cluster, "a", *"defg")
     acknowledged = cluster.acknowledged()
     cluster.lose(*"abcdefg")
     cluster.elect("b", "c")
@@ -50,7 +50,7 @@ def two_majorities_without_a_common_voter(rules: RulesMaker) -> str | None:
     return None
 
 
-def quickly(cluster: Voters, leader: str, *others: str) -> None:
+def exchange_briefly(cluster: Voters, leader: str, *others: str) -> None:
     """Let a leader and some other nodes run for a few hundredths of a second."""
     cluster.clock.now += 0.06
     cluster[leader].raft.tick()
@@ -59,7 +59,7 @@ def quickly(cluster: Voters, leader: str, *others: str) -> None:
         cluster.exchange(leader, other)
 
 
-def a_restart_that_forgets_who_votes(rules: RulesMaker) -> str | None:
+def restart_forgets_voters(rules: RulesMaker) -> str | None:
     """V10.  Two of five voters restart.  In the initial configuration they are two of three."""
     cluster = led_by_a("abc", rules)
     for name in "de":
@@ -83,7 +83,7 @@ def led(cluster: Voters, candidate: str, *helpers: str) -> bool:
     return cluster[candidate].raft.is_leader
 
 
-def a_learner_that_hears_no_leader(rules: RulesMaker) -> str | None:
+def learner_misses_leader(rules: RulesMaker) -> str | None:
     """V15.  The learner is up to date, and a voter that also misses the leader would vote for it."""
     cluster = led_by_a("ab", rules)
     cluster.start_empty("d")
@@ -95,7 +95,7 @@ def a_learner_that_hears_no_leader(rules: RulesMaker) -> str | None:
     return None
 
 
-def a_wiped_voter_votes(rules: RulesMaker) -> str | None:
+def wiped_voter_votes(rules: RulesMaker) -> str | None:
     """Two of three have acknowledged; one of them comes back with an empty disk, and votes for the third."""
     cluster = led_by_a("abc", rules)
     cluster.lose("c")
@@ -111,7 +111,7 @@ def a_wiped_voter_votes(rules: RulesMaker) -> str | None:
     return None
 
 
-def a_learner_that_has_nothing_is_made_a_voter(rules: RulesMaker) -> str | None:
+def empty_learner_is_promoted(rules: RulesMaker) -> str | None:
     """A cluster of one takes a second node that is slow to catch up."""
     cluster = led_by_a("a", rules)
     cluster.start_empty("b")

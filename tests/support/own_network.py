@@ -27,7 +27,7 @@ TIMEOUT_S = 60.0
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1
 
 
-def may_have_own_network() -> bool:
+def can_unshare_network() -> bool:
     try:
         return subprocess.run([*UNSHARE, "true"], capture_output=True, check=False).returncode == 0
     except FileNotFoundError:
@@ -35,7 +35,7 @@ def may_have_own_network() -> bool:
 
 
 needs_own_network = pytest.mark.skipif(
-    not may_have_own_network(), reason="needs unshare, and root or user namespaces"
+    not can_unshare_network(), reason="needs unshare, and root or user namespaces"
 )
 
 

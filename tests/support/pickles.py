@@ -8,7 +8,7 @@ import zlib
 from pathlib import Path
 
 
-class Harm:
+class MakesDirectory:
     """Makes a directory when it is unpickled."""
 
     def __init__(self, path: Path) -> None:
@@ -20,10 +20,13 @@ class Harm:
 
 def pickles(path: Path) -> list[bytes]:
     """Return pickles that create a directory at `path`, in every protocol and in pysyncobj's wire and storage formats."""
-    plain = [pickle.dumps(Harm(path), protocol) for protocol in range(pickle.HIGHEST_PROTOCOL + 1)]
+    plain = [
+        pickle.dumps(MakesDirectory(path), protocol)
+        for protocol in range(pickle.HIGHEST_PROTOCOL + 1)
+    ]
     in_messages = [
-        pickle.dumps({"type": "append_entries", "term": 1, "serialized": Harm(path)}),
-        pickle.dumps(["add", "n9", Harm(path)]),
+        pickle.dumps({"type": "append_entries", "term": 1, "serialized": MakesDirectory(path)}),
+        pickle.dumps(["add", "n9", MakesDirectory(path)]),
     ]
     dressed = [bytes([kind]) + plain[2] for kind in range(4)]
     compressed = [zlib.compress(each, 3) for each in (plain[2], in_messages[0])]

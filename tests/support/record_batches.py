@@ -16,7 +16,7 @@ Headers = Sequence[tuple[str, bytes | None]]
 
 
 @dataclass(frozen=True)
-class Given:
+class InputRecord:
     """A record that a test produces."""
 
     timestamp_ms: int = 1_000
@@ -25,7 +25,7 @@ class Given:
     headers: Headers = ()
 
 
-def encoded(builder_class: Any, records: Iterable[Given], codec: int = 0) -> bytes:
+def encoded(builder_class: Any, records: Iterable[InputRecord], codec: int = 0) -> bytes:
     """Return the batch that a client's encoder makes of the records."""
     builder = builder_class(2, codec, 0, -1, -1, -1, 1 << 40)
     for offset, record in enumerate(records):

@@ -20,7 +20,7 @@ from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.listen import Listener
 from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.support.grpc_server import CHANNEL_OPTIONS, INCIDENT_BYTES, calls_are_over
+from tests.support.grpc_server import CHANNEL_OPTIONS, INCIDENT_BYTES, drain_calls
 from tests.support.partitions import partition_named
 
 NOW = datetime.now(UTC)
@@ -113,4 +113,4 @@ async def secured(
         for channel in server.channels.values():
             await channel.close()
         await listener.stop(timeout_s=0)
-        await calls_are_over()
+        await drain_calls()

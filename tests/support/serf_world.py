@@ -13,7 +13,7 @@ from distlog.base.runtime import SystemClock, TcpNetwork
 from distlog.cluster.discovery.serf.agent import AgentSettings, ManagedAgent
 from distlog.cluster.discovery.serf.discovery import DEFAULT_SETTINGS, SerfDiscovery, SerfSettings
 from distlog.cluster.discovery.view import Discovery, NodeDescription
-from tests.support.discovery_worlds import Powers, World, description_of
+from tests.support.discovery_worlds import Capabilities, World, description_of
 from tests.support.real_serf_agents import HOST, PROGRAM, free_port, until
 
 
@@ -100,7 +100,7 @@ class SerfWorld:
     """Nodes that know the addresses of all agents."""
 
     # The view does not change while its agent is down.
-    powers = Powers(fails_alone=False)
+    capabilities = Capabilities(fails_alone=False)
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

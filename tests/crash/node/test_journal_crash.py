@@ -21,7 +21,7 @@ from hypothesis.stateful import (
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import Flush, Journal, JournalEntry, SyncTicket
 from tests.support.crash_tally import CrashTally
-from tests.support.journal_history import DIRECTORY, History, carry_out, state
+from tests.support.journal_history import DIRECTORY, History, run_ticket, state
 from tests.support.simulated_disk import SimulatedDisk
 
 FILE_SIZE_MAX = 6000
@@ -154,7 +154,7 @@ def test_partly_written_ticket_is_recovered(
 
 def run_without_the_last_sync(ticket: SyncTicket, disk: SimulatedDisk) -> None:
     """Run a ticket on a machine that stops at the latest when it has run."""
-    carry_out(ticket)
+    run_ticket(ticket)
     disk.hook = None
     raise PowerCut
 
@@ -260,7 +260,7 @@ class JournalMachine(RuleBasedStateMachine):
     @rule()
     def finish_sync(self) -> None:
         assert self.ticket is not None
-        carry_out(self.ticket)
+        run_ticket(self.ticket)
         self.journal.finish_sync(self.ticket)
         assert self.journal.acknowledgeable_sequence == self.ticket.sequence
         self.acknowledgeable |= self.covered
@@ -281,7 +281,7 @@ class JournalMachine(RuleBasedStateMachine):
         if self.ticket is not None:
             self.disk.hook = cut_before(operations_left)
             with suppress(PowerCut):
-                carry_out(self.ticket)
+                run_ticket(self.ticket)
         self.reopen(self.disk.crash(Random(seed)))
 
     @rule(seed=st.integers(0, 1 << 16))

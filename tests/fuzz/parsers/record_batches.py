@@ -9,14 +9,14 @@ from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, check_batch, records_of
 from tests.fuzz.parsers.parser import Parser, changed_bytes
 from tests.support.batch_readers import READERS, seen, stored
-from tests.support.record_batches import ENCODERS, Given, encoded, sealed
+from tests.support.record_batches import ENCODERS, InputRecord, encoded, sealed
 
 FEW = [
-    Given(2_000, b"", b"", [("\u00e9", b"x"), ("\u00e9", b"")]),
-    Given(1_500, None, b"last"),
+    InputRecord(2_000, b"", b"", [("\u00e9", b"x"), ("\u00e9", b"")]),
+    InputRecord(1_500, None, b"last"),
 ]
 # Enough records for the columnar reader.
-MANY = [Given(1_000 + at, b"k%d" % at, b"v" * at, [("n", None)]) for at in range(50)]
+MANY = [InputRecord(1_000 + at, b"k%d" % at, b"v" * at, [("n", None)]) for at in range(50)]
 CODECS = range(5)
 ATTRIBUTES = 21
 

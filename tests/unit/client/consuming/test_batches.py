@@ -16,7 +16,7 @@ from distlog.client.batches import batch_of
 from distlog.errors import AnswerInvalid, Unreachable
 from distlog.records.block import ATTRIBUTE_STRUCTURED, PREFIX, Block, crc32c
 from tests.support.fake_cluster import FakeCluster
-from tests.support.record_batches import AiokafkaBuilder, Given, encoded
+from tests.support.record_batches import AiokafkaBuilder, InputRecord, encoded
 from tests.support.running import run
 
 
@@ -129,7 +129,7 @@ def test_mismatched_frames_are_rejected(frames: bytes, count: int) -> None:
         found.records()
 
 
-def kafka_answer(records: Sequence[Given], codec: int = 0) -> log_pb2.ConsumeBatchResponse:
+def kafka_answer(records: Sequence[InputRecord], codec: int = 0) -> log_pb2.ConsumeBatchResponse:
     """Return a response with Kafka records from offset 5 on, split into two batches."""
     half = len(records) // 2
     encoded_halves = [
@@ -150,10 +150,10 @@ def kafka_answer(records: Sequence[Given], codec: int = 0) -> log_pb2.ConsumeBat
 @pytest.mark.parametrize("codec", [0, 4])
 def test_kafka_records_keep_all_fields(codec: int) -> None:
     given_records = [
-        Given(5_000, b"k", b"a", [("h", b"1"), ("n", None)]),
-        Given(4_000, b"k", None),
-        Given(6_000, None, b""),
-        Given(-1, b"", b"b"),
+        InputRecord(5_000, b"k", b"a", [("h", b"1"), ("n", None)]),
+        InputRecord(4_000, b"k", None),
+        InputRecord(6_000, None, b""),
+        InputRecord(-1, b"", b"b"),
     ]
     data = kafka_answer(given_records, codec).SerializeToString()
     found = batch_of(data, "n1", 6, 9, 2)
@@ -175,7 +175,7 @@ def test_kafka_records_keep_all_fields(codec: int) -> None:
 
 
 def test_badly_stored_kafka_batch_is_reported() -> None:
-    message = kafka_answer([Given()] * 4)
+    message = kafka_answer([InputRecord()] * 4)
     message.frames = message.frames[:-1] + b"x"
     message.data_crc32c = crc32c(message.frames)
     found = batch_of(message.SerializeToString(), "n1", 5, None, 2)

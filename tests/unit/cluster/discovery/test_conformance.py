@@ -99,9 +99,9 @@ def test_new_node_is_seen_and_notified(backend: Backend) -> None:
         seen = statuses_of(n1, "n3")
         n3 = await world.start("n3")
         await world.until(lambda: status(n1, "n3") is ALIVE, "n1 sees n3")
-        assert seen == ([None, ALIVE] if world.powers.sees_joins else [ALIVE])
+        assert seen == ([None, ALIVE] if world.capabilities.sees_joins else [ALIVE])
         await world.until(lambda: status(n3, "n1") is ALIVE, "n3 sees n1")
-        if world.powers.hears_others:
+        if world.capabilities.hears_others:
             assert n1.members()["n3"].description == description_of("n3")
             assert n1.members()["n3"].run == n3.members()["n3"].run
         else:
@@ -121,7 +121,7 @@ def test_announcement_spreads_without_status_change(
         before = n1.members()["n2"]
         n2.announce(moved(description_of("n2"), "elsewhere"))
         assert n2.members()["n2"].description.peer_address == "elsewhere:8401"
-        if not world.powers.hears_others:
+        if not world.capabilities.hears_others:
             await world.elapse(60)
             assert n1.members()["n2"] == before
             assert changes == []
@@ -144,7 +144,7 @@ def test_killed_node_is_failed_never_left(backend: Backend) -> None:
         n1, n2, _ = await started(world, "n1", "n2", "n3")
         seen, since = statuses_of(n1, "n3"), n1.members()["n3"].since
         await world.kill("n3")
-        if not world.powers.sees_failures:
+        if not world.capabilities.sees_failures:
             await world.elapse(10_000)
             assert seen == [ALIVE]
             return
@@ -163,13 +163,13 @@ def test_returning_node_is_alive_in_later_run(backend: Backend) -> None:
         n1, n2 = await started(world, "n1", "n2")
         run, own_run = n1.members()["n2"].run, n2.members()["n2"].run
         await world.kill("n2")
-        if world.powers.sees_failures:
+        if world.capabilities.sees_failures:
             await world.until(lambda: status(n1, "n2") is FAILED, "n1 misses n2")
         n2 = await world.start("n2")
         await world.until(lambda: status(n1, "n2") is ALIVE, "n1 sees n2 again")
         await world.until(lambda: status(n2, "n1") is ALIVE, "n2 sees n1 again")
         assert n2.members()["n2"].run > own_run
-        if world.powers.hears_others:
+        if world.capabilities.hears_others:
             assert n1.members()["n2"].run > run
 
     backend.run(story)
@@ -181,7 +181,7 @@ def test_quick_restart_shows_as_new_run(backend: Backend) -> None:
         run, seen = n1.members()["n2"].run, statuses_of(n1, "n2")
         await world.kill("n2")
         await world.start("n2")
-        if world.powers.hears_others:
+        if world.capabilities.hears_others:
             await world.until(lambda: n1.members()["n2"].run > run, "n1 sees the next run")
         assert FAILED not in seen or seen[-1] is ALIVE
         assert LEFT not in seen
@@ -195,11 +195,11 @@ def test_node_can_leave_and_return(backend: Backend) -> None:
         seen = statuses_of(n1, "n3")
         await n3.leave()
         await world.kill("n3")
-        if world.powers.sees_leaving:
+        if world.capabilities.sees_leaving:
             await world.until(lambda: status(n1, "n3") is LEFT, "n1 sees n3 leave")
             await world.until(lambda: status(n2, "n3") is LEFT, "n2 sees n3 leave")
             assert FAILED not in seen
-        elif world.powers.sees_failures:
+        elif world.capabilities.sees_failures:
             await world.until(lambda: status(n1, "n3") is FAILED, "n1 misses n3")
             assert LEFT not in seen
         else:
@@ -218,16 +218,16 @@ def test_only_failed_node_can_be_forgotten(backend: Backend) -> None:
         assert status(n1, "n2") is ALIVE
         assert "nobody" not in n1.members()
         await world.kill("n3")
-        if not world.powers.sees_failures:
+        if not world.capabilities.sees_failures:
             n1.forget("n3")
             assert status(n1, "n3") is ALIVE
             return
         await world.until(lambda: status(n1, "n3") is FAILED, "n1 misses n3")
         await world.until(lambda: status(n2, "n3") is FAILED, "n2 misses n3")
         n1.forget("n3")
-        if world.powers.forgets:
+        if world.capabilities.forgets:
             await world.until(lambda: status(n1, "n3") is LEFT, "n1 counts it as left")
-        if world.powers.forgets_everywhere:
+        if world.capabilities.forgets_everywhere:
             await world.until(lambda: status(n2, "n3") is LEFT, "n2 hears that it counts as left")
         else:
             assert status(n2, "n3") is FAILED
@@ -244,13 +244,13 @@ def test_source_outage_ages_view_and_nobody_leaves(
         n1, _ = await started(world, "n1", "n2")
         seen = statuses_of(n1, "n2")
         world.cut_off("n1")
-        if not world.powers.ages:
+        if not world.capabilities.ages:
             await world.elapse(100)
             assert n1.age_s() == 0
             return
         await world.until(lambda: n1.age_s() > 12, "the view ages")
         assert status(n1, "n1") is ALIVE
-        assert status(n1, "n2") is (FAILED if world.powers.fails_alone else ALIVE)
+        assert status(n1, "n2") is (FAILED if world.capabilities.fails_alone else ALIVE)
         world.reconnect("n1")
         await world.until(lambda: n1.age_s() < 2, "the view is true again")
         await world.until(lambda: status(n1, "n2") is ALIVE, "n2 was there all the time")
@@ -278,7 +278,7 @@ def test_duplicate_id_error_names_both_nodes(backend: Backend) -> None:
     async def story(world: World) -> None:
         n1, n2, _ = await started(world, "n1", "n2", "n3")
         twin = await world.start_twin("n2")
-        if not world.powers.sees_conflicts:
+        if not world.capabilities.sees_conflicts:
             await world.elapse(100)
             assert not any(each.conflicts() for each in (n1, n2, twin))
             return

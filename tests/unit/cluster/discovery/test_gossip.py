@@ -145,7 +145,7 @@ def test_later_version_may_extend_rows() -> None:
         replace(description_of("n1"), directory_id="d" * 65),
     ],
 )
-def test_own_row_is_always_acceptable(
+def test_unreadable_own_description_is_refused(
     unreadable: NodeDescription,
 ) -> None:
     with pytest.raises(

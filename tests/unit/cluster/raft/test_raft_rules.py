@@ -13,8 +13,8 @@ from distlog.cluster.raft.rules import ConsensusViolated, complete_rules
 from distlog.cluster.raft.voter import RestorePoint
 from distlog.state.commands import ENTRY_TYPE_OPAQUE, HIGHEST_LEVEL
 from tests.support.election_schedules import (
-    a_candidate_that_gets_a_vote_twice,
-    a_leader_that_gets_an_old_acknowledgement,
+    candidate_gets_duplicate_vote,
+    leader_gets_old_ack,
 )
 from tests.support.missing_rules import without
 from tests.support.voters import Voters, directory_of
@@ -204,11 +204,11 @@ def test_v02_conflict_with_applied_entry_is_fatal() -> None:
 
 
 def test_v04_ack_of_older_term_is_ignored() -> None:
-    assert a_leader_that_gets_an_old_acknowledgement(complete_rules).acknowledged() == []
+    assert leader_gets_old_ack(complete_rules).acknowledged() == []
 
 
 def test_v04_without_filter_old_ack_commits() -> None:
-    cluster = a_leader_that_gets_an_old_acknowledgement(without("acknowledgements"))
+    cluster = leader_gets_old_ack(without("acknowledgements"))
     assert cluster.acknowledged() == [b"x"]
 
 
@@ -275,14 +275,14 @@ def test_v08_conflicting_follower_catches_up() -> None:
 
 
 def test_v11_duplicate_vote_counts_once() -> None:
-    cluster = a_candidate_that_gets_a_vote_twice(complete_rules)
+    cluster = candidate_gets_duplicate_vote(complete_rules)
     assert not cluster["a"].raft.is_leader
     cluster["a"].raft.receive("c", VoteReply(cluster["a"].raft.term))
     assert cluster["a"].raft.is_leader
 
 
 def test_v11_without_filter_one_vote_elects_twice() -> None:
-    cluster = a_candidate_that_gets_a_vote_twice(without("vote_filter"))
+    cluster = candidate_gets_duplicate_vote(without("vote_filter"))
     assert cluster["a"].raft.is_leader
 
 

@@ -26,14 +26,14 @@ from distlog.errors import (
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.configuration import Addresses
 from tests.support.membership_schedules import (
-    a_learner_that_has_nothing_is_made_a_voter,
-    a_learner_that_hears_no_leader,
-    a_restart_that_forgets_who_votes,
-    a_wiped_voter_votes,
+    disjoint_majorities,
+    empty_learner_is_promoted,
     grow,
+    learner_misses_leader,
     led_by_a,
-    two_majorities_without_a_common_voter,
+    restart_forgets_voters,
     voters_of,
+    wiped_voter_votes,
 )
 from tests.support.voters import ELECTION_S, Voters, directory_of
 
@@ -306,11 +306,11 @@ def test_new_voter_votes_for_unknown_candidate() -> None:
 
 
 STORIES = (
-    two_majorities_without_a_common_voter,
-    a_restart_that_forgets_who_votes,
-    a_learner_that_hears_no_leader,
-    a_wiped_voter_votes,
-    a_learner_that_has_nothing_is_made_a_voter,
+    disjoint_majorities,
+    restart_forgets_voters,
+    learner_misses_leader,
+    wiped_voter_votes,
+    empty_learner_is_promoted,
 )
 
 

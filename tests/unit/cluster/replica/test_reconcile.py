@@ -173,7 +173,7 @@ def test_learner_beyond_target_is_not_promoted() -> None:
     )
 
 
-def test_bootstrap_count_becomes_target_once() -> None:
+def test_expect_count_becomes_target_once() -> None:
     formed = cluster_of("abc", raft_index=1)
     assert action(cluster_view(formed, expect=3)) == (Change.SET_TARGET, "a")
     assert action(cluster_view(formed.meant_for(3), expect=3)) is None

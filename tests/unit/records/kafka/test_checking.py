@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from distlog.records.kafka import BatchRefused, check_batch, is_large
-from tests.support.record_batches import ENCODERS, Given, batch, encoded, record, varint
+from tests.support.record_batches import ENCODERS, InputRecord, batch, encoded, record, varint
 
 SIZE_MAX = 1 << 20
-RECORDS = [Given(1_000 + at % 3, b"k%d" % at, b"v" * at, [("n", b"x")]) for at in range(40)]
+RECORDS = [InputRecord(1_000 + at % 3, b"k%d" % at, b"v" * at, [("n", b"x")]) for at in range(40)]
 
 
 @pytest.mark.parametrize("client", ENCODERS)

@@ -14,12 +14,12 @@ from distlog.records.kafka import BatchRefused, check_batch, records_of
 from distlog.records.kafka.columns import COLUMNS_COUNT_MIN
 from tests.support.batch_readers import stored
 from tests.support.bounded_memory import bounded_memory
-from tests.support.record_batches import ENCODERS, Given, batch, encoded
+from tests.support.record_batches import ENCODERS, InputRecord, batch, encoded
 
 SIZE_MAX = 1 << 20
 DATA = st.binary(max_size=8) | st.sampled_from([b"x" * 63, b"x" * 64, bytes(8192), bytes(1 << 20)])
 GIVEN = st.builds(
-    Given,
+    InputRecord,
     timestamp_ms=st.integers(0, 1 << 50),
     key=st.none() | DATA,
     value=st.none() | DATA,
@@ -30,7 +30,7 @@ GIVEN = st.builds(
 @given(
     st.lists(GIVEN, min_size=1, max_size=40), st.sampled_from(sorted(ENCODERS)), st.integers(0, 4)
 )
-def test_client_batches_round_trip(records: list[Given], client: str, codec: int) -> None:
+def test_client_batches_round_trip(records: list[InputRecord], client: str, codec: int) -> None:
     checked = check_batch(encoded(ENCODERS[client], records, codec), size_max=1 << 30)
     found = [tuple(each)[1:] for each in records_of(stored(Block.from_kafka(checked.data)))]
     assert found == [
@@ -41,7 +41,7 @@ def test_client_batches_round_trip(records: list[Given], client: str, codec: int
 @pytest.mark.parametrize("codec", [0, 4])
 @pytest.mark.parametrize("count", [2, COLUMNS_COUNT_MIN])
 def test_changed_byte_is_refused_or_harmless(codec: int, count: int) -> None:
-    given = [Given(1_000 + at, b"k", b"%d" % at) for at in range(count)]
+    given = [InputRecord(1_000 + at, b"k", b"%d" % at) for at in range(count)]
     data = encoded(ENCODERS["aiokafka"], given, codec)
     right = list(records_of(stored(Block.from_kafka(data))))
     meaningless = []

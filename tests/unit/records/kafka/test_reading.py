@@ -13,21 +13,23 @@ from distlog.records.kafka.encoding import encode_record, encode_values
 from distlog.records.kafka.fetching import kafka_frames
 from distlog.storage.stored_batch import StoredBatch
 from tests.support.batch_readers import READERS, seen, stored
-from tests.support.record_batches import ENCODERS, Given, encoded
+from tests.support.record_batches import ENCODERS, InputRecord, encoded
 
 MANY = [
-    Given(1_000 + at, b"k%d" % at if at % 3 else None, b"v" * at if at % 5 else None, [("n", None)])
+    InputRecord(
+        1_000 + at, b"k%d" % at if at % 3 else None, b"v" * at if at % 5 else None, [("n", None)]
+    )
     for at in range(50)
 ]
-FEW = [Given(2_000, b"", b"", [("é", b"x"), ("é", b"")]), Given(1_500, None, b"last")]
+FEW = [InputRecord(2_000, b"", b"", [("é", b"x"), ("é", b"")]), InputRecord(1_500, None, b"last")]
 
 
-def produced(*batches: Sequence[Given], codec: int = 0) -> StoredBatch:
+def produced(*batches: Sequence[InputRecord], codec: int = 0) -> StoredBatch:
     made = [encoded(ENCODERS["aiokafka"], batch, codec) for batch in batches]
     return stored(Block.join([Block.from_kafka(batch) for batch in made]))
 
 
-def expected(*batches: Sequence[Given], base_offset: int = 100) -> list[KafkaRecord]:
+def expected(*batches: Sequence[InputRecord], base_offset: int = 100) -> list[KafkaRecord]:
     given = [record for batch in batches for record in batch]
     return [
         KafkaRecord(offset, each.value, each.key, tuple(each.headers), each.timestamp_ms)
@@ -66,7 +68,7 @@ def test_a_consumer_gets_the_batches_of_a_producer(reader: str) -> None:
 def test_consumer_gets_grpc_records(reader: str, count: int) -> None:
     values = [b"v" * (at * 7 % 300) for at in range(count)]
     plain = stored(Block.from_records(values))
-    given = [Given(9_000, None, value) for value in values]
+    given = [InputRecord(9_000, None, value) for value in values]
     fetched = b"".join(kafka_frames(plain, 100, 1))
     assert seen(READERS[reader], fetched) == expected(given)
 
@@ -82,10 +84,10 @@ def test_consumer_gets_grpc_keys_and_headers(reader: str) -> None:
     data = [each.SerializeToString() for each in messages] + [b"\xff no message"]
     batch = stored(Block.from_records(data, ATTRIBUTE_STRUCTURED))
     given = [
-        Given(9_000, b"", b"a", [("é", b"1"), ("é", b"")]),
-        Given(9_000, None, b"b" * 1_000),
-        Given(9_000, None, b""),
-        Given(9_000, None, b"\xff no message"),
+        InputRecord(9_000, b"", b"a", [("é", b"1"), ("é", b"")]),
+        InputRecord(9_000, None, b"b" * 1_000),
+        InputRecord(9_000, None, b""),
+        InputRecord(9_000, None, b"\xff no message"),
     ]
     assert seen(READERS[reader], b"".join(kafka_frames(batch, 100, 1))) == expected(given)
 

@@ -11,10 +11,10 @@ from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, Block, 
 from distlog.server.grpc import consume
 from tests.support.fake_replicated_log import TIMESTAMP_MS, FakeReplicatedLog
 from tests.support.grpc_server import Serving, serve
-from tests.support.record_batches import ENCODERS, Given, encoded
+from tests.support.record_batches import ENCODERS, InputRecord, encoded
 
-FIRST = [Given(5_000, b"k", b"a", [("h", b"1"), ("n", None)]), Given(4_000, None, None)]
-SECOND = [Given(6_000 + at, None, b"%d" % at * 20) for at in range(100)]
+FIRST = [InputRecord(5_000, b"k", b"a", [("h", b"1"), ("n", None)]), InputRecord(4_000, None, None)]
+SECOND = [InputRecord(6_000 + at, None, b"%d" % at * 20) for at in range(100)]
 
 
 def fill(fake: FakeReplicatedLog, codec: int = 0) -> None:

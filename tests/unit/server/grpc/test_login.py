@@ -26,7 +26,7 @@ from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.listen import Listener
 from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.support.grpc_server import INCIDENT_BYTES, calls_are_over
+from tests.support.grpc_server import INCIDENT_BYTES, drain_calls
 from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit, Secured
 from tests.unit.server.grpc.matrix import ROWS, fill_anew, outcome
 
@@ -91,7 +91,7 @@ async def guarded(
         yield Guarded(fake, logins, address, own, audit, listener, gate)
     finally:
         await listener.stop(timeout_s=0)
-        await calls_are_over()
+        await drain_calls()
         worker.close()
 
 
