@@ -6,8 +6,8 @@ import sys
 STORY = """
 import asyncio
 from benchmarks.processes import resident_mb
-from distlog import allocator
-from distlog.runtime import ThreadWorker
+from distlog.node import allocator
+from distlog.base.runtime import ThreadWorker
 import os
 import time
 
