@@ -5,8 +5,8 @@
     p, writers, bills, administer     Role:writers may Alter, AlterConfigs, Create and Delete the topic bills
 
 One rule is one ACL or several.  A client adds a rule only if it asks for all of its ACLs or they exist already, and removes it only with
-all of them.  So nobody gets or loses more than the client asked for.  If Kafka can express a finer permission, the error says what to do
-instead.
+all of them.  So no subject gets or loses more than the client asked for.  If Kafka can express a finer permission, the error says what to
+do instead.
 """
 
 from __future__ import annotations
@@ -186,7 +186,7 @@ class AclView:
     def _acls_of(self, rule: Permission) -> Iterator[Acl]:
         principal = (ROLE if rule.subject in self._roles else USER) + rule.subject
         for resource, name, pattern in _places(rule.topic):
-            # Nobody produces to a group, so such a rule for everything only lets its subject describe groups.
+            # A group has no action `produce`, so such a rule for everything only lets its subject describe groups.
             operations = MEANINGS[resource].get(rule.action, (AclOperation.DESCRIBE,))
             for operation in operations:
                 yield Acl(resource, name, pattern, principal, operation)

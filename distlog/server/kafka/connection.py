@@ -35,7 +35,7 @@ SIZE = INT32.size
 SCRATCH_SIZE = 1 << 16
 # Up to this size, one write of the joined parts is cheaper than a write for each.
 JOINED_SIZE_MAX = 1 << 16
-# The room that small requests wait for: the size of one read.
+# The memory that small requests wait for: the size of one read.
 TURN_SIZE = SMALL_SIZE_MAX
 # The buffer for the rest of a request has at least this size, so that one read gets more than the size field.
 REST_SIZE_MIN = 1 << 10
@@ -49,8 +49,8 @@ SPEAKS_HTTP = "the client speaks HTTP, and this port is for Kafka clients"
 class Connections:
     """The open connections of a port, and the memory that they share."""
 
-    def __init__(self, room: WriteBudget) -> None:
-        self.room = room
+    def __init__(self, budget: WriteBudget) -> None:
+        self.budget = budget
         # Every connection reads into this buffer, unless it holds a part of a request.
         self.scratch = np.empty(SCRATCH_SIZE, np.uint8).data
         self.open: set[KafkaConnection] = set()
@@ -74,9 +74,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._context = context
         self._connections = connections
         self._limits, self._stats = context.limits, context.stats
-        self._room, self._scratch = connections.room, connections.scratch
+        self._budget, self._scratch = connections.budget, connections.scratch
         self._loop = asyncio.get_running_loop()
-        # None after the connection is lost: requests may still run, but nobody gets their responses.
+        # None after the connection is lost: requests may still run, but their responses are dropped.
         self._transport: asyncio.Transport | None = None
         # The `ssl_object` of the transport; None: there is no TLS.
         self._tls: Any = None
@@ -84,15 +84,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # Bytes that have arrived and wait: `_rest[:_filled]`; None: there are none.
         self._rest: memoryview | None = None
         self._filled = 0
-        # The room that `_rest` holds if it is large, and whether it still waits for that.
-        self._rest_room = 0
-        self._awaits_room = False
-        # This connection may begin small requests although others wait for room.
+        # The memory that `_rest` holds if it is large, and whether it still waits for that.
+        self._reserved_size = 0
+        self._awaits_memory = False
+        # This connection may begin small requests although others wait for memory.
         self._has_turn = False
         # Requests without a response in their order, and their size in bytes.
         self._requests: deque[Request] = deque()
         self._in_flight_size = 0
-        # The Produce requests among them.  While there are any, the connection counts as a holder of room.
+        # The Produce requests among them.  While there are any, the connection counts as a holder of the budget.
         self._produce_count = 0
         # The next request begins after the response to the last one.
         self._awaits_responses = False
@@ -119,7 +119,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        # With 0, `resume_writing` is called when everything is sent, and not as soon as there is room for more.
+        # With 0, `resume_writing` is called when everything is sent, and not as soon as there is space for more.
         self._transport.set_write_buffer_limits(JOINED_SIZE_MAX, 0)
         self._tls = transport.get_extra_info("ssl_object")
         self._caller = Caller(self._context.gate, transport)
@@ -176,20 +176,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
             or self._task is not None
             or self._unread_since_s is not None
             or self._is_closed
-            or not self._has_room_for_small
+            or not self._has_memory_for_small
         ):
             return False
         size, limits = self._in_flight_size, self._limits
         return not size or (
             len(self._requests) < limits.in_flight_count_max
             and size < limits.in_flight_size_max
-            and not self._room.is_beyond_share(size)
+            and not self._budget.is_beyond_share(size)
         )
 
     @property
-    def _has_room_for_small(self) -> bool:
-        # A large request that has its own room goes on.
-        return not self._room.small.is_full or self._has_turn or self._rest_room > 0
+    def _has_memory_for_small(self) -> bool:
+        # A large request that has its own memory goes on.
+        return not self._budget.small.is_full or self._has_turn or self._reserved_size > 0
 
     def _begin_all(self, data: memoryview, end: int) -> None:
         """Begin the complete requests in `data[:end]` that may begin now, and keep the rest."""
@@ -252,7 +252,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             raise MalformedRequest(f"a {api.name} without the login that was begun")
         self._active_at_s, self._arriving_since_s = request.began_at_s, None
         if api.has_records:
-            self._room.hold(size, is_first=not self._produce_count)
+            self._budget.hold(size, is_first=not self._produce_count)
             self._produce_count += 1
         elif self._transport is None and api.waits:
             return True
@@ -299,7 +299,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._replace_rest(rest, left)
         if left and may_begin and self._arriving_since_s is None:
             self._arriving_since_s = self._loop.time()
-        self._read_if((may_begin and not self._awaits_room) or (self._is_watched and not left))
+        self._read_if((may_begin and not self._awaits_memory) or (self._is_watched and not left))
         self._request_turn()
 
     def _keep_last(self, left: memoryview) -> None:
@@ -312,42 +312,42 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._request_turn()
 
     def _replace_rest(self, rest: memoryview | None, filled: int) -> None:
-        room = self._room.large
-        held, self._rest_room = self._rest_room, 0
+        large = self._budget.large
+        held, self._reserved_size = self._reserved_size, 0
         self._rest, self._filled = rest, filled
-        room.release(held)
+        large.release(held)
         size = 0 if rest is None else len(rest)
         if size <= SMALL_SIZE_MAX:
             return
-        if room.ask(size, self._room_granted):
-            self._rest_room = size
+        if large.ask(size, self._memory_granted):
+            self._reserved_size = size
         else:
-            self._awaits_room = True
+            self._awaits_memory = True
 
-    def _room_granted(self) -> None:
-        """The node has room for the large request that was announced."""
+    def _memory_granted(self) -> None:
+        """The node has memory for the large request that was announced."""
         assert self._rest is not None, "the connection waits for the rest of a request"
-        self._rest_room = len(self._rest)
-        self._awaits_room = False
+        self._reserved_size = len(self._rest)
+        self._awaits_memory = False
         self._arriving_since_s = self._loop.time()
         # It may be complete already, if the connection had too many requests in flight to begin it.
         self._loop.call_soon(self._resume)
 
     def _request_turn(self) -> None:
-        """Wait for room for small requests, if there is none."""
-        if not self._has_room_for_small and self._room.small.ask(TURN_SIZE, self._turn_granted):
+        """Wait for memory for small requests, if there is none."""
+        if not self._has_memory_for_small and self._budget.small.ask(TURN_SIZE, self._turn_granted):
             self._turn_granted()
 
     def _turn_granted(self) -> None:
-        """The node has room for the next small requests."""
-        # Later, since responses of this connection could give room to the next one, and so on.
+        """The node has memory for the next small requests."""
+        # Later, since responses of this connection could give memory to the next one, and so on.
         self._loop.call_soon(self._use_turn)
 
     def _use_turn(self) -> None:
         self._has_turn = True
         self._resume()
         self._has_turn = False
-        self._room.small.release(TURN_SIZE)
+        self._budget.small.release(TURN_SIZE)
 
     def _read_if(self, wanted: bool) -> None:
         if wanted != self._is_reading and self._transport is not None:
@@ -364,7 +364,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._is_ending and self._rest is None:
             if self.is_idle:
                 self._close()
-        elif self._may_begin() and not self._awaits_room:
+        elif self._may_begin() and not self._awaits_memory:
             if self._rest is None:
                 self._read_if(True)
             else:
@@ -408,7 +408,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _release_produce(self, request: Request) -> None:
         self._produce_count -= 1
-        self._room.release(request.size, is_last=not self._produce_count)
+        self._budget.release(request.size, is_last=not self._produce_count)
 
     def _send(self, transport: asyncio.Transport, parts: list[bytes | memoryview]) -> None:
         size = sum(map(len, parts))
@@ -438,9 +438,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._is_ending = True
             self._ends_at_s = self._loop.time() + self._limits.request_timeout_s
             self._read_if(False)
-            # The bytes are in memory already, and no more come, so they need no room.
-            self._room.large.withdraw(self._room_granted)
-            self._awaits_room = False
+            # The bytes are in memory already, and no more come, so they need no budget.
+            self._budget.large.withdraw(self._memory_granted)
+            self._awaits_memory = False
             left = b"" if self._rest is None else bytes(self._rest[: self._filled])
             left += b"" if self._tls is None else take_received(self._tls)
             self._replace_rest(None, 0)
@@ -468,8 +468,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Give back all that a closed connection holds."""
         if self._task is not None:
             self._task.cancel()
-        self._room.small.withdraw(self._turn_granted)
-        self._room.large.withdraw(self._room_granted)
+        self._budget.small.withdraw(self._turn_granted)
+        self._budget.large.withdraw(self._memory_granted)
         self._replace_rest(None, 0)
         while self._requests:
             request = self._requests.popleft()
@@ -486,7 +486,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._is_closed:
             return
         limits, since_s, caller = self._limits, self._arriving_since_s, self._caller
-        is_full = self._room.large.is_full and self._rest_room > 0
+        is_full = self._budget.large.is_full and self._reserved_size > 0
         timeout_s = limits.request_timeout_if_full_s if is_full else limits.request_timeout_s
         for request in tuple(self._requests):
             if request.expires_at_s <= now_s:

@@ -27,7 +27,7 @@ class KafkaLimits:
     # From the first byte of a request to its last, and from the connect to the first request.  The node closes the connection.
     # The requests that are left at the end of a connection have the same time.
     request_timeout_s: float = 60.0
-    # The same while other connections wait for room.
+    # The same while other connections wait for memory.
     request_timeout_if_full_s: float = 5.0
     # From SaslHandshake to the end of the login.  The node closes the connection.
     login_timeout_s: float = 30.0

@@ -47,7 +47,7 @@ class KafkaListener:
         disk_free_size: Callable[[], int] = lambda: 0,
         tracer: Tracer = NO_TRACER,
     ) -> None:
-        """room: for writes, shared with gRPC.  `KafkaContext` explains the other arguments."""
+        """room: the memory budget for writes, shared with gRPC.  `KafkaContext` explains the other arguments."""
         self.limits = limits or KafkaLimits()
         self.room = room
         self._context = KafkaContext(

@@ -23,7 +23,7 @@ from distlog.server.kafka.configs import (
 )
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code
-from distlog.server.kafka.messages import alter_configs as whole
+from distlog.server.kafka.messages import alter_configs as full
 from distlog.server.kafka.messages import incremental_alter_configs as incremental
 from distlog.server.kafka.pacing import together
 from distlog.server.kafka.request import Api, Request
@@ -31,22 +31,22 @@ from distlog.server.kafka.topic_changes import NAMED_TWICE, change_topic
 from distlog.state.settings import NO_CHANGE, SettingsChange
 
 NODES_ARE_FIXED = "a node has the settings that it was started with: see distlog serve --help"
-Resource = TypeVar("Resource", whole.AlterConfigsResource, incremental.AlterConfigsResource)
+Resource = TypeVar("Resource", full.AlterConfigsResource, incremental.AlterConfigsResource)
 Result = TypeVar("Result")
 
 
 async def alter_configs(
-    context: KafkaContext, request: Request, body: whole.AlterConfigsRequest
-) -> whole.AlterConfigsResponse:
-    def change(resource: whole.AlterConfigsResource, cluster: ClusterFacts) -> SettingsChange:
+    context: KafkaContext, request: Request, body: full.AlterConfigsRequest
+) -> full.AlterConfigsResponse:
+    def change(resource: full.AlterConfigsResource, cluster: ClusterFacts) -> SettingsChange:
         changes = [ConfigChange(c.name, ConfigOperation.SET, c.value) for c in resource.configs]
         return replacement_of(changes, cluster)
 
-    result_type = whole.AlterConfigsResourceResponse
+    result_type = full.AlterConfigsResourceResponse
     results = await _alter(
         context, request, body.resources, body.validate_only, change, result_type
     )
-    return whole.AlterConfigsResponse(responses=results)
+    return full.AlterConfigsResponse(responses=results)
 
 
 async def incremental_alter_configs(
@@ -102,7 +102,7 @@ async def _alter(
 
 
 APIS = (
-    Api(whole.ALTER_CONFIGS, 0, 2, Operation.CHANGE_TOPIC, alter_configs),
+    Api(full.ALTER_CONFIGS, 0, 2, Operation.CHANGE_TOPIC, alter_configs),
     Api(
         incremental.INCREMENTAL_ALTER_CONFIGS,
         0,

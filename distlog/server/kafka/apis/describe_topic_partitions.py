@@ -39,21 +39,21 @@ async def describe_topic_partitions(
     for topic in topics:
         request.note(topic.code)
     partition = _partition(known_brokers(context))
-    room = max(1, min(body.response_partition_limit, PARTITION_COUNT_MAX))
+    count_left = max(1, min(body.response_partition_limit, PARTITION_COUNT_MAX))
     page, cursor = [], None
     for topic in topics:
-        if not room:
+        if not count_left:
             cursor = Cursor(topic_name=topic.name or "", partition_index=0)
             break
         first = max(start.partition_index, 0) if topic.name == start.topic_name else 0
-        end = min(topic.partition_count, first + room)
+        end = min(topic.partition_count, first + count_left)
         shown = [replace(partition, partition_index=number) for number in range(first, end)]
         page.append(
             DescribeTopicPartitionsResponseTopic(
                 error_code=topic.code, name=topic.name, topic_id=ZERO_UUID, partitions=shown
             )
         )
-        room -= len(shown)
+        count_left -= len(shown)
         if end < topic.partition_count:
             cursor = Cursor(topic_name=topic.name or "", partition_index=end)
             break

@@ -141,7 +141,7 @@ async def _read(context: KafkaContext, wanted: Sequence[PartitionRead], size_max
 
 
 async def _read_one(
-    context: KafkaContext, wanted: PartitionRead, room: int, *, is_first: bool
+    context: KafkaContext, wanted: PartitionRead, size_left: int, *, is_first: bool
 ) -> None:
     if not context.log.is_leader:
         wanted.code = Code.NOT_LEADER_OR_FOLLOWER
@@ -153,24 +153,24 @@ async def _read_one(
         raise OffsetOutOfRange(wanted.offset, start_offset, end)
     if wanted.offset == end:
         return
-    room = min(room, wanted.size_max - wanted.size)
+    size_left = min(size_left, wanted.size_max - wanted.size)
     wanted.has_more = True
-    if room <= 0 and not is_first:
+    if size_left <= 0 and not is_first:
         return
     # The store adds less than an eighth to the smallest Kafka batch.
-    size_max = max(room + room // 8, 1)
+    size_max = max(size_left + size_left // 8, 1)
     batches = await context.log.read(
         wanted.log, wanted.offset, size_max=size_max, consistency=Consistency.LOCAL
     )
     for batch in batches:
-        parts = await _frames_of(context, batch, wanted.offset, room, is_first=is_first)
+        parts = await _frames_of(context, batch, wanted.offset, size_left, is_first=is_first)
         if not parts:
             return
         size = sum(map(len, parts))
         wanted.parts += parts
         wanted.size += size
         wanted.offset = end_of(parts)
-        room, is_first = room - size, False
+        size_left, is_first = size_left - size, False
         if wanted.offset < batch.base_offset + batch.record_count:
             return
     wanted.has_more = wanted.offset < end

@@ -115,7 +115,7 @@ async def _continue_scram(caller: Caller, login: Login, logins: Logins, message:
         )
         return login.exchange.challenge
     reply = login.exchange.finish(message)
-    assert login.user is not None, "nobody has the keys of a user who does not exist"
+    assert login.user is not None, "a login succeeds only for a user who exists"
     _accept(caller, logins, login.user)
     return reply
 
