@@ -1,8 +1,11 @@
 """The gRPC API: generated messages (`log.v1`), and errors as gRPC statuses (`status`).
 
     distlog.errors  <->  status  <->  google.rpc.Status in a gRPC trailer
-                         log.v1.log_pb2, log_pb2_grpc      generated from proto/ by `make proto`; CI checks that it was
+                         log.v1.log_pb2, log_pb2_grpc      generated from log/v1/log.proto by `make proto`
 
-The server and the client import this package, and it imports only `errors` of distlog.  Deliberately absent: any behaviour.  `server`
-carries out calls, and `client` repeats them.
+    large_field, record_size   large records in messages
+    login                      passwords in the metadata of a call
+    wake_ups                   batches gRPC's wake-ups of an event loop
+
+The server and the client share this package.  `server` executes calls, and `client` retries them.
 """

@@ -1,4 +1,4 @@
-"""The record size in the metadata of a `Produce` call, so that the node can wait for room before it receives the record."""
+"""The record size in the metadata of a `Produce` call, so that the node can reserve memory before it receives the record."""
 
 from __future__ import annotations
 

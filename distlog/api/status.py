@@ -119,7 +119,7 @@ def error_from_status(details: bytes | None) -> DistlogError | None:
 
 
 def message_of(error: DistlogError) -> log_pb2.Error:
-    """Return an error as a message, for an answer that does not end its call.  Its class must be in CODES."""
+    """Return an error as a message, for a response that does not end its call.  Its class must be in CODES."""
     metadata = {name: shortened(value) for name, value in error.metadata().items()}
     return log_pb2.Error(
         code=CODES[type(error)].value[0],

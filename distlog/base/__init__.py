@@ -3,6 +3,7 @@
     runtime, disk, programs   clock, threads, network, files and child processes, each with its real implementation
     reserve, kernel_sync      disk space for emergencies; syncs that need no thread
     tracing, histogram        spans and distributions
+    addresses, texts, task_group, version
 
 All other code reaches the machine through these interfaces, so the simulation can replace them.
 """

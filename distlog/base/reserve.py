@@ -1,7 +1,7 @@
 """Reserves disk space and file descriptors, so that a node can apply the entries that it has acknowledged.
 
 Committed entries must be applied, and received entries must be journaled, even after something else has filled the disk or used up
-the descriptors.  A node therefore makes promises only while its reserve is whole, and no more of them than the reserve can pay for.
+the descriptors.  A node therefore acknowledges entries only while its reserve is intact, and no more than the reserve can pay for.
 `ReservedDisk` repeats an operation that was refused, after it has taken from here:
 
 - `Reserve` is the file `reserve`, which shrinks by the space that a write needs.
@@ -28,7 +28,7 @@ Result = TypeVar("Result")
 class Reserve:
     """The file `reserve` of one data directory.  Its size is the state, and one thread at a time changes it.
 
-    With `spares` it reports them too: a node that may open no more files must promise as little as one whose disk is full.
+    With `spares` it reports them too: a node that may open no more files must acknowledge as little as one whose disk is full.
     """
 
     def __init__(
@@ -36,12 +36,12 @@ class Reserve:
     ) -> None:
         """Open or create the reserve, and fill it up to `size` bytes if there is space.  Blocks.
 
-        A full disk is no error: the reserve is then not whole.
+        A full disk is no error: the reserve is then not intact.
         """
         self.spares = spares
         self._disk = disk
         self.path = path
-        # Bytes of a whole reserve.
+        # Bytes of an intact reserve.
         self.size = size
         self._directory = path.rpartition("/")[0] or "."
         # A lock: holds one item while no thread changes the file.
@@ -49,7 +49,7 @@ class Reserve:
         self._turns.put(None)
         # False if this file system allocates no space before a file is written.
         self.is_allocated = True
-        # As `look` found it last: the bytes left, 0 when no files can be opened to use them; and whether that is all of them.
+        # As `refresh` found it last: the bytes left, 0 when no files can be opened to use them; and whether that is all of them.
         self.held = 0
         self.is_intact = False
         self._file = _open(disk, path)
@@ -86,7 +86,7 @@ class Reserve:
             self._turns.put(turn)
 
     def refresh(self) -> None:
-        """Set `held` and `is_intact`.  Call it before a promise: an operator may have emptied the file."""
+        """Set `held` and `is_intact`.  Call it before acknowledging an entry: an operator may have emptied the file."""
         held = self._file.size() if self.is_allocated else self._left()
         self.held = 0 if self.spares is not None and self.spares.is_used_up else held
         self.is_intact = self.held >= self.size
@@ -107,7 +107,7 @@ class Reserve:
         return self.spares is not None and self.spares.is_used_up
 
     def refusal(self) -> DistlogError:
-        """Return the error for a caller that wants a promise while the reserve is not whole."""
+        """Return the error for a write that arrives while the reserve is not intact."""
         if self._lacks_descriptors:
             return DescriptorsExhausted(path=self._directory)
         return StorageFull(path=self.path)
@@ -128,7 +128,7 @@ class Reserve:
             return True
 
     def restore(self) -> bool:
-        """Refill the reserve as far as the free space allows, and tell whether it is whole.  Blocks."""
+        """Refill the reserve as far as the free space allows, and tell whether it is intact.  Blocks."""
         with self._turn():
             self._refill()
             self.refresh()
@@ -136,7 +136,7 @@ class Reserve:
 
     def _refill(self) -> None:
         held = self._file.size()
-        # The margin keeps a nearly full node from making promises and running out of space again every second.
+        # The margin keeps a nearly full node from accepting writes and running out of space again every second.
         margin = self.size // 4
         if not self.is_allocated:
             self._file.truncate(max(0, min(self.size, self._unclaimed() - margin)))
@@ -158,7 +158,7 @@ def _open(disk: Disk, path: str) -> DiskFile:
     try:
         return disk.open(path, create=True)
     except StorageFull as error:
-        # Without a reserve a node can never promise anything.
+        # Without a reserve a node can never acknowledge anything.
         raise DiskFailed(
             path=path, operation="create", problem="No space left on the device"
         ) from error
@@ -196,7 +196,7 @@ class SpareDescriptors:
 
     @property
     def is_used_up(self) -> bool:
-        """Tell whether fewer are left than one step of the node may need.  The node must then promise nothing new."""
+        """Tell whether fewer are left than one step of the node may need.  The node must then acknowledge nothing new."""
         return 3 * len(self._spares) < 2 * self.count
 
     def give_up(self) -> bool:
@@ -238,7 +238,7 @@ class SpareDescriptors:
 
 
 class ReservedDisk:
-    """A disk that keeps promises: it frees reserved space or a spare descriptor for an operation that was refused, and repeats it.
+    """A disk that frees reserved space or a spare descriptor for an operation that was refused, and repeats it.
 
     Any thread may use it.
     """

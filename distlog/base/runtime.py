@@ -1,4 +1,4 @@
-"""The ports for time, threads and the network, which the simulation replaces.
+"""The interfaces to time, threads and the network, which the simulation replaces.
 
 Nothing else in distlog reads a clock, starts a thread or opens a connection to a peer.  `SystemClock`, `ThreadWorker` and `TcpNetwork` are
 the real ones; the simulation has substitutes on virtual time.

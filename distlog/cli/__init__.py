@@ -1,19 +1,12 @@
-"""The command line: one module for each command, and the modules that they share.
+"""The command line: one module for each command.  Each package imports only those below it.
 
-    main            finds the command, and prints every error as one line with an exit code
-      serve                                            runs a node
-      produce  consume  topic  cluster (wait)  bench   talk to a cluster
-        connecting      opens a client for `--server`
-        lines           reads the lines of a file or a pipe; input_records: converts them to records
-        bench_loads     the loads of `bench`; bench_samples, bench_plot: their report
-      inspect  verify  import_seed                     read the files of a stopped node
-        stopped_node    reads a data directory; journal_survey: its journal
-        stored_records  reads single batches, records and producers
-        inspect_lines   prints the result as text; inspect_json: as JSON
-        remedies        says how to repair a fault
-    arguments       the parser, which suggests the nearest flag, and the flags for the address of the cluster
-    terminal        errors, notes, progress, tables and confirmations
-    units           sizes, ages, times and counts; json_records: records in JSON
+    main        finds the command, and prints every error as one line with an exit code
+    serve       runs a node; completion: the script for a shell
+    admin       commands that manage a running cluster
+    bench       measures a cluster
+    offline     commands for the data directory of a stopped node
+    records     produce and consume
+    console     flags, connections, signals and output, for all commands
 
 A command is a module with `add_arguments(parser)` and `run(namespace) -> exit code`.  `main` imports only the module of the command that
 runs.  Exit codes: 0 success, 1 failure, 2 wrong usage.

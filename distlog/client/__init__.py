@@ -7,13 +7,15 @@
         async with client.consume(start=offset) as records:
             async for record in records: ...
 
+Each package imports only those below it: `sync`, then `producing` and `consuming`, then `transport`.
+
     SyncClient (the same API without `async`) -> LoopThread
        |
     Client -> SingleRecords -- IdentityPool (exactly-once delivery of one request)
            |      +------ ProduceStream (one ProduceBatch call, shared by all callers)
            -> Producer -- Window (unacknowledged blocks; no I/O)
            |      +------ ProduceStream (one ProduceBatch call)
-           -> GroupConsumer -- GroupMembership (heartbeats, commits) -- Groups (the calls)
+           -> GroupConsumer -- GroupSession -- GroupMembership (heartbeats, commits) -- Groups (the calls)
            |      +------ PartitionReader of each assigned partition
            -> Consumer -- PartitionReader -- BatchStream (one ConsumeBatch call, read ahead)
                   +-----------+--> Routing (chooses the node) -> generated stubs -> Connections (choose the connection)
@@ -27,9 +29,9 @@ Invariants
 - The acknowledged records of a Producer are always a prefix of the records that it took for a partition.  It stops for good at the first
   record that it cannot deliver, and writes nothing behind that record.
 - A Consumer returns every offset of each partition once, without a gap, or raises.
-- A GroupConsumer gives up a partition only after the record in work is processed and committed.
+- A GroupConsumer gives up a partition only after the current record is processed and committed.
 - Callers can ignore partitions: a record with a key goes where Kafka's clients would send it, and a consumer reads all partitions.
-  Nodes without partitions answer for partition 0, so the client checks the partition of every answer.
+  Nodes without partitions answer for partition 0, so the client checks the partition of every response.
 - Memory is bounded: a producer holds 32 MiB and then makes its caller wait; a consumer holds one batch and 4 MiB of prefetched
   batches, or 64 KiB for each of many partitions.
 

@@ -48,7 +48,7 @@ from distlog.client.group_values import (
     settings_of,
 )
 from distlog.client.producing.identities import open_identity
-from distlog.client.producing.producer import ANSWER_TIMEOUT_S, Producer, is_orderly
+from distlog.client.producing.producer import RESPONSE_TIMEOUT_S, Producer, is_orderly
 from distlog.client.producing.single_records import SingleRecords
 from distlog.client.producing.window import (
     BATCH_RECORD_COUNT,
@@ -116,7 +116,9 @@ RECORD_SIZE_MAX = 32 << 20
 
 # Settings that nodes of the first release cannot change.
 NEW_SETTINGS = ("segment_size_max", "segment_record_count_max", "record_size_max")
-PartitionAnswer = TypeVar("PartitionAnswer", log_pb2.ConsumeResponse, log_pb2.OffsetForTimeResponse)
+PartitionResponse = TypeVar(
+    "PartitionResponse", log_pb2.ConsumeResponse, log_pb2.OffsetForTimeResponse
+)
 
 # How long a call, and a producer, wait for a cluster that does not answer.  An election takes about a second, a restart a few.
 TIMEOUT_S = 30.0
@@ -316,7 +318,7 @@ class Client:
         partition: int | None = None,
         producer_id: int = 0,
         delivery_timeout_s: float = DELIVERY_TIMEOUT_S,
-        answer_timeout_s: float = ANSWER_TIMEOUT_S,
+        answer_timeout_s: float = RESPONSE_TIMEOUT_S,
         linger_s: float = 0.0,
         batch_size: int = BATCH_SIZE,
         batch_record_count: int = BATCH_RECORD_COUNT,
@@ -954,7 +956,7 @@ def _offsets(name: str, offsets: Offsets) -> Offsets:
     }
 
 
-def _of_partition(response: PartitionAnswer, topic: str, partition: int) -> PartitionAnswer:
+def _of_partition(response: PartitionResponse, topic: str, partition: int) -> PartitionResponse:
     """Return `answer`, or raise AnswerInvalid if it is about another partition."""
     if response.partition != partition:
         problem = f"was read in partition {response.partition}, not {partition}: the node runs a version without partitions"

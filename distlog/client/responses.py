@@ -172,7 +172,7 @@ def servers_of(response: log_pb2.GetServersResponse) -> list[Server]:
 
 
 def leader_of(responses: Iterable[Sequence[Server]]) -> str:
-    """Return the leader's address according to most of the answers, "" if none names a leader."""
+    """Return the leader's address according to most of the responses, "" if none names a leader."""
     votes = Counter(
         server.address
         for servers in responses
@@ -183,7 +183,7 @@ def leader_of(responses: Iterable[Sequence[Server]]) -> str:
 
 
 def merged(responses: Iterable[Sequence[Server]]) -> list[Server]:
-    """Merge the answers of several nodes into one list, ordered by node id, with one leader and all known addresses."""
+    """Merge the responses of several nodes into one list, ordered by node id, with one leader and all known addresses."""
     responses = list(responses)
     leader = leader_of(responses)
     by_id: dict[str, Server] = {}

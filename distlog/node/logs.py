@@ -141,7 +141,7 @@ def is_json(log_format: str) -> bool:
 
 
 def _is_worth_a_line(record: logging.LogRecord) -> bool:
-    """Drop the traceback that gRPC logs when the caller has gone before the answer, because clients could cause any number of them."""
+    """Drop the traceback that gRPC logs when the caller has gone before the response, because clients could cause any number of them."""
     kind = record.exc_info[0] if record.exc_info else None
     return kind is None or kind.__name__ != "ExecuteBatchError"
 

@@ -1,6 +1,6 @@
 """One node: creates all its parts and connects them.
 
-    DataDirectory -> Formation, JoinProcess (which nodes belong together) -> recover -> Group + ReplicatedLog   <- the gRPC server
+    DataDirectory -> Formation, JoinProcess (which nodes belong together) -> recover -> Replica + ReplicatedLog   <- the gRPC server
                         ^ hellos: KnownPeers                ^ frames
                                  PeerNetwork
 
@@ -123,7 +123,7 @@ class Node:
         )
         self.replicated_log.leave = self.leaving.leave
         self.files: FileChannel | None = None
-        # The replacement of the state by a copied one, while it runs.
+        # The replacement of the state by a snapshot, while it runs.
         self._installing: asyncio.Task[bool] | None = None
 
     def _worker(self, name: str) -> Worker:
@@ -260,7 +260,7 @@ class Node:
         )
 
     def _begin(self, configuration: Configuration, recovered: Recovered) -> None:
-        """Create the group with the opened state."""
+        """Create the replica with the opened state."""
         assert self.files is not None
         self._spares.close_idle = recovered.state_machine.close_idle_files
         for note in recovered.notes:
@@ -305,14 +305,14 @@ class Node:
         self.replicated_log.attach(self.replica)
         self.replica.start(self.replicated_log)
 
-    # --- Copies --------------------------------------------------------------------------------
+    # --- Snapshots --------------------------------------------------------------------------------
 
     def _make_files(self) -> FileChannel:
         settings = self.settings
         return FileChannel(
             directory=self._directory,
             replica=lambda: self.replica,
-            switch=self._switch,
+            install=self._install,
             interfaces=FileChannelInterfaces(
                 disk=self._disk,
                 clock=self._interfaces.clock,
@@ -333,8 +333,8 @@ class Node:
             scrub=settings.scrub,
         )
 
-    async def _switch(self, copied: TransferredSnapshot) -> bool:
-        """Replace the state by a copied one.  Return False, and keep the old one, if the copy is incomplete or from another cluster."""
+    async def _install(self, copied: TransferredSnapshot) -> bool:
+        """Replace the state by a snapshot.  Return False, and keep the old one, if the transfer is incomplete or from another cluster."""
         self._installing = self._loop.create_task(self._install_snapshot(copied))
         try:
             # The caller may be cancelled, but the replacement must complete.
@@ -354,7 +354,7 @@ class Node:
         logger.info("going over to a copied checkpoint raft_index=%d", image.raft_index)
         self.replicated_log.detach("this node replaces its state by a copied checkpoint")
         await replica.stop(with_checkpoint=False)
-        # Wait until the group has trimmed its journal.
+        # Wait until the replica has trimmed its journal.
         await self._journal_worker.submit(_nothing)
         is_done, recovered = await self._checkpoint_worker.submit(self._change, replica, copied)
         # Wait for running reads of the old state.
@@ -369,7 +369,7 @@ class Node:
         return is_done
 
     def _change(self, replica: Replica, copied: TransferredSnapshot) -> tuple[bool, Recovered]:
-        """Close the old state and open the copied one.  Blocks."""
+        """Close the old state and open the snapshot.  Blocks."""
         assert self.files is not None
         replica.state_machine.close()
         replica.journal.close()

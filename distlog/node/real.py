@@ -1,4 +1,4 @@
-"""Creates the settings and the ports of a node on a real machine.
+"""Creates the settings and the interfaces of a node on a real machine.
 
 `distlog serve` and nodes that are embedded in a program both use this module.
 """
@@ -50,7 +50,7 @@ MIB = 1 << 20
 def real_interfaces(
     credentials: Credentials | None = None, peers: Network | None = None
 ) -> NodeInterfaces:
-    """Return the ports of this machine.
+    """Return the interfaces to this machine.
 
     credentials: for connections to other nodes as a client; None: no encryption.  peers: the network for connections between nodes.
     """

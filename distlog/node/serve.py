@@ -154,7 +154,7 @@ async def _run(
         tracer=tracing.tracer,
         worker=ThreadWorker(f"{config.node_id}-unpack"),
     )
-    shared = listener.limits, listener.room, secrets.token_bytes, node.disk_free_size
+    shared = listener.limits, listener.budget, secrets.token_bytes, node.disk_free_size
     kafka = KafkaPort(config, node.replicated_log, authorization.gate, *shared, tracing.tracer)
     monitor = Monitor(
         node,
@@ -173,7 +173,7 @@ async def _run(
     _say_what_starts(config)
     try:
         if config.http_listen is not None:
-            # Before the node, which may take long to start: probes need an answer in the meantime.
+            # Before the node, which may take long to start: probes need a response in the meantime.
             await monitor.start(http, config.http_listen.host, config.http_listen.port)
         kafka_address = await kafka.start(kafka_clients)
         await node.start(address, kafka_address)

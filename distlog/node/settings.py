@@ -1,4 +1,4 @@
-"""The settings and the ports of a node."""
+"""The settings and the interfaces of a node."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ async def _nothing_is_known(_name: str) -> Sequence[str]:
 
 @dataclass(frozen=True, slots=True)
 class NodeInterfaces:
-    """The ports through which a node reaches the outside."""
+    """The interfaces through which a node reaches the outside."""
 
     disk: Disk
     clock: Clock

@@ -1,6 +1,7 @@
 """Security: identifies callers, encrypts connections, and decides who may do what.
 
     certificates   reads and checks files with certificates and keys
+    files          reads secret files, and detects changes; key_files: passwords and keys in files
     tls            the certificates of this process, reloaded when they change, as contexts for each kind of port
     network        connections between nodes over TLS
     peer_name      the name that the certificate of a node must have
@@ -9,7 +10,7 @@
     issue          makes certificates for testing: `distlog certs`
     policy         the rules as values, which are replicated or come from a file (policy_file, policy_rows)
     operations     the table of what clients can ask for, and the rights that each operation needs
-    deciding       asks Casbin; authorizer: the present policy, with a cache of its decisions
+    enforcer       asks Casbin; authorizer: the current policy, with a cache of its decisions
     users          users with passwords: passwords has their stored credentials, scram and logins check them
     lockout        warns when no administrator can log in
     audit          logs denied and administrative calls; rotated_file: the files of this log

@@ -151,15 +151,15 @@ class _RateLimit:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._room = float(BURST_MAX)
+        self._tokens = float(BURST_MAX)
         self._at = clock.monotonic()
         self.left_out = 0
 
     def admits(self) -> bool:
         now = self._clock.monotonic()
-        self._room = min(BURST_MAX, self._room + RATE_MAX * (now - self._at))
+        self._tokens = min(BURST_MAX, self._tokens + RATE_MAX * (now - self._at))
         self._at = now
-        if self._room < 1:
+        if self._tokens < 1:
             return False
-        self._room -= 1
+        self._tokens -= 1
         return True

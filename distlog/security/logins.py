@@ -28,7 +28,7 @@ from distlog.security.passwords import (
 from distlog.security.scram import WRONG, ClientFirst, ServerExchange
 from distlog.security.users import StoredUser
 
-# How long the answer to a wrong password takes.
+# How long the response to a wrong password takes.
 REFUSAL_DELAY_S = 1.0
 # Limit of the passwords that wait for the worker.  Each takes about 10 ms.
 WAITING_COUNT_MAX = 500
@@ -111,7 +111,7 @@ class Logins:
     async def begin_scram(
         self, mechanism: Mechanism, message: bytes
     ) -> tuple[str, StoredUser | None, ServerExchange]:
-        """Return the user who wants to log in, if there is one, and the credential to check the answer with.
+        """Return the user who wants to log in, if there is one, and the credential to check the response with.
 
         Raises BadMessage, and NoLeader like `check`.
         """

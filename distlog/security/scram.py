@@ -52,7 +52,7 @@ class ServerExchange:
     """One login, starting with its first message."""
 
     def __init__(self, first: ClientFirst, credential: Credential, nonce: str) -> None:
-        """credential: that of the user, or a random one for an unknown user, so that the answer does not reveal which users exist.
+        """credential: that of the user, or a random one for an unknown user, so that the response does not reveal which users exist.
 
         nonce: random printable characters without a comma.
         """
@@ -63,11 +63,11 @@ class ServerExchange:
 
     @property
     def challenge(self) -> bytes:
-        """Return the answer to the first message."""
+        """Return the response to the first message."""
         return self._challenge.encode()
 
     def finish(self, message: bytes) -> bytes:
-        """Return the answer to the last message.  Raises BadMessage, or NotAuthenticated for a wrong proof."""
+        """Return the response to the last message.  Raises BadMessage, or NotAuthenticated for a wrong proof."""
         text = _text(message)
         unsigned, _, proof_text = text.rpartition(",p=")
         fields = _fields(unsigned)

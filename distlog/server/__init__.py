@@ -1,6 +1,6 @@
 """The protocols that clients speak.  They reach the cluster through `ReplicatedLog`.
 
-common   what all protocols share: permissions, deadlines and memory budgets
+common   shared by all protocols: permissions, deadlines and memory budgets
 grpc     the gRPC services
 kafka    Kafka's protocol
 http     the listener of the monitoring port

@@ -4,7 +4,8 @@
     machine        applies entries: the only writer of topic logs
       topics       topics, their partitions and their files; settings: the settings of a topic
       producers    deduplicates the appends of idempotent producers; kafka_producers: the same for Kafka clients
-      groups       encodes consumer group commands; access: encodes policy rules and users, and holds the user table
+      groups       consumer groups; group_commands: the encoding of their commands
+      access       encodes policy rules and users, and holds the user table
     configuration  the members of the cluster
     checkpoint     the whole state after one entry, as a file
 

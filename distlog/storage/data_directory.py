@@ -6,7 +6,7 @@
     groups/0/    one Raft group: journal/, checkpoint, topics/TOPIC_ID/
 
 The directory id is drawn when node.json is first written, and never changes.  A node that comes back with another id has lost its
-promises.  FORMAT is written first, and node.json before anything that a node could promise.  So an interrupted first start can be told
+votes and entries.  FORMAT is written first, and node.json before the node votes or acknowledges.  So an interrupted first start differs
 from a directory that lost files.
 """
 

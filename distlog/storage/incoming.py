@@ -41,7 +41,7 @@ class Incoming:
     """The directory `incoming`.  One thread at a time may use it, and every call blocks."""
 
     def __init__(self, disk: Disk, path: str, topics_path: str, spare_size: int = 0) -> None:
-        """Creates nothing.  spare_size: bytes of the disk that a copy leaves free."""
+        """Creates nothing.  spare_size: bytes of the disk that a transfer leaves free."""
         self.disk = disk
         self.path = path
         self._spare_size = spare_size
@@ -72,7 +72,7 @@ class Incoming:
         return self.lists(partition_id, listing) and not first_fault(self.disk, path, listing)
 
     def keep_only(self, wanted: dict[int, Collection[int]]) -> None:
-        """Remove all segments but those that a copy needs, given by partition id and base offset."""
+        """Remove all segments but those that a transfer needs, given by partition id and base offset."""
         for kind in ("topics", "parts"):
             path = f"{self.path}/{kind}"
             for name in self.disk.list_directory(path) if self.disk.exists(path) else ():
@@ -134,7 +134,7 @@ class Incoming:
                 segment_path(path, part.listing.base_offset, suffix) for path in (source, target)
             ]
             self.disk.rename(names[0], names[1])
-            # A copy may be larger than the memory, which other data needs.
+            # A snapshot may be larger than the memory, which other data needs.
             self.disk.drop_cache(names[1])
         self.disk.sync_directory(target)
 

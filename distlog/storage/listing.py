@@ -1,4 +1,4 @@
-"""Listings of a log's segments up to a mark: what a copy must contain, and how much of it exists already.
+"""Listings of a log's segments up to a mark: what a transfer must contain, and how much of it exists already.
 
 Nodes that applied the same entries have the same segments with the same bytes.  Each row of a batch table has the checksum of its batch,
 so the checksum of a table identifies the whole segment: two segments with equal tables are equal if each matches its own table.

@@ -161,7 +161,7 @@ class Log:
         """Open a log at a checkpoint's mark, and cut off everything after it.
 
         A sealed segment that is missing or cut short is set aside (`has_set_aside`), and reads of it are refused until `replace`.  Raises
-        CorruptBatch if the segment of the mark is not whole up to it.
+        CorruptBatch if the segment of the mark is not intact up to it.
         """
         cache = SegmentCache() if cache is None else cache
         marks = MarkFile.open(disk, path) or MarkFile.create(disk, path)
@@ -379,7 +379,7 @@ class Log:
         """Plan the search for the start offset that a retention asks for.
 
         size: keep at least the newest so many bytes of store; 0: all.  before_ms: keep records at or after this time; None: all.  offset:
-        keep this offset and later ones.  The highest of these starts is the answer, and it is never below `start_offset`.  Whole segments
+        keep this offset and later ones.  The highest of these starts is the response, and it is never below `start_offset`.  Whole segments
         go, unless records are more than `slack_ms` older than `before_ms`: then parts of segments go too.  None: never.
         """
         segments, start = self._kept_segments(), self.start_offset

@@ -104,7 +104,7 @@ class TimeSearch:
         start_offset: int,
         otherwise: FoundRecord,
     ) -> None:
-        """segments: those that may hold the record.  otherwise: the answer if none of them does."""
+        """segments: those that may hold the record.  otherwise: the result if none of them does."""
         # False if there is nothing to read: run it on the log's thread then.
         self.blocking = len(segments) > 0
         self._segments = segments
@@ -288,7 +288,7 @@ class LatestSearch:
     def step(self) -> FoundRecord | None:
         """Search for a moment, so that other reads can run in between.  Returns None while the search is not finished.
 
-        If several records have the greatest time, the answer is one of them.  In an empty log the answer has no time.  Raises
+        If several records have the greatest time, the response is one of them.  In an empty log the response has no time.  Raises
         CorruptBatch if the record may be in a segment that cannot be read.
         """
         try:

@@ -3,9 +3,9 @@
 Both ways of opening start from a mark.  Everything before it was synced, and is checked only for presence: the read that needs a damaged
 byte finds it.
 
-- `cut_to` (consensus) removes everything after the mark, since the journal has it.  The segment of the mark must be whole up to it: the
+- `cut_to` (consensus) removes everything after the mark, since the journal has it.  The segment of the mark must be intact up to it: the
 journal continues there, and every node must roll at the same batch.
-- `recover` (a log on its own) checks each batch after the mark, and cuts the log at the first that is not whole.
+- `recover` (a log on its own) checks each batch after the mark, and cuts the log at the first that is not intact.
 
 Missing data before the mark is never cut away.  The sealed segment goes into quarantine: its files stay as they are, and reads of it are
 refused until it is replaced.  `recover` does the same with the segment of the mark, and continues in a new one.
@@ -84,7 +84,7 @@ class Recovery:
         """Keep exactly what lies before `mark`.
 
         before_cut: called after all of it was found and before anything after it is removed, with whether anything will be removed.
-        Raises CorruptBatch if the segment of the mark is not whole up to it; nothing that a start needs was removed then.
+        Raises CorruptBatch if the segment of the mark is not intact up to it; nothing that a start needs was removed then.
         """
         mark = self._after_trim(mark)
         self._log = RecoveredLog(mark.start_offset, mark.last_timestamp_ms)
@@ -243,7 +243,7 @@ class Recovery:
         """Follow the whole batches from `start` through the segments, and cut where they end."""
         while True:
             extent, fault = walk_batches(files, start)
-            if fault and cautious and self._keep_unpromised(files, base_offset, extent, fault):
+            if fault and cautious and self._keep_unacknowledged(files, base_offset, extent, fault):
                 return
             if extent != start:
                 self._rebuild_index(files, start, extent)
@@ -268,7 +268,7 @@ class Recovery:
         self._rewrite(files, start, extent)
         self._activate(files, extent, changed=extent != start)
 
-    def _keep_unpromised(
+    def _keep_unacknowledged(
         self, files: SegmentFiles, base_offset: int, extent: Extent, fault: Fault
     ) -> bool:
         """Set a segment aside if whole rows follow the fault: without a reliable mark, these may have been synced."""

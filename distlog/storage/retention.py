@@ -91,7 +91,7 @@ class RetentionPlan:
         self._before_ms = before_ms
         self._slack_ms = slack_ms
         self._start_offset = start_offset
-        # The answer if all sealed segments go.  Computed here, since only the log's thread may read the active segment.
+        # The result if all sealed segments go.  Computed here, since only the log's thread may read the active segment.
         self._start_in_active = self._start_within(segments[-1])
         # False if only the active segment is read: run it on the log's thread then.
         self.blocking = len(self._sealed) > 0

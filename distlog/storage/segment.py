@@ -75,7 +75,7 @@ WRITTEN_DESCRIPTORS = 3
 # The maps of written segments get one part in so many of the descriptors for these segments.
 MAPS_PART = 16
 # Of the least recently used segments, how many are searched for one that can be closed without a sync.
-LOOKED_AT_MAX = 16
+EVICTION_SCAN_MAX = 16
 
 
 class Segment:
@@ -616,7 +616,7 @@ class SegmentFiles:
         """Open a segment's files for reading, or for writing if `limits` are given.
 
         maps: as for `MappedFile`.  file_sizes: the sizes of the files if the caller knows them, which saves system calls.
-        The counts cover all whole rows that the files have room for; `narrow` sets how much of that is data.
+        The counts cover all complete rows that the files have room for; `narrow` sets how much of that is data.
         """
         files = _open_files(disk, directory, base_offset, writable=limits is not None)
         try:
@@ -768,7 +768,7 @@ class Store:
 
     def __init__(self, file: MappedFile, size: int) -> None:
         self._file = file
-        # Bytes that hold frames.  Invariant: the file has them; bytes beyond were never promised.
+        # Bytes that hold frames.  Invariant: the file has them; bytes beyond were never acknowledged.
         self.size = size
 
     @property
@@ -918,7 +918,7 @@ class SegmentCache:
         self._room = max(1, len(self._written) // 2)
 
     def _close_one(self) -> None:
-        for oldest in islice(self._written, LOOKED_AT_MAX):
+        for oldest in islice(self._written, EVICTION_SCAN_MAX):
             if oldest.is_synced:
                 oldest.close()
                 return

@@ -72,7 +72,7 @@ def _too_short(files: SegmentFiles, size: int) -> CorruptBatch:
 
 
 def walk_batches(files: SegmentFiles, start: Extent) -> tuple[Extent, Fault | None]:
-    """Check batch after batch from `start`.  Return how far they are whole, and the fault that ended the walk.
+    """Check batch after batch from `start`.  Return how far they are intact, and the fault that ended the walk.
 
     Without a fault, there are no further rows, or only rows that were never written.
     """

@@ -48,7 +48,7 @@ class Counts(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """How far a segment is whole: batches, one past the last offset, bytes of store."""
+    """How far a segment is intact: batches, one past the last offset, bytes of store."""
 
     batch_count: int
     next_offset: int

@@ -190,45 +190,45 @@ class _Survey:
                 elif log.segments and base_offset < log.next_offset:
                     problem = f"the segment before it goes to offset {log.next_offset - 1}"
                     self._fault(base_offset, STORE, problem, Invariant.SEGMENTS_CHAIN)
-                self._segment(base_offset, self._promised_end(base_offset, following))
+                self._segment(base_offset, self._expected_end(base_offset, following))
         if log.next_offset < mark.next_offset:
             self._missing(log.next_offset, mark.next_offset)
         return log
 
-    def _promised_end(self, base_offset: int, following: int | None) -> int:
+    def _expected_end(self, base_offset: int, following: int | None) -> int:
         """Return one past the last offset that this segment must have."""
         mark = self._mark
         if base_offset < mark.segment_base_offset:
             return mark.segment_base_offset if following is None else following
         return mark.next_offset if base_offset == mark.segment_base_offset else base_offset
 
-    def _segment(self, base_offset: int, promised: int) -> None:
+    def _segment(self, base_offset: int, expected_end: int) -> None:
         missing = set(SUFFIXES) - self._found[base_offset]
         if missing:
             path = self._file(base_offset, min(missing))
             fault = Fault(path, 0, base_offset, "the file is missing", Invariant.FILE_PRESENT)
-            self._report(fault, promised)
-            self._log.next_offset = max(self._log.next_offset, promised)
+            self._report(fault, expected_end)
+            self._log.next_offset = max(self._log.next_offset, expected_end)
         elif self._deep:
-            self._scan(base_offset, promised)
+            self._scan(base_offset, expected_end)
         else:
-            self._glance(base_offset, promised)
+            self._glance(base_offset, expected_end)
 
     # --- A segment, every byte of it ------------------------------------------------------------------
 
-    def _scan(self, base_offset: int, promised: int) -> None:
+    def _scan(self, base_offset: int, expected_end: int) -> None:
         log, before = self._log, len(self._log.faults)
         scan = SegmentScan(
             self._disk,
             self._path,
             base_offset,
-            provenance=self._provenance_until(promised),
+            provenance=self._provenance_until(expected_end),
             progress=lambda size: self._progress(self._checked_size + size),
         )
         cut = False
         try:
             for fault in scan.faults():
-                if not self._report(fault, promised):
+                if not self._report(fault, expected_end):
                     # The next start cuts the log here, so later data does not matter.
                     cut = True
                     break
@@ -236,7 +236,7 @@ class _Survey:
                     break
             scanned = scan.scanned
             if not cut and len(log.faults) < self.fault_count_max:
-                self._ends(base_offset, scanned, promised, before)
+                self._ends(base_offset, scanned, expected_end, before)
         finally:
             scan.close()
         self._checked_size += scanned.store_size
@@ -251,19 +251,19 @@ class _Survey:
                 unindexed_count=scanned.unindexed_count,
             )
         )
-        log.next_offset = max(scanned.next_offset, promised)
+        log.next_offset = max(scanned.next_offset, expected_end)
 
-    def _ends(self, base_offset: int, scanned: Scanned, promised: int, before: int) -> None:
+    def _ends(self, base_offset: int, scanned: Scanned, expected_end: int, before: int) -> None:
         """Check how a segment continues the one before, and where it ends.  before: earlier faults."""
         first, last = scanned.first_timestamp_ms, self._last_timestamp_ms
-        if first is not None and last is not None and first < last and promised > base_offset:
+        if first is not None and last is not None and first < last and expected_end > base_offset:
             problem = "the time of its first batch is before that of the last one before it"
             self._fault(base_offset, TABLE, problem, Invariant.TIMES_ORDERED)
         self._last_timestamp_ms = scanned.last_timestamp_ms or last
-        if scanned.next_offset < promised:
+        if scanned.next_offset < expected_end:
             path, position = self._file(base_offset, TABLE), scanned.batch_count * TABLE_ROW_SIZE
             if all(fault.path != path for fault in self._log.faults[before:]):
-                problem = f"the batches end at offset {scanned.next_offset}, not at {promised}"
+                problem = f"the batches end at offset {scanned.next_offset}, not at {expected_end}"
                 fault = Fault(path, position, scanned.next_offset, problem, Invariant.FILE_SIZE)
                 self._log.faults.append(fault)
         elif base_offset == self._mark.segment_base_offset and len(self._log.faults) == before:
@@ -281,40 +281,40 @@ class _Survey:
         finally:
             files.close()
 
-    def _provenance_until(self, promised: int) -> Provenance | None:
+    def _provenance_until(self, expected_end: int) -> Provenance | None:
         ask = self.provenance
         if ask is None:
             return None
         # Later data was never committed: its entries may have been replaced by another leader's.
-        return lambda rows: ask(rows[rows["base_offset"] < promised])
+        return lambda rows: ask(rows[rows["base_offset"] < expected_end])
 
     # --- A segment, as recovery looks at it -----------------------------------------------------------
 
-    def _glance(self, base_offset: int, promised: int) -> None:
+    def _glance(self, base_offset: int, expected_end: int) -> None:
         files = SegmentFiles.open(self._disk, self._path, base_offset)
         try:
-            extent, fault = self._extent(files, base_offset, promised)
-            if fault is None and extent.next_offset < promised:
+            extent, fault = self._extent(files, base_offset, expected_end)
+            if fault is None and extent.next_offset < expected_end:
                 position = extent.batch_count * TABLE_ROW_SIZE
-                problem = f"the batches end at offset {extent.next_offset}, not at {promised}"
+                problem = f"the batches end at offset {extent.next_offset}, not at {expected_end}"
                 fault = Fault(files.table.path, position, extent.next_offset, problem)
             if fault is not None:
-                self._report(fault, promised)
+                self._report(fault, expected_end)
             self._log.segments.append(_describe(files, extent))
-            self._log.next_offset = max(extent.next_offset, promised)
+            self._log.next_offset = max(extent.next_offset, expected_end)
         finally:
             files.close()
 
     def _extent(
-        self, files: SegmentFiles, base_offset: int, promised: int
+        self, files: SegmentFiles, base_offset: int, expected_end: int
     ) -> tuple[Extent, Fault | None]:
-        """Return how far the segment is whole, and the fault that ends it, if any."""
+        """Return how far the segment is intact, and the fault that ends it, if any."""
         start = Extent(0, base_offset, 0, 0)
         try:
             if base_offset == self._mark.segment_base_offset:
                 start = marked_extent(files, self._mark)
-            elif promised > base_offset:
-                return sealed_extent(files, promised), None
+            elif expected_end > base_offset:
+                return sealed_extent(files, expected_end), None
         except CorruptBatch as error:
             return start, Fault(error.path, error.position, base_offset, error.problem)
         return walk_batches(files, start)
@@ -332,10 +332,10 @@ class _Survey:
         path = self._file(base_offset, suffix)
         self._log.faults.append(Fault(path, 0, base_offset, problem, invariant))
 
-    def _report(self, fault: Fault, promised: int) -> bool:
+    def _report(self, fault: Fault, expected_end: int) -> bool:
         """Record a fault.  Returns False if it concerns data that was never synced, which is no fault."""
         assert fault.offset is not None, "every fault of a segment has an offset"
-        if fault.offset < promised:
+        if fault.offset < expected_end:
             self._log.faults.append(fault)
             return True
         self._note(
@@ -440,7 +440,7 @@ def misfit(own: LogMark, checkpointed: LogMark) -> str:
 def misfit_of_log(
     disk: Disk, path: str, own: LogMark, found: dict[int, set[str]], next_offset: int
 ) -> str:
-    """Return why a log's own mark contradicts the log, which is whole up to `next_offset`; empty if it does not.
+    """Return why a log's own mark contradicts the log, which is intact up to `next_offset`; empty if it does not.
 
     found: the suffixes that exist, by base offset.
     """

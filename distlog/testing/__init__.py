@@ -3,14 +3,14 @@
     with distlog.testing.node() as log:
         service = Service(kafka=log.kafka_address)
 
-    test process: Cluster --- requests ---> keeper: imports once, then forks every node
+    test process: Cluster --- requests ---> supervisor: imports once, then forks every node
                      ^                        |
                      +------ ready -----------+--> n1, n2, n3
 
 distlog/testing_plugin.py offers the same as pytest fixtures.
 
 Invariants
-- The nodes and their files are removed when the keeper ends, and the keeper ends with the test process, for any reason.
+- The nodes and their files are removed when the supervisor ends, and the supervisor ends with the test process, for any reason.
 - The operating system chooses the ports, and on Linux they stay reserved while a node is down.  So parallel tests do not conflict.
 
 Deliberately absent: fakes, and a dependency on pytest.

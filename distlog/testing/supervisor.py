@@ -1,4 +1,4 @@
-"""Controls the keeper from the test process: sends requests, and waits for nodes to be ready."""
+"""Controls the supervisor from the test process: sends requests, and waits for nodes to be ready."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Supervisor:
         self._lock = threading.Lock()
         self._socket, theirs = socket.socketpair()
         self._socket.settimeout(TIMEOUT_S)
-        # The output of the keeper, in a file without a name.  It is only read if the keeper ends.
+        # The output of the supervisor, in a file without a name.  It is only read if the supervisor ends.
         self._output = tempfile.TemporaryFile()  # noqa: SIM115
         with theirs:
             self._process = subprocess.Popen(
@@ -61,7 +61,7 @@ class Supervisor:
                 # Ctrl-C is for the tests, which may still need the nodes.
                 start_new_session=True,
             )
-        # The directory with the files of the nodes; None before the first answer.
+        # The directory with the files of the nodes; None before the first response.
         self._directory: Path | None = None
 
     def start(self, name: str, settings: Mapping[str, str]) -> int:
@@ -91,7 +91,7 @@ class Supervisor:
         self.ask({"signal": number, "node": name})
 
     def ask(self, request: Mapping[str, Any], descriptors: Collection[int] = ()) -> Any:
-        """Return the answer to a request.  Raises NodeNotReady if there is none."""
+        """Return the response to a request.  Raises NodeNotReady if there is none."""
         with self._lock:
             try:
                 if self._directory is None:
@@ -110,7 +110,7 @@ class Supervisor:
         return response.get("answer")
 
     def _received(self) -> bytes:
-        """Return the next line.  The keeper sends nothing more until the next request."""
+        """Return the next line.  The supervisor sends nothing more until the next request."""
         line = b""
         while not line.endswith(b"\n"):
             if not (part := self._socket.recv(4096)):
@@ -131,7 +131,7 @@ class Supervisor:
 
 
 def _environment() -> dict[str, str]:
-    """Return the environment of the keeper."""
+    """Return the environment of the supervisor."""
     kept = {
         name: value for name, value in os.environ.items() if not name.startswith(VARIABLES_LEFT_OUT)
     }

@@ -77,7 +77,7 @@ class ForkedNodes:
             case {"ask": question, "arguments": arguments}:
                 pid = self._fork(lambda: self._ask(question, arguments))
                 os.waitpid(pid, 0)
-                # The fork sends the answer.
+                # The fork sends the response.
                 return None
         return {}
 
@@ -103,7 +103,7 @@ class ForkedNodes:
         finally:
             sys.stdout.flush()
             sys.stderr.flush()
-            # Only the keeper itself may run its exit handlers.
+            # Only the supervisor itself may run its exit handlers.
             os._exit(0)
 
     def _run(self, name: str, settings: dict[str, str], ready: int) -> None:
@@ -128,7 +128,7 @@ class ForkedNodes:
         try:
             answer = {"answer": asyncio.run(QUESTIONS[question](*arguments))}
         except Exception as error:
-            # The test waits for an answer, whatever the error is.
+            # The test waits for a response, whatever the error is.
             answer = {"error": str(error) or repr(error)}
         _send(self._connection, answer)
 
@@ -184,7 +184,7 @@ def serve(connection: socket.socket, parent_pid: int) -> None:
 
 
 def main() -> None:
-    """Run the keeper.  The arguments are the descriptor of the connection, and the id of the test process."""
+    """Run the supervisor.  The arguments are the descriptor of the connection, and the id of the test process."""
     # SIGTERM raises SystemExit, so that the files are removed then, too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     # Exclude the imported objects from garbage collection in the forks.

@@ -22,7 +22,7 @@ from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import PowerCut
 
 ATTEMPT_S = 2.0
-PATIENCE_S = 100.0
+WAIT_MAX_S = 100.0
 # Errors of a request that say nothing about the log.
 UNANSWERED = (DistlogError, TimeoutError, ConnectionError, PowerCut)
 
@@ -65,13 +65,13 @@ class Clients:
     async def _produce_pipelined(self, number: int) -> None:
         """A `Producer` with many records in flight, over successive streams."""
         random, routing = self._random(), self._routing(number)
-        identity = await open_identity(routing, 0, Deadline(PATIENCE_S))
+        identity = await open_identity(routing, 0, Deadline(WAIT_MAX_S))
         producer = Producer(
             routing,
             "",
             identity.producer_id,
             identity.epoch,
-            delivery_timeout_s=PATIENCE_S,
+            delivery_timeout_s=WAIT_MAX_S,
             answer_timeout_s=1.0,
         )
         sent = self._history.sent.setdefault(number, [])
@@ -95,7 +95,7 @@ class Clients:
         while not self._stopping.is_set():
             record = self._record(number, len(sent), random)
             sent.append(record)
-            answer = records.produce("", NewRecord(record), None, Deadline(PATIENCE_S))
+            answer = records.produce("", NewRecord(record), None, Deadline(WAIT_MAX_S))
             await self._acknowledged(record, answer)
             await self._pause(random, 0.14)
 

@@ -29,7 +29,7 @@ from tests.support.simulated_machine import PowerCut
 
 GROUP, TOPIC = "workers", "jobs"
 SESSION_S, RELEASE_S = 2.0, 2.0
-ANSWER_TIMEOUT_S = 1.0
+RESPONSE_TIMEOUT_S = 1.0
 # The probability per record.
 STANDSTILL_CHANCE = 0.002
 LOST = (OutcomeUnknown, TimeoutError, ConnectionError, PowerCut)
@@ -109,7 +109,7 @@ class Member:
         if machine is None or self._random.random() < 0.05:
             machine = self._random.choice(self._cluster.used())
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 return await machine.ask(question)
         except (GroupMemberUnknown, GroupGenerationOld) as error:
             return error

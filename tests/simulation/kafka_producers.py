@@ -30,7 +30,7 @@ from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import PowerCut
 
-ANSWER_TIMEOUT_S = 1.0
+RESPONSE_TIMEOUT_S = 1.0
 LATENCY_S = 0.002
 # How long a producer gathers records for its next batches.
 PAUSE_S = 0.03
@@ -186,7 +186,7 @@ class KafkaProducer:
         while not self._producer_id:
             machine = self._cluster.leader() or self._random.choice(self._cluster.used())
             try:
-                async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                     opened = await machine.ask(lambda log: log.open_producer(kafka=True))
                 self._producer_id, self._epoch = opened.producer_id, opened.epoch
             except (DistlogError, *LOST):
@@ -240,7 +240,7 @@ class KafkaProducer:
     ) -> None:
         """Handle a batch's response."""
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 result = await answer
         except (*PASSING, OutcomeUnknown):
             # This node cannot take the batch, or does not know the outcome.  Another node may.

@@ -270,7 +270,7 @@ def test_unneeded_checkpoint_changes_nothing() -> None:
         assert group.raft.last_applied >= image.raft_index
 
         async def switch() -> None:
-            assert not await node._switch(TransferredSnapshot(image))
+            assert not await node._install(TransferredSnapshot(image))
 
         await follower.process.run(switch())
         assert node.replica is group, "it goes on as it was"

@@ -519,7 +519,7 @@ class FakeReplicatedLog:
         self._ask("leave")
         self.has_left = True
 
-    def standing(self) -> Readiness:
+    def readiness(self) -> Readiness:
         if not self.has_leader:
             return Readiness("leaderless", False, "no leader is heard: an election is under way")
         return Readiness("leading" if self.is_leader else "following", True, "")

@@ -66,7 +66,7 @@ class Port:
             log,
             node_id=machine.node_id,
             gate=Gate(authorizer, NoAudit(), bytes, logins=logins),
-            room=WriteBudget(16 << 20, 32 << 20),
+            budget=WriteBudget(16 << 20, 32 << 20),
             clock=machine.clock,
             worker=worker,
             random_bytes=bytes,

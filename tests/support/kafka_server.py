@@ -94,7 +94,7 @@ async def serving(
     limits: KafkaLimits | None = None,
     gate: Gate | None = None,
     network: Network | None = None,
-    room: WriteBudget | None = None,
+    budget: WriteBudget | None = None,
     **settings: Any,
 ) -> AsyncIterator[Serving]:
     """Serve `fake`; all connections are closed at the end."""
@@ -104,7 +104,7 @@ async def serving(
         fake,
         node_id="n1",
         gate=gate or Gate(Authorizer.open_to_all(), NoAudit(), lambda size: INCIDENT_BYTES[:size]),
-        room=room or WriteBudget(16 << 20, 32 << 20),
+        budget=budget or WriteBudget(16 << 20, 32 << 20),
         clock=SystemClock(),
         worker=worker,
         random_bytes=lambda size: INCIDENT_BYTES[:size],

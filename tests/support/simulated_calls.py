@@ -39,7 +39,7 @@ FRAME = Struct("<BI")
 CALL, MESSAGE, STATUS = range(3)
 CODES = {code.value[0]: code for code in grpc.StatusCode}
 # Replaces the client's own timeout of five seconds, which is too long for a schedule.
-ANSWER_TIMEOUT_S = 1.0
+RESPONSE_TIMEOUT_S = 1.0
 DRAIN_TIMEOUT_S = 1.0
 
 
@@ -282,7 +282,7 @@ class _LogStub:
         async def call(request: Any, timeout: float, metadata: Any = ()) -> Any:
             connection = _Connection(self._node, method)
             try:
-                async with asyncio.timeout(min(timeout, ANSWER_TIMEOUT_S)):
+                async with asyncio.timeout(min(timeout, RESPONSE_TIMEOUT_S)):
                     await connection.open()
                     await connection.write(request)
                     return await connection.read()
@@ -335,7 +335,7 @@ class SimulatedRouting(Routing):
         self._host = network.host(client)
 
     async def write(self, call: Any, deadline: Deadline, **options: Any) -> Any:
-        return await super().write(call, deadline, **{"attempt_s": ANSWER_TIMEOUT_S, **options})
+        return await super().write(call, deadline, **{"attempt_s": RESPONSE_TIMEOUT_S, **options})
 
     def _connection(self, address: str) -> Any:
         known: dict[str, Any] = self._nodes

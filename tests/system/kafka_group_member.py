@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any
 
 RECORDS_AT_ONCE = 100
-PATIENCE_S = 0.2
+WAIT_MAX_S = 0.2
 
 
 class Stop:
@@ -63,7 +63,7 @@ def confluent(address: str, group: str, topic: str, session_ms: int, stop: Stop)
     consumer.subscribe([topic], on_assign=lambda *_: say("assigned"))
     while not stop.is_set:
         ends: dict[int, int] = {}
-        for message in consumer.consume(RECORDS_AT_ONCE, PATIENCE_S):
+        for message in consumer.consume(RECORDS_AT_ONCE, WAIT_MAX_S):
             if message.error() is None:
                 say_read(message.partition(), message.offset(), message.value(), ends)
         if ends:
@@ -99,7 +99,7 @@ def kafka_python(address: str, group: str, topic: str, session_ms: int, stop: St
     consumer.subscribe([topic], listener=Listener())
     while not stop.is_set:
         ends: dict[int, int] = {}
-        found = consumer.poll(timeout_ms=int(PATIENCE_S * 1000), max_records=RECORDS_AT_ONCE)
+        found = consumer.poll(timeout_ms=int(WAIT_MAX_S * 1000), max_records=RECORDS_AT_ONCE)
         for record in (each for records in found.values() for each in records):
             say_read(record.partition, record.offset, record.value, ends)
         if ends:
@@ -140,7 +140,7 @@ def aiokafka(address: str, group: str, topic: str, session_ms: int, stop: Stop) 
             while not stop.is_set:
                 ends: dict[int, int] = {}
                 found = await consumer.getmany(
-                    timeout_ms=int(PATIENCE_S * 1000), max_records=RECORDS_AT_ONCE
+                    timeout_ms=int(WAIT_MAX_S * 1000), max_records=RECORDS_AT_ONCE
                 )
                 for record in (each for records in found.values() for each in records):
                     say_read(record.partition, record.offset, record.value, ends)

@@ -24,7 +24,7 @@ DELIVERY_TIMEOUT_S = 60.0
 # The producers time out earlier, with a reason.
 WAIT_MAX_S = 90.0
 # A paused node breaks no connection, so only a timeout detects it.
-ANSWER_TIMEOUT_S = 1.0
+RESPONSE_TIMEOUT_S = 1.0
 
 
 class Load:
@@ -129,7 +129,7 @@ class Load:
     async def _produce(self, history: ProducerHistory, client: Client) -> None:
         producer = await client.open_producer(
             delivery_timeout_s=DELIVERY_TIMEOUT_S,
-            answer_timeout_s=ANSWER_TIMEOUT_S,
+            answer_timeout_s=RESPONSE_TIMEOUT_S,
             batch_record_count=BATCH_RECORD_COUNT,
         )
         async with producer:

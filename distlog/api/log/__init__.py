@@ -1,1 +1,1 @@
-"""Generated code, by the names of the protobuf packages."""
+"""Generated code.  The folders follow the name of the protobuf package."""

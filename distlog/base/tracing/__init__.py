@@ -2,27 +2,28 @@
 
     spans        the protocol that nodes and clients use for traces; NO_TRACER, the default, records nothing
     recording    records spans with the API of OpenTelemetry
-    process      reads the standard environment variables, and starts the tracing of a node
+    settings     reads the standard environment variables
+    process      starts and stops the tracing of a node
     export       sends finished spans with the SDK, which the extra `distlog[otel]` installs
 
-    send TOPIC                     on the client, from the call to its answer
+    send TOPIC                     on the client, from the call to its response
       log.v1.Log/ProduceBatch      on the client, one for each attempt
-        log.v1.Log/ProduceBatch    on the leader, from the request to the answer
+        log.v1.Log/ProduceBatch    on the leader, from the request to the response
           propose                  until the outcome is known
             append                 to the leader's journal, including the fsync
             replicate              to one follower, until it acknowledges
               append               on the follower: from the arrival to the acknowledgement, including the fsync
                 apply              on the follower
             apply                  on the leader
-          acknowledge              from the application until the answer is sent
+          acknowledge              from the application until the response is sent
 
 Invariants
 - No entry, journal, log or checkpoint contains any part of a trace, and no decision depends on one.
 - Without tracing, a request costs one `if` at each of these places.
 - A span never contains a value, a key or a header of a record, nor the text of an error, which may quote one.
 - There are limits for traced entries, for traces per entry, for contexts per message, and for waiting spans.  Beyond them, spans are
-missing.
+  missing.
 
-Deliberately absent: a global tracer (each node has its own); spans for reads, elections and copies; and the SDK in any module other than
-`export`.
+Deliberately absent: a global tracer (each node has its own); spans for reads, elections and snapshot transfers; and the SDK in any
+module other than `export`.
 """

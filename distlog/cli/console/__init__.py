@@ -1,1 +1,1 @@
-"""What all commands share: flags, the connection to a cluster, signals, and output for people."""
+"""Shared by all commands: flags, the connection to a cluster, signals, and output for people."""

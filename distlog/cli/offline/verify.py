@@ -64,16 +64,16 @@ def run(namespace: argparse.Namespace) -> int:
     comparison: Comparison | None = None
     paths = namespace.compare or [namespace.path]
     with ProgressBar("checked") as bar:
-        looks = [
+        surveys = [
             survey_directory(disk, path, deep=True, progress=bar.of(path, STORE)) for path in paths
         ]
         if namespace.compare:
-            comparison = compare(disk, looks[0], looks[1])
-    faults = [fault for directory_survey in looks for fault in directory_survey.all_faults()]
+            comparison = compare(disk, surveys[0], surveys[1])
+    faults = [fault for directory_survey in surveys for fault in directory_survey.all_faults()]
     if namespace.json:
-        print(json.dumps(as_json(looks, comparison), indent=2))
+        print(json.dumps(as_json(surveys, comparison), indent=2))
     else:
-        print("\n".join(as_lines(looks, comparison)))
+        print("\n".join(as_lines(surveys, comparison)))
     return 1 if faults or (comparison is not None and not comparison.is_equal) else 0
 
 
@@ -133,7 +133,7 @@ def compared_text(
 # --- The output -----------------------------------------------------------------------------------
 
 
-def as_json(looks: list[DirectorySurvey], comparison: Comparison | None) -> dict[str, Any]:
+def as_json(surveys: list[DirectorySurvey], comparison: Comparison | None) -> dict[str, Any]:
     """Return the result for `--json`; fields of `--compare` are null without it."""
     compared = comparison or Comparison()
     return {
@@ -147,7 +147,7 @@ def as_json(looks: list[DirectorySurvey], comparison: Comparison | None) -> dict
                 ],
                 "notes": directory_survey.all_notes(),
             }
-            for directory_survey in looks
+            for directory_survey in surveys
         ],
         "compared_record_count": comparison and comparison.record_count,
         "is_equal": comparison and comparison.is_equal,
@@ -169,11 +169,11 @@ def _fault_json(fault: Fault, remedy: str) -> dict[str, Any]:
     return {**fault_json(fault), "remedy": remedy}
 
 
-def as_lines(looks: list[DirectorySurvey], comparison: Comparison | None) -> list[str]:
+def as_lines(surveys: list[DirectorySurvey], comparison: Comparison | None) -> list[str]:
     """Return the result as text."""
     compared = comparison or Comparison()
     lines: list[str] = []
-    for directory_survey in looks:
+    for directory_survey in surveys:
         for partition in directory_survey.partitions:
             verdict = "damaged" if partition.log.faults else "whole"
             lines.append(
@@ -188,7 +188,7 @@ def as_lines(looks: list[DirectorySurvey], comparison: Comparison | None) -> lis
     said: set[str] = set()
     for fault in compared.differences:
         lines += _fault_lines(fault, DIFFERENT, said)
-    return [*lines, conclusion(looks, comparison)]
+    return [*lines, conclusion(surveys, comparison)]
 
 
 def _fault_lines(fault: Fault, remedy: str, said: set[str]) -> list[str]:
@@ -203,10 +203,10 @@ def _fault_lines(fault: Fault, remedy: str, said: set[str]) -> list[str]:
     return lines
 
 
-def conclusion(looks: list[DirectorySurvey], comparison: Comparison | None) -> str:
+def conclusion(surveys: list[DirectorySurvey], comparison: Comparison | None) -> str:
     """Return the summary."""
     differences = comparison.differences if comparison is not None else []
-    counts = [len(directory_survey.all_faults()) for directory_survey in looks]
+    counts = [len(directory_survey.all_faults()) for directory_survey in surveys]
     wrong = [
         ("at least " if most else "") + count_text(count, noun)
         for count, noun, most in (
@@ -217,7 +217,7 @@ def conclusion(looks: list[DirectorySurvey], comparison: Comparison | None) -> s
     ]
     records = sum(
         partition.log.next_offset - partition.log.start_offset
-        for directory_survey in looks
+        for directory_survey in surveys
         for partition in directory_survey.partitions
     )
     said = " and ".join(wrong) or f"nothing is wrong with {records} records"

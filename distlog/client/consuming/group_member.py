@@ -29,9 +29,9 @@ from distlog.errors import (
 
 logger = logging.getLogger("distlog.client.group_member")
 
-# The leader answers after a third of the session at the latest.  If the answer is late by a quarter of the session, there is still time for
-# another attempt.  The minimum is for short sessions: a slow cluster needs some time to store a group.
-ANSWERED_PART, PATIENCE_PART, PATIENCE_MIN_S = 1 / 3, 1 / 4, 2.0
+# The leader answers after a third of the session at the latest.  If the response is late by a quarter of the session, there is still time
+# for another attempt.  The minimum is for short sessions: a slow cluster needs some time to store a group.
+ANSWERED_PART, TIMEOUT_PART, TIMEOUT_MIN_S = 1 / 3, 1 / 4, 2.0
 # The partitions were reassigned, and this member does not know the new assignment yet.
 OUTDATED = (GroupGenerationOld, GroupMemberUnknown)
 # How long a commit waits for the new assignment if its generation is old.
@@ -62,7 +62,7 @@ class GroupMembership:
         """held(): returns the partitions that are read, or whose last record is in work.  changed(): called when `wanted` may have changed.
 
         lost(): called when the group has given the partitions to other members.
-        timeout_s: how long to retry until the first answer; outage_timeout_s: the same for later ones.
+        timeout_s: how long to retry until the first response; outage_timeout_s: the same for later ones.
         """
         self._routing = routing
         self._groups = Groups(routing)
@@ -74,7 +74,7 @@ class GroupMembership:
         self._timeout_s, self._outage_timeout_s = timeout_s, outage_timeout_s
         # The number of its last AttendGroup call.
         self._number = 0
-        # From the last answer; 0: not a member yet.
+        # From the last response; 0: not a member yet.
         self.generation = 0
         # The assigned partitions.
         self.wanted: frozenset[TopicPartition] = frozenset()
@@ -85,7 +85,7 @@ class GroupMembership:
         self._is_end_checked = False
         # Interrupts the waiting AttendGroup call.
         self._waiting: asyncio.Timeout | None = None
-        # Set, and replaced, with each answer.
+        # Set, and replaced, with each response.
         self._answered = asyncio.Event()
         self._loop_watch = LoopWatch()
 
@@ -159,7 +159,7 @@ class GroupMembership:
 
     async def _send_heartbeat(self) -> log_pb2.AttendGroupResponse:
         session_s = self._settings.session_timeout_s
-        answered_s = session_s * ANSWERED_PART + max(session_s * PATIENCE_PART, PATIENCE_MIN_S)
+        answered_s = session_s * ANSWERED_PART + max(session_s * TIMEOUT_PART, TIMEOUT_MIN_S)
         deadline = Deadline(min(self._outage_timeout_s, max(session_s, 2 * answered_s)))
 
         async def call(node: RemoteNode, timeout_s: float) -> log_pb2.AttendGroupResponse:
@@ -204,7 +204,7 @@ class GroupMembership:
         session_s = self._settings.session_timeout_s
         now = asyncio.get_running_loop().time()
         stalled_s = self._loop_watch.total_s(now - silent_s - session_s)
-        if stalled_s > session_s * PATIENCE_PART:
+        if stalled_s > session_s * TIMEOUT_PART:
             logger.warning(
                 "this process stalled, so the group reassigned its partitions and uncommitted records are read again: unless it was "
                 "suspended, find the call that holds the GIL, or raise session_timeout_s group=%r blocked_s=%.1f session_timeout_s=%g",

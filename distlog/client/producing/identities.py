@@ -30,7 +30,7 @@ from distlog.errors import (
     ProducerUnknown,
 )
 
-Answer = TypeVar("Answer", log_pb2.ProduceResponse, log_pb2.ProduceBatchResponse)
+Response = TypeVar("Response", log_pb2.ProduceResponse, log_pb2.ProduceBatchResponse)
 
 IDENTITY_COUNT_MAX = 16
 # The cluster stores the sequences of at most 1,000 topics for each producer.
@@ -54,13 +54,13 @@ class ProducerIdentity:
 
 
 @dataclass(slots=True, eq=False)
-class Delivery(Generic[Answer]):
+class Delivery(Generic[Response]):
     """A request that must take effect exactly once, and the function that sends it."""
 
     # `IdentityPool` sets its producer id, epoch and sequence.
     request: log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest
     # send(node, timeout_s) raises AioRpcError or DistlogError.
-    send: Callable[[RemoteNode, float], Awaitable[Answer]]
+    send: Callable[[RemoteNode, float], Awaitable[Response]]
     deadline: Deadline
     span: Span | None = None
     # The identity that its sequence belongs to; None before the first attempt.
@@ -77,8 +77,8 @@ class IdentityPool:
         # The id of the first identity, which no other client has; 0 until there is one.
         self.first_producer_id = 0
 
-    async def deliver(self, delivery: Delivery[Answer]) -> Answer:
-        """Send a request until it has taken effect exactly once; return the answer.
+    async def deliver(self, delivery: Delivery[Response]) -> Response:
+        """Send a request until it has taken effect exactly once; return the response.
 
         Raises OutcomeUnknown if the request may have taken effect at the deadline; after any other error it has not.
         After a cancellation or OutcomeUnknown, call it again with the same delivery to continue.
@@ -106,7 +106,7 @@ class IdentityPool:
             self.first_producer_id = self.first_producer_id or identity.producer_id
             return await self._deliver(identity, delivery)
 
-    async def _deliver(self, identity: ProducerIdentity, delivery: Delivery[Answer]) -> Answer:
+    async def _deliver(self, identity: ProducerIdentity, delivery: Delivery[Response]) -> Response:
         request = delivery.request
         # The request was sent before, and may be in this partition.
         is_in_doubt = delivery.identity is identity

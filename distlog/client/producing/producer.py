@@ -63,7 +63,7 @@ from distlog.records.kafka.packing import NO_TIME
 logger = logging.getLogger("distlog.client.producer")
 
 # How long a node may leave a block unanswered before the producer opens another stream.
-ANSWER_TIMEOUT_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 # The node refuses the record itself, so no earlier attempt can have written it.
 NEVER_WRITTEN = (InvalidRequest, RecordTooLarge)
 # A new leader may briefly lag behind what the old one acknowledged.  After so many refusals in a row, records are missing.
@@ -81,7 +81,7 @@ class Producer:
         epoch: int,
         *,
         delivery_timeout_s: float,
-        answer_timeout_s: float = ANSWER_TIMEOUT_S,
+        answer_timeout_s: float = RESPONSE_TIMEOUT_S,
         linger_s: float = 0.0,
         limits: BatchLimits | None = None,
         tracer: Tracer = NO_TRACER,
@@ -104,7 +104,7 @@ class Producer:
         self.duplicate_count = 0
         self._routing = routing
         self._delivery_timeout_s = delivery_timeout_s
-        self._answer_timeout_s = min(answer_timeout_s, delivery_timeout_s)
+        self._response_timeout_s = min(answer_timeout_s, delivery_timeout_s)
         self._limits = limits or BatchLimits()
         self._loop = loop = asyncio.get_running_loop()
         self._window = Window(topic, producer_id, epoch, self._limits, tracer, loop.time, pack)
@@ -540,13 +540,13 @@ class Producer:
         self._written_count, self._is_held_up = 0, False
 
         def cut() -> None:
-            problem = f"no answer within {self._answer_timeout_s:g} s"
+            problem = f"no answer within {self._response_timeout_s:g} s"
             if self._is_held_up:
                 problem += ", and it takes no more records: the cluster is overloaded"
-            stream.cut(problem, self._answer_timeout_s)
+            stream.cut(problem, self._response_timeout_s)
 
-        patience = IdleTimeout(
-            self._answer_timeout_s,
+        idle_timeout = IdleTimeout(
+            self._response_timeout_s,
             progress=lambda: self._window.first_sequence + self._written_count,
             is_waiting=lambda: self._window.unanswered_count > 0,
             cut=cut,
@@ -554,18 +554,18 @@ class Producer:
         try:
             await stream.connect()
             async with asyncio.TaskGroup() as tasks:
-                writing = tasks.create_task(self._write_all(stream, patience))
+                writing = tasks.create_task(self._write_all(stream, idle_timeout))
                 end = await self._read_all(stream)
                 writing.cancel()
         except DistlogError as error:
             # Nothing was sent.
             return error
         finally:
-            patience.stop()
+            idle_timeout.stop()
             stream.cancel()
         return end
 
-    async def _write_all(self, stream: ProduceStream, patience: IdleTimeout) -> None:
+    async def _write_all(self, stream: ProduceStream, idle_timeout: IdleTimeout) -> None:
         window = self._window
         while True:
             has_lingered = not self._linger_end or self._loop.time() >= self._linger_end
@@ -578,7 +578,7 @@ class Producer:
                 self._work.clear()
                 await self._work.wait()
                 continue
-            patience.watch()
+            idle_timeout.watch()
             if block.span is not None:
                 block.span.event("sent", {"server.address": stream.node.title})
             self._is_held_up = True
@@ -599,7 +599,7 @@ class Producer:
             return error
 
     def _acknowledge(self, response: log_pb2.ProduceBatchResponse) -> None:
-        """Settle the oldest block in flight with its answer.
+        """Settle the oldest block in flight with its response.
 
         Raises the first refusal as soon as the blocks of all other partitions are answered, and AnswerInvalid for an impossible answer.
         """

@@ -264,7 +264,7 @@ class SingleRecords:
         block: Block,
         timeout_s: float,
     ) -> log_pb2.ProduceBatchResponse:
-        """Send a block on the stream to `node`; return the answer, or raise the refusal that it contains."""
+        """Send a block on the stream to `node`; return the response, or raise the refusal that it contains."""
         stream = self._stream
         if stream is None or stream.node is not node or stream.is_over:
             if stream is not None:

@@ -46,14 +46,14 @@ ALONE_SIZE_MIN = 64 << 10
 # The approximate memory of an unacknowledged record beside its bytes: the object, its future and the frame's prefix.
 RECORD_COST = 128
 # The initial and the smallest pace of a producer, in bytes.
-PACE_MIN = 1 << 20
+LIMIT_MIN = 1 << 20
 # Batches with a longer delay reduce the pace; faster ones increase it.
 DELAY_MAX_S = 1.0
 # After its first reduction, the pace grows by this much in each round trip.  All producers do so, which makes their shares equal.
-PACE_INCREASE = 512 << 10
-# The pace has room for this many batches, so that one fills while another is in flight.  Small batches also save memory on the node: gRPC
-# keeps a buffer of about the size of the last message for each stream.
-PACE_BATCH_COUNT = 2
+LIMIT_INCREASE = 512 << 10
+# The adaptive limit has room for this many batches, so that one fills while another is in flight.  Small batches also save memory on the
+# node: gRPC keeps a buffer of about the size of the last message for each stream.
+LIMIT_BATCH_COUNT = 2
 BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
 
 
@@ -90,9 +90,9 @@ class AdaptiveLimit:
         self._batch_size_max = batch_size_max
         self._size_max = size_max
         self._now = now
-        self.size = min(PACE_MIN, size_max)
+        self.size = min(LIMIT_MIN, size_max)
         # Bytes of a full batch.
-        self.batch_size = min(batch_size_max, PACE_MIN // PACE_BATCH_COUNT)
+        self.batch_size = min(batch_size_max, LIMIT_MIN // LIMIT_BATCH_COUNT)
         self._shrank_at = float("-inf")
 
     def now(self) -> float:
@@ -104,16 +104,16 @@ class AdaptiveLimit:
         delay_s = now - cut_at
         if delay_s <= DELAY_MAX_S:
             has_shrunk = self._shrank_at > float("-inf")
-            more = PACE_INCREASE * size // self.size if has_shrunk else size
+            more = LIMIT_INCREASE * size // self.size if has_shrunk else size
             self.size = min(self._size_max, self.size + more)
         elif cut_at >= self._shrank_at:
             # Only once for all batches that were in flight at the same time.
-            least = min(PACE_MIN, self._size_max)
+            least = min(LIMIT_MIN, self._size_max)
             self.size = max(least, int(self.size * min(0.8, max(0.5, DELAY_MAX_S / delay_s))))
             self._shrank_at = now
         else:
             return
-        self.batch_size = min(self._batch_size_max, max(1, self.size // PACE_BATCH_COUNT))
+        self.batch_size = min(self._batch_size_max, max(1, self.size // LIMIT_BATCH_COUNT))
 
 
 @dataclass(slots=True, eq=False)
@@ -202,7 +202,9 @@ class Window:
             topic=topic, producer_id=producer_id, producer_epoch=epoch
         )
         self._limits = limits or BatchLimits()
-        self._pace = AdaptiveLimit(self._limits.size_max, self._limits.memory_size_max, now)
+        self._adaptive_limit = AdaptiveLimit(
+            self._limits.size_max, self._limits.memory_size_max, now
+        )
         self._blocks: deque[PendingBlock] = deque()
         # By partition.
         self._open: dict[int, OpenBlock] = {}
@@ -233,10 +235,10 @@ class Window:
     @property
     def is_full(self) -> bool:
         """Whether the producer should wait before it adds another record."""
-        if self._cost < self._pace.size:
+        if self._cost < self._adaptive_limit.size:
             return False
         # A single large record does not make its caller wait.
-        return len(self._blocks) >= PACE_BATCH_COUNT or self.has_no_memory
+        return len(self._blocks) >= LIMIT_BATCH_COUNT or self.has_no_memory
 
     @property
     def has_no_memory(self) -> bool:
@@ -260,7 +262,7 @@ class Window:
         is_new = partition not in self._open
         if not is_new:
             block = self._open[partition]
-            if block.form != form or block.size + size > self._pace.batch_size:
+            if block.form != form or block.size + size > self._adaptive_limit.batch_size:
                 self._cut(partition)
                 is_new = True
         if is_new:
@@ -275,7 +277,7 @@ class Window:
         self.record_count += 1
         if (
             len(block.records) >= self._limits.record_count_max
-            or block.size >= self._pace.batch_size
+            or block.size >= self._adaptive_limit.batch_size
             or size > ALONE_SIZE_MIN
         ):
             self._cut(partition)
@@ -352,7 +354,7 @@ class Window:
                 request,
                 block.record_count,
                 cost,
-                self._pace.now(),
+                self._adaptive_limit.now(),
                 waiters,
                 whole,
                 span=span,
@@ -392,11 +394,11 @@ class Window:
 
     @property
     def unanswered_count(self) -> int:
-        """The number of blocks in flight without an answer."""
+        """The number of blocks in flight without a response."""
         return self.in_flight_count - self._refused_count
 
     def oldest(self) -> PendingBlock:
-        """Return the oldest unanswered block: the next answer of the stream belongs to it."""
+        """Return the oldest unanswered block: the next response of the stream belongs to it."""
         assert self.unanswered_count, "an answer belongs to a block in flight"
         return self._blocks[self._refused_count]
 
@@ -408,7 +410,7 @@ class Window:
         self._in_flight_size -= len(block.request)
         self._cost -= block.cost
         self.acknowledged_count += block.record_count
-        self._pace.acknowledged(block.cost, block.cut_at)
+        self._adaptive_limit.acknowledged(block.cost, block.cut_at)
         return block
 
     def refuse(self, *, may_be_written: bool) -> None:

@@ -4,7 +4,7 @@ HTTP/2 limits the calls on a connection, and gRPC silently queues further calls 
 open, so a call that would have to wait gets a new connection.
 
 A connection that a router has dropped looks healthy, but its data is lost.  Moreover, gRPC resolves a name at most every 30 s, and less
-often while that fails.  So after a call fails without an answer from the node, new calls use a new connection, which resolves the name
+often while that fails.  So after a call fails without a response from the node, new calls use a new connection, which resolves the name
 again.  Streams on the old connection continue until keepalive finds that it is dead.
 """
 

@@ -51,7 +51,7 @@ from distlog.errors import (
 
 logger = logging.getLogger("distlog.client.routing")
 
-Answer = TypeVar("Answer")
+Response = TypeVar("Response")
 ADDRESS_COUNT_MAX = 64
 # Every node accepts messages of this size.  Limits for records are lower, unless they are the limit for messages.
 MESSAGE_SIZE_MIN = 12 << 20
@@ -186,7 +186,7 @@ class Routing:
         self._in_process = carrier
         self._on_retry = on_retry
         # Refreshes the list of nodes, from the first use on.
-        self._looking: asyncio.Task[None] | None = None
+        self._polling: asyncio.Task[None] | None = None
         # Set by each use of a node.
         self._use = asyncio.Event()
         # The reason why the last answering node is not ready; "": it is ready.
@@ -222,8 +222,8 @@ class Routing:
         """Return the node at `address`.  The first call connects."""
         node = self._connection(address)
         self._use.set()
-        if self._looking is None or self._looking.done():
-            self._looking = asyncio.create_task(self._poll_for_ever())
+        if self._polling is None or self._polling.done():
+            self._polling = asyncio.create_task(self._poll_for_ever())
         return node
 
     def _connection(self, address: str) -> RemoteNode:
@@ -278,9 +278,9 @@ class Routing:
         if not self.is_of_this_loop:
             # The connections belonged to a loop that has ended, and ended with it.
             return
-        if self._looking is not None:
-            self._looking.cancel()
-            await asyncio.gather(self._looking, return_exceptions=True)
+        if self._polling is not None:
+            self._polling.cancel()
+            await asyncio.gather(self._polling, return_exceptions=True)
         await asyncio.gather(*(node.close() for node in self._nodes.values()))
         if self._in_process is not None:
             await self._in_process.close()
@@ -372,7 +372,7 @@ class Routing:
         return min(self._record_size_max or otherwise, otherwise)
 
     async def _meet(self) -> None:
-        """Find the cluster and its leader at the first use: from one node, or from all if its answer is not clear.
+        """Find the cluster and its leader at the first use: from one node, or from all if its response is not clear.
 
         Raises the errors of `ask_all`.
         """
@@ -392,7 +392,7 @@ class Routing:
         self._has_met = True
 
     async def _patient_question(self, address: str) -> log_pb2.GetServersResponse:
-        """Ask a node, with more patience if it is connected but busy.  Returns an empty answer if the node is unreachable."""
+        """Ask a node, with a longer timeout if it is connected but busy.  Returns an empty response if the node is unreachable."""
         asked = asyncio.ensure_future(self._question(address, POLL_TIMEOUT_S))
         try:
             await asyncio.wait([asked], timeout=ASK_TIMEOUT_S)
@@ -418,7 +418,7 @@ class Routing:
         )
 
     async def ask_all(self) -> list[list[Server]]:
-        """Ask all nodes for the members; return the answers as soon as a majority agrees on a leader, or all have answered.
+        """Ask all nodes for the members; return the responses as soon as a majority agrees on a leader, or all have answered.
 
         Raises Unreachable if no node of the cluster answers, and InvalidRequest if the addresses belong equally to two clusters.
         """
@@ -554,25 +554,25 @@ class Routing:
 
     def _known_leader(self) -> RemoteNode | None:
         """Return the leader if it was verified recently; None: ask first."""
-        looking = self._looking
+        polling = self._polling
         verified_at = self._verified.get(self._leader_address)
-        if looking is None or looking.done() or verified_at is None:
+        if polling is None or polling.done() or verified_at is None:
             return None
         self._check_use()
-        if looking.get_loop().time() - verified_at > POLL_AGE_MAX_S:
+        if polling.get_loop().time() - verified_at > POLL_AGE_MAX_S:
             return None
         self._use.set()
         return self._nodes.get(self._leader_address)
 
     async def write(
         self,
-        call: Callable[[RemoteNode, float], Awaitable[Answer]],
+        call: Callable[[RemoteNode, float], Awaitable[Response]],
         deadline: Deadline,
         *,
         attempt_s: float = 0.0,
         is_idle: bool = False,
         failed: Callable[[DistlogError], object] | None = None,
-    ) -> Answer:
+    ) -> Response:
         """Return the leader's answer to `call(node, timeout_s)`, which must be safe to retry.
 
         attempt_s: the timeout of one attempt; 0: ATTEMPT_TIMEOUT_S.  is_idle: see `verified_node`.
@@ -615,11 +615,11 @@ class Routing:
 
     async def change(
         self,
-        call: Callable[[RemoteNode, float], Awaitable[Answer]],
+        call: Callable[[RemoteNode, float], Awaitable[Response]],
         deadline: Deadline,
         *,
         done: type[DistlogError],
-    ) -> Answer | None:
+    ) -> Response | None:
         """Like `write`, for a change that a node refuses with `done` if it is already made.
 
         Returns None if an earlier attempt with an unknown outcome has made the change.
@@ -642,11 +642,11 @@ class Routing:
 
     async def read(
         self,
-        call: Callable[[RemoteNode, float], Awaitable[Answer]],
+        call: Callable[[RemoteNode, float], Awaitable[Response]],
         deadline: Deadline,
         prefer: str = "",
-    ) -> Answer:
-        """Return the first answer of any node to `call(node, timeout_s)`, starting with `prefer`.
+    ) -> Response:
+        """Return the first response of any node to `call(node, timeout_s)`, starting with `prefer`.
 
         Raises a final error at once.  At the deadline it raises the last refusal, or Unreachable if there was none.
         """

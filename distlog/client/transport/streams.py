@@ -67,7 +67,7 @@ class IdleTimeout:
 
 
 class ProduceStream:
-    """One ProduceBatch call.  Takes serialized requests; each answer belongs to the oldest unanswered request."""
+    """One ProduceBatch call.  Takes serialized requests; each response belongs to the oldest unanswered request."""
 
     def __init__(self, node: RemoteNode) -> None:
         self.node = node
@@ -75,7 +75,7 @@ class ProduceStream:
         self._is_connected = False
         # Why the client ended the stream; None while it has not.
         self._problem: str | None = None
-        # Locks serve waiters in order, so each `call` reads the answer to its own request.
+        # Locks serve waiters in order, so each `call` reads the response to its own request.
         self._writing, self._reading = asyncio.Lock(), asyncio.Lock()
 
     @property
@@ -107,10 +107,10 @@ class ProduceStream:
         return True
 
     async def read(self) -> log_pb2.ProduceBatchResponse:
-        """Return the next answer.  If the stream has ended, raises the node's refusal or OutcomeUnknown."""
+        """Return the next response.  If the stream has ended, raises the node's refusal or OutcomeUnknown."""
         title = self.node.title
         try:
-            # After the client ended the stream, the next answer may belong to a request that was given up.
+            # After the client ended the stream, the next response may belong to a request that was given up.
             response = grpc.aio.EOF if self._problem is not None else await self._call.read()
         except asyncio.CancelledError:
             task = asyncio.current_task()
@@ -129,7 +129,7 @@ class ProduceStream:
         return found
 
     async def call(self, request: bytes, timeout_s: float) -> log_pb2.ProduceBatchResponse:
-        """Send a request and return its answer.  Calls may overlap.  Raises the errors of `connect` and `read`."""
+        """Send a request and return its response.  Calls may overlap.  Raises the errors of `connect` and `read`."""
         is_answered = False
         try:
             async with asyncio.timeout(timeout_s):
@@ -146,7 +146,7 @@ class ProduceStream:
             raise OutcomeUnknown(f"{self.node.title}: {problem}") from None
         finally:
             if not is_answered:
-                # Otherwise the next request would get the answer to this one.
+                # Otherwise the next request would get the response to this one.
                 self.cancel()
 
     def cut(self, problem: str, silent_s: float = 0.0) -> None:
@@ -156,7 +156,7 @@ class ProduceStream:
         self.cancel(problem)
 
     def cancel(self, problem: str = "the stream was cancelled") -> None:
-        """End the stream without waiting for answers."""
+        """End the stream without waiting for responses."""
         self._problem = self._problem or problem
         self._call.cancel()
 

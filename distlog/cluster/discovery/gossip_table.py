@@ -3,7 +3,7 @@
     row = (node id, run, heartbeat, status, age, description)
 
     beat(now)                     renew the own row with its next heartbeat
-    message(now) -> bytes         all rows, for a peer        receive(bytes, now) -> an answer, or None
+    message(now) -> bytes         all rows, for a peer        receive(bytes, now) -> a response, or None
     sightings(now)                which nodes are alive, failed or left
 
 Each node passes on the newest row of every other node.  The row with the greatest (run, heartbeat) wins, so messages may be lost, repeated
@@ -268,7 +268,7 @@ class GossipTable:
         return encode_rows(self._told(now, lambda _row: True), wants_answer=wants_answer)
 
     def receive(self, payload: bytes, now: float) -> bytes | None:
-        """Merge the rows of a peer, and return the answer.  Raises MalformedGossip and changes nothing for an invalid message."""
+        """Merge the rows of a peer, and return the response.  Raises MalformedGossip and changes nothing for an invalid message."""
         message = decode_rows(payload)
         self._wake(now)
         self._heard_at = now

@@ -1,4 +1,4 @@
-"""One voter of a Raft group: messages and time go in, messages and committed entries come out.
+"""One Raft voter: messages and time go in, messages and committed entries come out.
 
     voter               the entry point: receive a message, tick, propose, apply
       rules             the Raft guarantees that pysyncobj lacks, each with the failure that it prevents

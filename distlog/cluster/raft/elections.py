@@ -58,7 +58,7 @@ class Elections:
         self._heard_at = library.now
         # When the next pre-vote is due, and the current randomized election timeout.
         self._due_at = library.now
-        self._patience_s = self._timeout_max_s
+        self._silence_max_s = self._timeout_max_s
         # The number of elections that this voter has started.
         self.campaign_count = 0
         # The term whose leader told this voter to campaign.
@@ -120,7 +120,7 @@ class Elections:
     def leader_heard(self) -> None:
         """Reset the election timer after a message from a leader of this term or a newer one."""
         self._heard_at = self._library.now
-        self._due_at = self._heard_at + self._patience_s
+        self._due_at = self._heard_at + self._silence_max_s
         self._pre_vote.abandon()
 
     def leader_lost(self) -> None:
@@ -131,8 +131,8 @@ class Elections:
     def wait_for_leader(self) -> None:
         """Restart the election timer with a new random timeout, after a role change or a vote."""
         self._pre_vote.abandon()
-        self._patience_s = self._random.uniform(self._timeout_min_s, self._timeout_max_s)
-        self._due_at = self._library.now + self._patience_s
+        self._silence_max_s = self._random.uniform(self._timeout_min_s, self._timeout_max_s)
+        self._due_at = self._library.now + self._silence_max_s
 
     def voters_changed(self) -> None:
         """Restart the election timer after a membership change.  A sole voter campaigns at once."""

@@ -43,7 +43,7 @@ class _Entry:
     term: int
     # Parents of the apply spans: the proposal spans on the leader, the append spans on a follower.
     parents: Sequence[Span]
-    # Leader only.  Append spans end when the entry is promisable here; a follower's replicate spans end when it acknowledges.
+    # Leader only.  Append spans end when the entry is acknowledgeable here; a follower's replicate spans end when it acknowledges.
     appending: list[Span] = field(default_factory=list)
     replicating: dict[str, list[Span]] = field(default_factory=dict)
     # The followers in `replicating`, and those that have already acknowledged.

@@ -53,7 +53,7 @@ class AppendEntries(msgspec.Struct, array_like=True, tag=1, gc=False):
 
 
 class AppendReply(msgspec.Struct, array_like=True, tag=2, gc=False):
-    """The answer to AppendEntries `number`.
+    """The response to AppendEntries `number`.
 
     success: the sender's log equals the leader's below `next_index`, durably.
     reset: the leader must go back to `next_index` and send from there.  With `success`, the sender accepted only some of the entries.
@@ -114,7 +114,7 @@ class ReadIndexReply(msgspec.Struct, array_like=True, tag=8, gc=False):
 
 
 class PreVoteRequest(msgspec.Struct, array_like=True, tag=9, gc=False):
-    """The sender asks whether it could win an election: its log ends with (last_index, last_term).  Nothing is promised."""
+    """The sender asks whether it could win an election: its log ends with (last_index, last_term).  The reply is not binding."""
 
     sender_term: Unsigned
     number: Unsigned

@@ -35,7 +35,7 @@ class Followers:
         self.lacking_space: set[str] = set()
         # Followers whose last rejection asked for entries that the journal has compacted.
         self._far_behind: set[str] = set()
-        # Followers that seem to need compacted entries, and so must copy a checkpoint.  The leader's view may be stale, so it first probes
+        # Followers that seem to need compacted entries, and so must fetch a snapshot.  The leader's view may be stale, so it first probes
         # with a heartbeat.  The value is True once it has sent that heartbeat.
         self.stranded: dict[str, bool] = {}
 
@@ -125,7 +125,7 @@ class Followers:
 
 
 class Replicas:
-    """The other nodes of one group."""
+    """The other nodes, as one replica sees them."""
 
     def __init__(self, node_id: str, directory_id: str, rules: Rules) -> None:
         self.node_id = node_id

@@ -145,7 +145,7 @@ class Owner(Protocol):
         """Remove the entries from `raft_index` on from the journal."""
 
     def send_from_library(self, voter: str, message: dict[str, Any]) -> None:
-        """Send a vote, a request for one, or the answer to an AppendEntries.  Must not call the library again."""
+        """Send a vote, a request for one, or the response to an AppendEntries.  Must not call the library again."""
 
     def entries_to_send(self, first: int) -> Sequence[EntryTuple]:
         """Return the entries of one message, from `first` on."""

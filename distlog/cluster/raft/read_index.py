@@ -38,7 +38,7 @@ class _Round:
 
 
 class ReadIndex:
-    """The read index of one group, on leader and follower."""
+    """The read index of one replica, on leader and follower."""
 
     def __init__(self, raft: Raft, transmit: Callable[[str, Message], None]) -> None:
         self._raft = raft

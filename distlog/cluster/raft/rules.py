@@ -241,7 +241,7 @@ class CommitGate:
     """
 
     def __init__(self) -> None:
-        # By voter: the newest success beyond the promisable index, of the current term.
+        # By voter: the newest success beyond the acknowledgeable index, of the current term.
         self._held: dict[str, AppendReply] = {}
 
     def admit(self, voter: str, reply: AppendReply, acknowledgeable_index: int) -> AppendReply:
@@ -373,7 +373,7 @@ class PersistenceGate:
     def __init__(self, transmit: Callable[[str, Message], None]) -> None:
         self._transmit = transmit
         # Messages that wait for the journal, in the order in which they were sent.
-        # Invariant: the first message's sequence is not promisable yet.
+        # Invariant: the first message's sequence is not acknowledgeable yet.
         self.held: deque[_Held] = deque()
 
     def send(
@@ -385,9 +385,10 @@ class PersistenceGate:
         vote_sequence: int,
         acknowledgeable: int,
     ) -> None:
-        """Transmit `message` now, or hold it until the operations that it depends on are promisable.
+        """Transmit `message` now, or hold it until the operations that it depends on are acknowledgeable.
 
-        sequence, vote_sequence, promisable: the journal's last operation, last change of term or vote, and last promisable operation.
+        sequence, vote_sequence, acknowledgeable: the journal's last operation, last change of term or vote, and last acknowledgeable
+        operation.
         """
         # A fast path: most messages are AppendEntries.
         is_append = isinstance(message, AppendEntries)
@@ -398,7 +399,7 @@ class PersistenceGate:
             self._transmit(receiver, message)
 
     def release(self, acknowledgeable: int) -> None:
-        """Transmit the held messages that depend only on operations up to `promisable`."""
+        """Transmit the held messages that depend only on operations up to `acknowledgeable`."""
         held, self.held = self.held, deque()
         for item in held:
             if item.sequence <= acknowledgeable:
@@ -412,10 +413,10 @@ class PersistenceGate:
 
 
 def required_sequence(message: Message, sequence: int, vote_sequence: int) -> int:
-    """Return the journal sequence that must be promisable before `message` may leave."""
+    """Return the journal sequence that must be acknowledgeable before `message` may leave."""
     match message:
         case AppendEntries() | CheckpointNeeded():
-            # The entries promise nothing by themselves, so their fsync overlaps the network; the term must be durable.
+            # The entries acknowledge nothing by themselves, so their fsync overlaps the network; the term must be durable.
             return vote_sequence
         case AppendReply() | VoteRequest() | VoteReply():
             # Rejections wait too: they reveal the term, and a rewind hint can depend on a truncation.
@@ -427,13 +428,13 @@ def required_sequence(message: Message, sequence: int, vote_sequence: int) -> in
             | ReadIndexReply()
             | ClockReport()
         ):
-            # They state what is true now and promise nothing that a crash could take back.
+            # They state what is true now and acknowledge nothing that a crash could take back.
             return 0
         case Delegate() | Delegated():
             # The leader reports success only after the command is committed.
             return 0
         case PreVoteRequest() | PreVoteReply() | TermNotice() | TimeoutNow():
-            # These promise nothing either: the election that follows needs durable votes.
+            # These acknowledge nothing either: the election that follows needs durable votes.
             return 0
 
 

@@ -65,7 +65,7 @@ class Space:
         self._partitions = partitions
         # (raft index, cost) of each entry that is not applied, ascending; and the sum.
         self._unapplied: deque[tuple[int, int]] = deque()
-        self.promised = 0
+        self.unapplied_cost = 0
         # Whether this node has refused entries since the reserve was last whole.
         self._has_refused = False
 
@@ -94,13 +94,13 @@ class Space:
         reserve = self._reserve
         reserve.refresh()
         if reserve.is_intact:
-            return max(0, reserve.size - self.promised)
-        return max(0, reserve.held - reserve.size // 2 - self.promised)
+            return max(0, reserve.size - self.unapplied_cost)
+        return max(0, reserve.held - reserve.size // 2 - self.unapplied_cost)
 
     @property
     def is_crowded(self) -> bool:
         """Tell whether unapplied entries cost over half of the reserve.  The node should then apply entries before it accepts more."""
-        return 2 * self.promised > self._reserve.size
+        return 2 * self.unapplied_cost > self._reserve.size
 
     def cost(self, payload: bytes) -> int:
         """Return the maximum cost of an entry, given the current number of partitions."""
@@ -117,8 +117,8 @@ class Space:
     def admissible(self, payloads: Iterable[bytes], older_count: int = 0) -> int:
         """Return how many of these entries, counted from the first, the journal may accept now.
 
-        older_count: how many leading entries are from terms before the leader's.  While the reserve is whole, the node accepts these at any
-        cost.  They commit only with the leader's own first entry, which follows them, so waiting to apply some would deadlock.
+        older_count: how many leading entries are from terms before the leader's.  While the reserve is intact, the node accepts these at
+        any cost.  They commit only with the leader's own first entry, which follows them, so waiting to apply some would deadlock.
         """
         room, count = self.room(), 0
         older_count = older_count if self._reserve.is_intact else 0
@@ -134,34 +134,34 @@ class Space:
 
     @property
     def may_exceed(self) -> bool:
-        """Tell whether the next entry may be accepted at any cost: a whole, unclaimed reserve covers any entry that a leader builds."""
+        """Tell whether the next entry may be accepted at any cost: an intact, unclaimed reserve covers any entry that a leader builds."""
         return self._reserve.is_intact and not self._unapplied
 
     def taken(self, raft_index: int, payload: bytes) -> None:
         """Add the cost of an entry that is now in the journal."""
         cost = entry_cost(payload, len(self._partitions))
         self._unapplied.append((raft_index, cost))
-        self.promised += cost
+        self.unapplied_cost += cost
 
     def truncated(self, raft_index: int) -> None:
         """Release the cost of the truncated entries from `raft_index` on."""
         while self._unapplied and self._unapplied[-1][0] >= raft_index:
-            self.promised -= self._unapplied.pop()[1]
+            self.unapplied_cost -= self._unapplied.pop()[1]
 
     def applied(self, raft_index: int) -> None:
         """Release the cost of an applied entry, which needs no further disk space."""
         first, cost = self._unapplied.popleft()
         assert first == raft_index, "entries are applied in order"
-        self.promised -= cost
+        self.unapplied_cost -= cost
 
     def applicable(self, count_max: int) -> int:
         """Return how many entries, up to `count_max`, the remaining reserve allows the node to apply now.
 
-        The result is `count_max` while the reserve is whole.  It can be less if the node started on a full disk, or if other writes have
+        The result is `count_max` while the reserve is intact.  It can be less if the node started on a full disk, or if other writes have
         used up the reserve.
         """
         held = self._reserve.held
-        if self.promised <= held or self._reserve.is_intact:
+        if self.unapplied_cost <= held or self._reserve.is_intact:
             # A whole reserve cannot grow, so waiting would not help.
             return count_max
         for number, (_, cost) in enumerate(self._unapplied):
@@ -185,7 +185,7 @@ HAND_OVER_INTERVAL_S = 3.0
 
 
 class SpaceWatch:
-    """Monitors the disk space and file descriptors of one group.  The group's timer calls `look`."""
+    """Monitors the disk space and file descriptors of one replica.  The replica's timer calls `refresh`."""
 
     def __init__(
         self,

@@ -33,7 +33,7 @@ class _HandOver:
 
 
 class LeadershipTransfer:
-    """Runs the leadership transfers of one group, one at a time."""
+    """Runs the leadership transfers of one replica, one at a time."""
 
     def __init__(self, raft: Raft, timeout_s: float, resume: Callable[[], None]) -> None:
         """timeout_s: the time after which the leader abandons a transfer, capped at TIMEOUT_MAX_S.

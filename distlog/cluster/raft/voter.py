@@ -70,7 +70,7 @@ class RestorePoint:
 
 
 class Raft:
-    """One voter of one group.  Single-threaded; nothing here blocks except reads of old journal entries."""
+    """One voter.  Single-threaded; nothing here blocks except reads of old journal entries."""
 
     def __init__(
         self,
@@ -223,7 +223,7 @@ class Raft:
 
     @property
     def stranded(self) -> frozenset[str]:
-        """Return the connected followers that need compacted entries, and so must copy a checkpoint."""
+        """Return the connected followers that need compacted entries, and so must fetch a snapshot."""
         return frozenset(self.followers.stranded)
 
     @property
@@ -255,7 +255,7 @@ class Raft:
 
     @property
     def _must_sync_first(self) -> bool:
-        # A sole voter has no acknowledgements for the commit gate to hold back, so it must not tick before its journal is promisable.
+        # A sole voter has no acknowledgements for the commit gate to hold back, so it must not tick before its journal is acknowledgeable.
         return not self.replicas.voters and (
             self.journal.acknowledgeable_sequence < self.journal.sequence
         )
@@ -445,7 +445,7 @@ class Raft:
         if follower in followers.stranded:
             if followers.stranded[follower]:
                 # Repeat this with every heartbeat: a follower forgets it after a restart or a change of leader.  Ask for at least
-                # `retain_from`, because a copy triggers a checkpoint, and each checkpoint compacts the journal up to there.
+                # `retain_from`, because a transfer triggers a checkpoint, and each checkpoint compacts the journal up to there.
                 self._send(
                     follower, CheckpointNeeded(self.term, max(first_index, self.retain_from))
                 )
@@ -467,7 +467,7 @@ class Raft:
                 self._send_heartbeat(follower)
 
     def _send(self, receiver: str, message: Message) -> None:
-        """Send a message as soon as the journal operations that it depends on are promisable."""
+        """Send a message as soon as the journal operations that it depends on are acknowledgeable."""
         journal = self.journal
         self._rules.persistence_gate.send(
             receiver,

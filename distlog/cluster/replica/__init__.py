@@ -1,8 +1,8 @@
-"""Drives one Raft group from the event loop: an append is acknowledged when a majority has it on disk and the leader has applied it.
+"""Drives Raft from the event loop: an append is acknowledged when a majority has it on disk and the leader has applied it.
 
     replicated_log      the entry point for services: append, read, wait, change topics
       proposals         packs waiting commands into entries, and returns their results
-      group             the loop: receive, propose, tick, sync, apply
+      replica           the loop: receive, propose, tick, sync, apply
         members         adds, promotes and removes members, one change at a time
         checkpoints     writes checkpoints, compacts the journal, and recovers at startup
         cluster_level   tracks which parts of the replicated format all members support
@@ -17,7 +17,7 @@
       status            the status and readiness of a node
     formation           forms or joins a cluster, and decides which peers belong to it
 
-It builds on three packages: `raft` implements one voter, `state` applies entries, and `journal` stores Raft's log on disk.
+It builds on three packages: `raft` implements one voter, `state` applies entries, and `storage.journal` stores Raft's log on disk.
 
 Invariants
 - An exception from the voter or the state machine stops the node: half-updated consensus state is never used again.

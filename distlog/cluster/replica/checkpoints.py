@@ -1,4 +1,4 @@
-"""Writes checkpoints, deletes the files that a durable checkpoint makes obsolete, and recovers a group at startup.
+"""Writes checkpoints, deletes the files that a durable checkpoint makes obsolete, and recovers a replica at startup.
 
     due -> capture the state (loop) -> sync the logs, sync the journal if needed, write the file (worker)
         -> compact the journal, unlink obsolete files (workers)
@@ -57,7 +57,7 @@ class CheckpointInterfaces:
 
 
 class Checkpoints:
-    """The checkpoints of one group."""
+    """The checkpoints of one replica."""
 
     def __init__(
         self,
@@ -212,7 +212,7 @@ class Checkpoints:
         # A single voter needs nothing older than its checkpoint.  Other members still need the entries that they lack.
         kept = self._raft.retain_from if self._raft.replicas.others else self.index
         if self._journal.size > self._journal_kept_size:
-            # A member that lags further must copy a checkpoint: an absent member must not block the others.
+            # A member that lags further must fetch a snapshot: an absent member must not block the others.
             kept = max(kept, self._journal.index_within(self._journal_kept_size))
         first_kept = min(self.index - 1, kept)
         if first_kept <= self._journal.first_index:
@@ -265,7 +265,7 @@ def _run_all(actions: Sequence[Callable[[], None]]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The recovered state from which a group starts."""
+    """The recovered state from which a replica starts."""
 
     journal: Journal
     state_machine: StateMachine
@@ -282,10 +282,10 @@ def recover(
     topics_path: str,
     journal_file_size_max: int = FILE_SIZE_MAX,
     durability: Durability = Durability.FSYNC,
-    is_checkpoint_copied: bool = False,
+    is_checkpoint_transferred: bool = False,
     tell: Callable[[str], None] = lambda _words: None,
 ) -> Recovered:
-    """Open the checkpoint, journal and topic logs of one group.  Blocks.
+    """Open the checkpoint, journal and topic logs of one replica.  Blocks.
 
     journal_file_size_max: bytes.  Compaction removes whole files, so this should be a small part of the journal's size limit.
     tell(words): reports the current phase and its progress, on the calling thread.
@@ -307,7 +307,7 @@ def recover(
         file_size_max=journal_file_size_max,
         durability=durability,
     )
-    if image is not None and is_checkpoint_copied:
+    if image is not None and is_checkpoint_transferred:
         _begin_anew_unless_fit(journal, image)
     if image is not None:
         _require_fit(journal, image, journal_path)
@@ -335,7 +335,7 @@ def _begin_anew_unless_fit(journal: Journal, image: CheckpointImage) -> None:
     """Replace the journal's entries with the checkpoint's two, unless the journal already holds them.  Blocks; durable on return.
 
     All dropped entries are obsolete: the checkpoint covers those up to its index, and later ones follow an entry that conflicts with the
-    committed one.  Term and vote are kept, because they are this node's promises.
+    committed one.  Term and vote are kept, because they must survive.
     """
     is_held = partial(_is_held, journal)
     if not misfit(journal.first_index, journal.last_index, image, is_held) or is_held(image.last):

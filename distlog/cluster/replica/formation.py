@@ -258,7 +258,7 @@ class Agreement:
         finally:
             self._forget_the_others()
 
-    def looked_around(self) -> bool:
+    def discovery_finished(self) -> bool:
         """Record that all known nodes were asked.  Return True the first time: the caller must then repeat `hear` for each peer."""
         had_polled, self._has_polled = self._has_polled, True
         return not had_polled

@@ -74,7 +74,7 @@ from distlog.state.machine import StateMachine
 
 logger = logging.getLogger("distlog.consensus.group_coordinator")
 
-Answer = TypeVar("Answer")
+Response = TypeVar("Response")
 # An offset commit, its weight in offsets, and the future that resolves when it is stored.
 Commit = tuple[CommitOffsets, int, asyncio.Future[None]]
 # Commits that arrive within this time after the last batch share an entry.
@@ -274,8 +274,8 @@ class GroupCoordinator:
         running: _Running,
         group: ClassicGroup,
         reply: Callable[[Any], None],
-        future: asyncio.Future[Answer],
-    ) -> Answer:
+        future: asyncio.Future[Response],
+    ) -> Response:
         """Wait for the group's reply.  If the client goes away first, its session timeout starts to run."""
         try:
             return await future
@@ -338,7 +338,7 @@ class GroupCoordinator:
             group.gone(request.member_id, reply)
 
     def leave_cooperative(self, name: str, member_id: str) -> None:
-        """Remove a member from a group.  Raises GroupMemberUnknown, and as `attend` does."""
+        """Remove a member from a group.  Raises GroupMemberUnknown, and as `member_heartbeat` does."""
         running = self._enter(name, ClassicGroup)
         if running is None:
             raise GroupProtocolMismatch(name, "Kafka's protocol")
@@ -349,7 +349,7 @@ class GroupCoordinator:
             raise refused
 
     async def until_left(self, name: str, member_id: str) -> None:
-        """Wait until a member's removal is committed.  Other clients may then change the group.  Raises as `attend` does."""
+        """Wait until a member's removal is committed.  Other clients may then change the group.  Raises as `member_heartbeat` does."""
         while (running := self._find(name)) is not None:
             stored = self._known_state.groups.find(name)
             if stored is None or member_id not in stored.member_ids:
@@ -810,7 +810,7 @@ class GroupCoordinator:
         self._members_size += size
 
     def _drop_memberless(self) -> None:
-        """Drop the oldest running group that has only promised member ids; their clients ask again.  Raises Overloaded if there is none."""
+        """Drop the oldest running group that has only pending member ids; their clients ask again.  Raises Overloaded if there is none."""
         for name, each in self._running.items():
             if not each.group.members and each.storing is None and each.group.to_store is None:
                 self._running.pop(name).tell()
@@ -905,10 +905,10 @@ def _is_cooperative(protocol_type: str, protocol: str) -> bool:
     return protocol_type == PROTOCOL_TYPE and protocol == PROTOCOL
 
 
-def _settle(future: asyncio.Future[Answer]) -> Callable[[Answer | DistlogError], None]:
+def _settle(future: asyncio.Future[Response]) -> Callable[[Response | DistlogError], None]:
     """Return a callback that completes `future` with a reply or an error, unless the future is already done."""
 
-    def reply(response: Answer | DistlogError) -> None:
+    def reply(response: Response | DistlogError) -> None:
         if future.done():
             return
         if isinstance(response, DistlogError):

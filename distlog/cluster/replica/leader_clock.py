@@ -67,7 +67,7 @@ class LeaderClock:
     def attach(
         self, raft: Raft, state_machine: StateMachine, transmit: Callable[[str, Message], None]
     ) -> None:
-        """Serve a new group, which has no connections yet."""
+        """Serve a new replica, which has no connections yet."""
         self._raft, self._state_machine, self._transmit = raft, state_machine, transmit
         self._peers.clear()
 

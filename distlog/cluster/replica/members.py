@@ -48,7 +48,7 @@ from distlog.state.configuration import (
 #
 # `plan` is a pure function of the leader's knowledge.  Its result drives the changes, and explains them in the node's status.
 #
-#     configuration, responding members, join requests, discovery view -> intentions, each with its reason and precondition
+#     configuration, responding members, join requests, discovery view -> planned changes, each with its reason and precondition
 #                                                                      -> the first that is not blocked: one action
 #
 # Discovery only suggests changes; the leader decides by its own observations.  It adds a node only if the node itself has asked to join.
@@ -69,7 +69,7 @@ class Change(StrEnum):
     LOCATE = "locate"
     PROMOTE = "promote"
     ADD_LEARNER = "add learner"
-    # No change: the intention only reports an observation.
+    # No change: it only reports an observation.
     KEEP = "keep"
 
 
@@ -117,9 +117,9 @@ class ClusterView:
     held_up: str
     # Voters that count as up, this node included.
     up: Set[str]
-    # Node id -> standing, for all other members.
+    # Node id -> view, for all other members.
     member_views: Mapping[str, MemberView]
-    asking: Mapping[str, PendingJoin] = field(default_factory=dict)
+    pending_joins: Mapping[str, PendingJoin] = field(default_factory=dict)
     # The current discovery view.
     view: DiscoverySnapshot = NOTHING_SEEN
     # Failed voter -> the number of voters when its failure was first seen.
@@ -145,7 +145,7 @@ class MemberChange:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """All intentions in order of priority, and the one to execute now."""
+    """All planned changes in order of priority, and the one to execute now."""
 
     changes: tuple[MemberChange, ...]
     action: MemberChange | None
@@ -282,14 +282,14 @@ def _moved(cluster_view: ClusterView) -> Iterator[MemberChange]:
     # The configuration of a fixed set of voters holds no addresses: every node gets them at startup.
     for node_id in configuration.members if configuration.addresses else ():
         known = configuration.addresses_of(node_id)
-        standing = cluster_view.member_views.get(node_id)
-        heard_at = standing.heard_at if standing is not None else None
+        member_view = cluster_view.member_views.get(node_id)
+        heard_at = member_view.heard_at if member_view is not None else None
         if heard_at is not None and all(heard_at) and heard_at != known:
             why = f"it is reached at {heard_at.peer}, by clients at {heard_at.client}"
             yield MemberChange(Change.LOCATE, node_id, why, addresses=heard_at)
             continue
         seen = _seen(cluster_view, node_id, Liveness.ALIVE)
-        if seen is not None and standing is not None and not standing.answers:
+        if seen is not None and member_view is not None and not member_view.answers:
             place = seen.description.peer_address
             if place and place not in (known.peer, heard_at.peer if heard_at else ""):
                 yield MemberChange(
@@ -310,12 +310,12 @@ def _promotions(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterato
     for node_id in configuration.learners:
         if node_id == cluster_view.node_id:
             continue
-        standing = cluster_view.member_views[node_id]
+        member_view = cluster_view.member_views[node_id]
         why, waits_for = "it has caught up", ""
-        if not standing.has_caught_up:
+        if not member_view.has_caught_up:
             # `CaughtUp` alone decides, because it also accounts for silence.  `answers` only selects the text.
-            lacks = f"it to catch up: it lacks {standing.lag} entries"
-            waits_for = lacks if standing.answers else "it to answer"
+            lacks = f"it to catch up: it lacks {member_view.lag} entries"
+            waits_for = lacks if member_view.answers else "it to answer"
         elif target and count >= target:
             if dead and count == target:
                 why = f"it takes the place of {dead[0]}"
@@ -326,27 +326,27 @@ def _promotions(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterato
 
 def _newcomers(cluster_view: ClusterView) -> Iterator[MemberChange]:
     configuration = cluster_view.configuration
-    for node_id, asking in cluster_view.asking.items():
+    for node_id, pending_joins in cluster_view.pending_joins.items():
         if configuration.directory_of(node_id) is not None:
             continue
-        if (node_id, asking.directory_id) in configuration.removed:
+        if (node_id, pending_joins.directory_id) in configuration.removed:
             continue
         waits_for = ""
         if len(configuration.members) >= MEMBER_COUNT_MAX:
             waits_for = f"a place: there are {MEMBER_COUNT_MAX} members"
-        elif owner := _owner(cluster_view, asking.addresses.peer):
-            waits_for = f"another address: {owner} answers at {asking.addresses.peer}"
+        elif owner := _owner(cluster_view, pending_joins.addresses.peer):
+            waits_for = f"another address: {owner} answers at {pending_joins.addresses.peer}"
         yield MemberChange(
             Change.ADD_LEARNER,
             node_id,
             "it asks to join",
             waits_for,
-            addresses=asking.addresses,
-            directory_id=asking.directory_id,
+            addresses=pending_joins.addresses,
+            directory_id=pending_joins.directory_id,
         )
     for node_id, seen in sorted(cluster_view.view.members.items()):
         description = seen.description
-        if seen.status is not Liveness.ALIVE or node_id in cluster_view.asking:
+        if seen.status is not Liveness.ALIVE or node_id in cluster_view.pending_joins:
             continue
         known = configuration.directory_of(node_id)
         # A node that discovery knows only from the settings has not reported a directory id.
@@ -366,8 +366,10 @@ def _newcomers(cluster_view: ClusterView) -> Iterator[MemberChange]:
 def _owner(cluster_view: ClusterView, peer_address: str) -> str:
     """Return the member that answers at an address; "" if none does."""
     for node_id, addresses in cluster_view.configuration.addresses.items():
-        standing = cluster_view.member_views.get(node_id)
-        answers = node_id == cluster_view.node_id or (standing is not None and standing.answers)
+        member_view = cluster_view.member_views.get(node_id)
+        answers = node_id == cluster_view.node_id or (
+            member_view is not None and member_view.answers
+        )
         if peer_address and addresses.peer == peer_address and answers:
             return node_id
     return ""
@@ -379,9 +381,9 @@ def _duration(seconds: float) -> str:
 
 logger = logging.getLogger("distlog.consensus.members")
 
-ASKING_COUNT_MAX = 16
+PENDING_JOIN_COUNT_MAX = 16
 # A node that wants to join repeats its request every second or two.
-ASKING_AGE_MAX_S = 10.0
+PENDING_JOIN_AGE_MAX_S = 10.0
 RETRY_DELAY_S = 0.5
 # The reason code that `done` gets when the outcome of a change is unknown.
 OUTCOME_UNKNOWN = -1
@@ -422,7 +424,7 @@ class MembershipChanges:
         # The plan of the last step; empty unless this node is the leader.
         self.plan = NOTHING
         # Node id -> its latest join request, and the time of that request.
-        self._asking: dict[str, tuple[PendingJoin, float]] = {}
+        self._pending_joins: dict[str, tuple[PendingJoin, float]] = {}
         # Failed voter -> the number of voters when its failure was first seen.
         self._voters_at_failure: dict[str, int] = {}
         # The value of `_state` when the last change was proposed.  While the two are equal, the change is not in the journal yet.
@@ -497,9 +499,9 @@ class MembershipChanges:
 
         level: the highest cluster level that the node supports.
         """
-        if node_id in self._asking or len(self._asking) < ASKING_COUNT_MAX:
+        if node_id in self._pending_joins or len(self._pending_joins) < PENDING_JOIN_COUNT_MAX:
             asked_at = self._clock.monotonic()
-            self._asking[node_id] = (PendingJoin(directory_id, addresses, level), asked_at)
+            self._pending_joins[node_id] = (PendingJoin(directory_id, addresses, level), asked_at)
 
     def check_new(self, node_id: str) -> None:
         """Raise MemberExists if a member has this name."""
@@ -610,7 +612,7 @@ class MembershipChanges:
         self._note_failures(view.members)
         if not self._raft.is_leader:
             self.give_up()
-            self._asking.clear()
+            self._pending_joins.clear()
             self.plan = NOTHING
             return
         if self._raft.term != self._leads_in:
@@ -625,7 +627,7 @@ class MembershipChanges:
             return
 
     def planned(self) -> tuple[MemberChange, ...]:
-        """Return the intentions of the last step.  Those that must wait for another change say so in `waits_for`."""
+        """Return the planned changes of the last step.  Those that must wait for another change say so in `waits_for`."""
         found, held_up = self.plan, self._held_up()
         if found.action is None and not held_up:
             return found.changes
@@ -658,11 +660,11 @@ class MembershipChanges:
 
     def _view(self, view: DiscoverySnapshot) -> ClusterView:
         raft, now, level = self._raft, self._clock.monotonic(), self.level()
-        self._asking = {
-            node_id: asking
-            for node_id, asking in self._asking.items()
+        self._pending_joins = {
+            node_id: pending_joins
+            for node_id, pending_joins in self._pending_joins.items()
             # Since the request, the cluster may have reached a level that the node does not support.
-            if now - asking[1] <= ASKING_AGE_MAX_S and asking[0].level >= level
+            if now - pending_joins[1] <= PENDING_JOIN_AGE_MAX_S and pending_joins[0].level >= level
         }
         up, caught_up = self._voters_up(), self._caught_up()
         answering = up | self._learners_heard()
@@ -680,7 +682,10 @@ class MembershipChanges:
                 )
                 for each in raft.replicas.others
             },
-            asking={node_id: asking for node_id, (asking, _) in self._asking.items()},
+            pending_joins={
+                node_id: pending_joins
+                for node_id, (pending_joins, _) in self._pending_joins.items()
+            },
             view=view,
             voters_at_failure=dict(self._voters_at_failure),
             expect=self.expect,
@@ -699,7 +704,7 @@ class MembershipChanges:
             for learner in sorted(raft.replicas.learners & raft.replicas.reachable.keys())
             if self._rules.caught_up.watch(
                 learner,
-                # A learner that must copy a checkpoint is far behind, however few entries it lacks.
+                # A learner that must fetch a snapshot is far behind, however few entries it lacks.
                 is_silent=learner not in heard or learner in raft.stranded,
                 match_index=raft.matched.get(learner, 0),
                 needed_index=raft.retain_from,

@@ -1,6 +1,6 @@
 """The leader's proposal queue: it admits commands, packs them into entries, and reports each outcome to the waiting callers.
 
-submit -> admission -> waiting --(next step of the group)--> entry -> proposed -> applied: the result
+submit -> admission -> waiting --(next step of the replica)--> entry -> proposed -> applied: the result
                                                                           or leadership lost: the outcome is unknown
 """
 
@@ -131,7 +131,7 @@ class Proposals:
         traces: EntryTraces | None = None,
         entry_size_max: int = RaftSettings().entry_size_max,
     ) -> None:
-        """size_max: the limit on the bytes of pending commands.  kick(): schedules a step of the group.
+        """size_max: the limit on the bytes of pending commands.  kick(): schedules a step of the replica.
 
         entry_size_max: the largest entry that the voter accepts.
         """
@@ -384,7 +384,7 @@ class Proposals:
             try:
                 waiter(result)
             except Exception as error:
-                # Report it as asyncio does for a future's callback.  A waiter's error must not stop the group.
+                # Report it as asyncio does for a future's callback.  A waiter's error must not stop the replica.
                 context = {"message": "the result callback of a command failed", "exception": error}
                 self._loop.call_exception_handler(context)
 

@@ -6,7 +6,7 @@ entries that arrive during it share the next one.
 
     message, proposal, timer -> step -> JournalSync: write + fdatasync -> synced: send the messages that waited for it -> step
 
-Any exception here stops the process, because consensus state may be half updated.  The group calls `failed` once, and then does and sends
+Any exception here stops the process, because consensus state may be half updated.  The replica calls `failed` once, and then does and sends
 nothing more.
 """
 
@@ -82,7 +82,7 @@ class ReplicaSettings:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaInterfaces:
-    """The disk, clock, workers and network callbacks that a group uses."""
+    """The disk, clock, workers and network callbacks that a replica uses."""
 
     disk: Disk
     # Reserved disk space, which guarantees that this node can apply the entries that it acknowledges.
@@ -99,13 +99,13 @@ class ReplicaInterfaces:
     flush: Callable[[], None]
     # Close the connection of a peer that violates the protocol.
     refuse: Callable[[str, PeerRefused], None]
-    # Called once, after a fatal error in the group.
+    # Called once, after a fatal error in the replica.
     failed: Callable[[BaseException], None]
     tracer: Tracer = NO_TRACER
 
 
 class Service(Protocol):
-    """The group's interface to `ReplicatedLog`, which serves the clients."""
+    """The replica's interface to `ReplicatedLog`, which serves the clients."""
 
     # Commands that wait to be proposed or applied.
     proposals: Proposals
@@ -117,7 +117,7 @@ class Service(Protocol):
         """Called when the leader, the term, or this node's readiness as leader has changed."""
 
     def ticked(self) -> None:
-        """Called once per heartbeat interval, whether the group is busy or idle."""
+        """Called once per heartbeat interval, whether the replica is busy or idle."""
 
     async def carry_out(self, topic: str, command: bytes) -> int:
         """As leader, run a command that a follower has delegated (delegation.py).  Return the new topic id or producer id, or 0."""
@@ -186,7 +186,7 @@ class Replica:
         self._space_watch = self._watch_space()
         self.checkpoints = self._make_checkpoints(image, checkpoint_path)
         self._stopped = False
-        # Set when `stop` begins.  The group then ignores messages from peers.
+        # Set when `stop` begins.  The replica then ignores messages from peers.
         self._draining = False
         # The number of leader changes seen, including re-elections of the same node.
         self.leader_change_count = 0
@@ -288,7 +288,7 @@ class Replica:
         """
         if self._stopped:
             return
-        # The journal would never drain if the group kept accepting entries from peers.
+        # The journal would never drain if the replica kept accepting entries from peers.
         self._draining = True
         self.inbox.clear()
         await self.journal_sync.drain()
@@ -557,7 +557,7 @@ class Replica:
             self.abandon()
             self._interfaces.failed(error)
 
-    # --- Callbacks for the group's components --------------------------------------------------
+    # --- Callbacks for the replica's components --------------------------------------------------
 
     def _transmit(self, node_id: str, message: Message) -> None:
         if not self._stopped:

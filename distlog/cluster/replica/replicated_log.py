@@ -89,7 +89,7 @@ from distlog.storage.log import StoredBatch
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
-Answer = TypeVar("Answer")
+Response = TypeVar("Response")
 # A stopping node has exited or restarted after about this long.  Other nodes can answer at once.
 STOP_RETRY_DELAY_S = 1.0
 
@@ -593,7 +593,7 @@ class ReplicatedLog:
         self.served.add(batches)
         return batches
 
-    async def _run(self, run: Callable[[], Answer], blocking: bool) -> Answer:
+    async def _run(self, run: Callable[[], Response], blocking: bool) -> Response:
         return await self._read_worker.submit(run) if blocking else run()
 
     async def wait_for(self, partition: TopicPartition, offset: int) -> None:
@@ -702,7 +702,7 @@ class ReplicatedLog:
         )
         return replace(status, **self.files_status())
 
-    def standing(self) -> Readiness:
+    def readiness(self) -> Readiness:
         """Say whether this node serves its clients, and if not, why."""
         return readiness_of(
             self._attached,

@@ -79,7 +79,7 @@ def answer_plans(planned: Sequence[Planned]) -> list[Answered]:
 
 
 class Trimmer:
-    """Proposes the trims of one group, on the event loop of the node that leads it."""
+    """Proposes the trims of one replica, on the event loop of the leader."""
 
     def __init__(
         self,

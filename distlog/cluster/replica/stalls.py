@@ -1,4 +1,4 @@
-"""Detects stalls of the event loop, by measuring the duration of each step of a group and the delay of its timer.
+"""Detects stalls of the event loop, by measuring the duration of each step of a replica and the delay of its timer.
 
 A node runs on one event loop, so slow work there delays everything else: heartbeats, replies and the start of fsyncs.  Steps are timed
 directly.  A late timer shows that other work blocked the loop, or that the process did not run.  The threshold for a stall is long enough
@@ -24,7 +24,7 @@ BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
 
 @dataclass(frozen=True, slots=True)
 class StallReport:
-    """Stall statistics since the group started."""
+    """Stall statistics since the replica started."""
 
     # The longest delay, and the number of delays of at least STALL_S.
     longest_s: float
@@ -35,7 +35,7 @@ NO_STALLS = StallReport(0.0, 0)
 
 
 class Stalls:
-    """Collects the stall statistics of one group.  All times are in seconds, from the same clock."""
+    """Collects the stall statistics of one replica.  All times are in seconds, from the same clock."""
 
     def __init__(self) -> None:
         # Whether to log long stalls.  Off if the event loop belongs to a host program, which may block it.
@@ -44,7 +44,7 @@ class Stalls:
         # Shorter delays can be ignored: they are neither a new maximum nor a stall.
         self.shortest_s = 0.0
         self._count = 0
-        # Durations of the group's steps.
+        # Durations of the replica's steps.
         self.steps = Histogram(BUCKETS_S)
         # The end of the last stall, and the time of the last log line.
         self._ended_at = float("-inf")

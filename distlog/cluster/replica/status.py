@@ -76,7 +76,7 @@ class Readiness:
 
     @property
     def text(self) -> str:
-        """Return the standing as one human-readable line."""
+        """Return the readiness as one human-readable line."""
         words = f"{'ready' if self.is_ready else 'not ready'}: {self.state}"
         return f"{words}: {self.problem}" if self.problem else words
 
@@ -164,7 +164,7 @@ class CopyStatus:
     done_size: int
     # Bytes that came over the network.
     fetched_size: int
-    # The reason why the copy is waiting; "" while it makes progress.
+    # The reason why the transfer is waiting; "" while it makes progress.
     problem: str
 
 
@@ -292,7 +292,7 @@ def describe_node(
     durability: str,
     is_between_states: bool,
 ) -> NodeReport:
-    """Describe a node.  `group` is None until its cluster has formed, and while the node switches to a copied state."""
+    """Describe a node.  `replica` is None until its cluster has formed, and while the node installs a snapshot."""
     if replica is None:
         return NodeReport(
             node_id=node_id,
@@ -375,7 +375,7 @@ def _member(
 
 # --- Readiness ------------------------------------------------------------------------------------
 #
-# A standing says whether a node serves its clients, and if not, why.  Health checks, probes and the node's status use it.
+# A readiness says whether a node serves its clients, and if not, why.  Health checks, probes and the node's status use it.
 #
 #     starting     not ready: it is opening its files
 #     forming      not ready: its cluster has not formed, or has not added it yet
@@ -403,7 +403,7 @@ def readiness_of(
 ) -> Readiness:
     """Return the current state and readiness of a node.
 
-    group: None while the node opens its files (`opening`), switches to a copied state (`detached_because`), or waits for other nodes to
+    replica: None while the node opens its files (`opening`), installs a snapshot (`detached_because`), or waits for other nodes to
     form the cluster (`waiting_for`).
     """
     if is_stopping:

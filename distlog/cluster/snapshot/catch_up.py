@@ -1,10 +1,10 @@
-"""Catching up: a node that is too far behind copies a checkpoint and its segments from a peer, and switches to the copied state.
+"""Catching up: a node that is too far behind fetches a snapshot (a checkpoint and its segments) from a peer, and installs it.
 
-    the leader tells the node to copy -> a peer with a checkpoint that is new enough -> a round (copying.py)
-        -> another round, of a newer checkpoint, if the last one fetched much -> `switch`
+    the leader requests a transfer -> a peer with a checkpoint that is new enough -> a round (transfer.py)
+        -> another round, of a newer checkpoint, if the last one fetched much -> `install`
 
-After a short round the leader's journal still has the entries that follow the checkpoint.  If it has not, the leader tells the node to
-copy again.  Any connected peer can be the source, and followers come before the leader.  After a failure the next peer is tried.
+After a short round the leader's journal still has the entries that follow the checkpoint.  If it has not, the leader requests
+another transfer.  Any connected peer can be the source, and followers come before the leader.  After a failure the next peer is tried.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ logger = logging.getLogger("distlog.catch_up.catch_up")
 LITTLE_SIZE = 32 << 20
 # Between two failed attempts.
 RETRY_DELAY_S = 0.5
-# The longest delay between two failed switches.
-SWITCH_DELAY_MAX_S = 30.0
-# A copy is given up if the leader has not asked for it for so long: the node has caught up without it.
+# The longest delay between two failed installations.
+INSTALL_DELAY_MAX_S = 30.0
+# A transfer is given up if the leader has not asked for it for so long: the node has caught up without it.
 NEEDED_FOR_S = 30.0
 # Between two searches for leftovers.
 LEFTOVERS_INTERVAL_S = 60.0
@@ -49,7 +49,7 @@ Result = TypeVar("Result")
 
 
 class CatchUp:
-    """The copies of one node, one at a time."""
+    """The transfers of one node, one at a time."""
 
     def __init__(
         self,
@@ -57,17 +57,17 @@ class CatchUp:
         staging: Staging,
         applied_index: Callable[[], int],
         own_mark: Callable[[int], LogMark | None],
-        switch: Callable[[TransferredSnapshot], Awaitable[bool]],
+        install: Callable[[TransferredSnapshot], Awaitable[bool]],
         clock: Clock,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """applied_index(), own_mark(partition_id): the progress of this node.  switch(copied): switch to the copied state; returns False if
+        """applied_index(), own_mark(partition_id): the progress of this node.  install(copied): installs the snapshot; returns False if
         this node does not need it any more, or lacks a part of it.  failed(error): called if this node cannot continue.
         """
         self._staging = staging
         self._applied_index = applied_index
         self._own_mark = own_mark
-        self._switch = switch
+        self._install = install
         self._clock = clock
         # The first entry that the leader has, and when it last said so.
         self._first_index = 0
@@ -75,11 +75,11 @@ class CatchUp:
         self._work = Background(failed, self._ended)
         # Remembers a cancellation, which is lost if a group of tasks fails at the same moment.
         self._is_closed = False
-        # Segments of this node's own logs that were checked during this copy.
+        # Segments of this node's own logs that were checked during this transfer.
         self._checked: set[tuple[int, SegmentListing]] = set()
         # A peer that has just begun to write a checkpoint that is new enough.  It is asked once more before the next peer.
         self._waited_for = ""
-        # None if no copy is running.
+        # None if no transfer is running.
         self._progress: Progress | None = None
         self.counters: Counter[str] = Counter(copies_begun=0, copies_finished=0, rounds_failed=0)
 
@@ -98,14 +98,14 @@ class CatchUp:
 
     @property
     def progress(self) -> Progress | None:
-        """The progress of the running copy; None if there is none."""
+        """The progress of the running transfer; None if there is none."""
         return replace(self._progress) if self._progress is not None else None
 
     def _ended(self) -> None:
         self._progress = None
         self._checked.clear()
 
-    # --- The copy ------------------------------------------------------------------------------------
+    # --- The transfer ------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
         async with self._staging.lock:
@@ -129,14 +129,14 @@ class CatchUp:
                 failures += not self._waited_for
                 await asyncio.sleep(RETRY_DELAY_S)
                 continue
-            if await self._switch(copied):
+            if await self._install(copied):
                 self.counters["copies_finished"] += 1
                 return
             failures += 1
             refused_count += 1
             self._say(progress, "going over to the copied state failed: the node's log says why")
-            # Each switch interrupts the service for a moment, so the delay grows with each failure.
-            await asyncio.sleep(min(RETRY_DELAY_S * 2**refused_count, SWITCH_DELAY_MAX_S))
+            # Each installation interrupts the service for a moment, so the delay grows with each failure.
+            await asyncio.sleep(min(RETRY_DELAY_S * 2**refused_count, INSTALL_DELAY_MAX_S))
         logger.info("the copy is not needed any more applied_index=%d", self._applied_index())
         await self._staging.write_worker.submit(self._staging.incoming.clear)
 
@@ -213,7 +213,7 @@ class Leftovers:
         confirm: Callable[[], Awaitable[object]],
         failed: Callable[[BaseException], None],
     ) -> None:
-        """is_wanted(): whether a copy or a repair needs staged segments.  confirm(): returns when this node has all records that were
+        """is_wanted(): whether a transfer or a repair needs staged segments.  confirm(): returns when this node has all records that were
         acknowledged before the call; raises DistlogError if nobody can tell.
         """
         self._staging = staging

@@ -1,4 +1,4 @@
-"""The FILES channel of one node: it serves copies to others, and copies for itself."""
+"""The FILES channel of one node: it serves snapshots to peers, and fetches them for this node."""
 
 from __future__ import annotations
 
@@ -47,21 +47,21 @@ class FileChannelInterfaces:
 
 
 class FileChannel:
-    """Everything that one node copies, and lets others copy."""
+    """All file transfers of one node, in both directions."""
 
     def __init__(
         self,
         *,
         directory: DataDirectory,
         replica: Callable[[], Replica | None],
-        switch: Callable[[TransferredSnapshot], Awaitable[bool]],
+        install: Callable[[TransferredSnapshot], Awaitable[bool]],
         interfaces: FileChannelInterfaces,
         rate_max: int,
         spare_size: int,
         scrub: ScrubSettings,
     ) -> None:
-        """group(): the running group; None if there is none.  switch(copied): switch to the copied state; returns False if that is not
-        possible now.  rate_max: bytes per second that peers get; 0: no limit.  spare_size: bytes of the disk that a copy leaves free.
+        """replica(): the running replica; None if there is none.  install(copied): installs the snapshot; returns False if that is not
+        possible now.  rate_max: bytes per second that peers get; 0: no limit.  spare_size: bytes of the disk that a transfer leaves free.
         """
         self._replica = replica
         self._interfaces = interfaces
@@ -94,7 +94,7 @@ class FileChannel:
             staging=staging,
             applied_index=self._applied_index,
             own_mark=self._own_mark,
-            switch=switch,
+            install=install,
             clock=interfaces.clock,
             failed=interfaces.failed,
         )
@@ -102,7 +102,7 @@ class FileChannel:
             settings=scrub,
             disk=interfaces.disk,
             state_machine=self._state_machine,
-            is_copying=lambda: self.catch_up.progress is not None,
+            is_transferring=lambda: self.catch_up.progress is not None,
             staging=staging,
             read_worker=interfaces.client_read_worker,
             clock=interfaces.clock,
@@ -116,7 +116,7 @@ class FileChannel:
         )
 
     def start(self) -> None:
-        """Start scrubbing and the search for leftovers.  Copies start when they are needed."""
+        """Start scrubbing and the search for leftovers.  Transfers start when they are needed."""
         self.scrub.start()
         self.leftovers.start()
 
@@ -161,7 +161,7 @@ class FileChannel:
         )
 
     def _copy_status(self) -> CopyStatus | None:
-        """Return the progress of the running copy; None if there is none."""
+        """Return the progress of the running transfer; None if there is none."""
         progress = self.catch_up.progress
         if progress is None:
             return None

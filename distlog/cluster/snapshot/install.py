@@ -1,13 +1,14 @@
-"""The switch from a node's own state to a copied one: atomic, whatever crashes.
+"""Installs a snapshot: replaces the node's state atomically, even across crashes.
 
-    put_in_place   the copy is complete -> `incoming/switch` -> `checkpoint` replaced: from now on the new state counts
+    put_in_place   the transfer is complete -> `incoming/switch` -> `checkpoint` replaced: from now on the new state counts
     open_state     segments linked into their logs -> logs cut to the checkpoint -> new journal -> `incoming` removed
 
 Until the new `checkpoint` is durable, the old state is unchanged.  Afterwards every start repeats `open_state` until `incoming/switch` is
 removed.  A segment keeps both names until the one in its log is durable, since a rename could lose both.
 
 A checkpoint whose last entry this node does not have supersedes the whole journal: earlier entries are in the checkpoint, and later ones
-follow an entry that was never committed.  Term and vote stay, because they are promises of this node.  docs/decisions/0019 explains this.
+follow an entry that was never committed.  Term and vote stay, because this node must never vote twice in a term.  docs/decisions/0019
+explains this.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from distlog.storage.segment_files import SUFFIXES, list_segments, segment_path
 
 INSTALL_MARKER_NAME, PROBE_NAME = "switch", "probe"
 # magic, raft index and term of the checkpoint, CRC32C of its file; then the CRC32C of these.
-SWITCH = struct.Struct("<8sQQI")
+INSTALL_MARKER = struct.Struct("<8sQQI")
 INSTALL_MARKER_CRC = struct.Struct("<I")
 MAGIC = b"distlogS"
 # Segments by partition id.
@@ -52,7 +53,7 @@ def put_in_place(
     *,
     durable_sequence: int,
 ) -> None:
-    """Make a copied checkpoint the current one.  Blocks.  Logs and journal must be closed, and `open_state` must follow.
+    """Make a transferred checkpoint the current one.  Blocks.  Logs and journal must be closed, and `open_state` must follow.
 
     listings: the segments of each changed partition, staged or in this node's own log.  durable_sequence: of its own journal.  Raises
     SnapshotIncomplete, StorageFull and DiskFailed.  After SnapshotIncomplete nothing has changed.
@@ -74,7 +75,7 @@ def put_in_place(
 
 
 def _require_links(disk: Disk, incoming: Incoming) -> None:
-    """Raise SnapshotIncomplete if the file system has no hard links: after the switch it would be too late."""
+    """Raise SnapshotIncomplete if the file system has no hard links: after the installation it would be too late."""
     probe = f"{incoming.path}/{PROBE_NAME}"
     if disk.exists(probe):
         disk.remove(probe)
@@ -122,7 +123,7 @@ def _write_install_marker(disk: Disk, incoming: Incoming, image: CheckpointImage
 
 def encode_install_marker(raft_index: int, term: int, checksum: int) -> bytes:
     """Return the bytes of `switch`, for a checkpoint at this entry whose file has this CRC-32C."""
-    data = SWITCH.pack(MAGIC, raft_index, term, checksum)
+    data = INSTALL_MARKER.pack(MAGIC, raft_index, term, checksum)
     return data + INSTALL_MARKER_CRC.pack(crc32c(data))
 
 
@@ -145,9 +146,9 @@ def open_state(
     durability: Durability = Durability.FSYNC,
     tell: Callable[[str], None] = lambda _words: None,
 ) -> Recovered:
-    """Open the state of a group, after completing an interrupted switch.  Blocks.  Raises as `recover`.
+    """Open the state of a replica, after completing an interrupted installation.  Blocks.  Raises as `recover`.
 
-    disk: where the group writes.  tell(words): called with the progress, on this thread.
+    disk: where the replica writes.  tell(words): called with the progress, on this thread.
     """
     is_installing = _settle(incoming, checkpoint_path, disk)
     recovered = recover(
@@ -157,7 +158,7 @@ def open_state(
         topics_path=topics_path,
         journal_file_size_max=journal_file_size_max,
         durability=durability,
-        is_checkpoint_copied=is_installing,
+        is_checkpoint_transferred=is_installing,
         tell=tell,
     )
     if is_installing:
@@ -180,7 +181,7 @@ def _settle(incoming: Incoming, checkpoint_path: str, disk: Disk) -> bool:
     ):
         current = read_checkpoint(disk, checkpoint_path)
         if found is not None and current is not None and current.raft_index >= found[0]:
-            # The switch is older than the current checkpoint.  Its segments may have two names, so they must not be changed.
+            # The marker is older than the current checkpoint.  Its segments may have two names, so they must not be changed.
             _end(incoming)
         else:
             _remove_install_marker(incoming)
@@ -192,18 +193,20 @@ def _settle(incoming: Incoming, checkpoint_path: str, disk: Disk) -> bool:
 def _read_install_marker(disk: Disk, path: str) -> tuple[int, int, int] | None:
     file = disk.open(path, writable=False)
     try:
-        return decode_install_marker(file.read_at(0, SWITCH.size + INSTALL_MARKER_CRC.size))
+        return decode_install_marker(file.read_at(0, INSTALL_MARKER.size + INSTALL_MARKER_CRC.size))
     finally:
         file.close()
 
 
 def decode_install_marker(data: bytes) -> tuple[int, int, int] | None:
     """Return Raft index, term and checksum of a checkpoint; None if a crash interrupted the write."""
-    if len(data) < SWITCH.size + INSTALL_MARKER_CRC.size:
+    if len(data) < INSTALL_MARKER.size + INSTALL_MARKER_CRC.size:
         return None
-    if INSTALL_MARKER_CRC.unpack_from(data, SWITCH.size)[0] != crc32c(data[: SWITCH.size]):
+    if INSTALL_MARKER_CRC.unpack_from(data, INSTALL_MARKER.size)[0] != crc32c(
+        data[: INSTALL_MARKER.size]
+    ):
         return None
-    magic, raft_index, term, checksum = SWITCH.unpack_from(data)
+    magic, raft_index, term, checksum = INSTALL_MARKER.unpack_from(data)
     return (raft_index, term, checksum) if magic == MAGIC else None
 
 

@@ -1,6 +1,6 @@
-"""The messages of the FILES channel, and the requests of one node that wait for an answer.
+"""The messages of the FILES channel, and the requests of one node that wait for a response.
 
-Messages are msgpack, and msgspec checks their types on arrival.  Each request gets one answer with its number: the data, or a
+Messages are msgpack, and msgspec checks their types on arrival.  Each request gets one response with its number: the data, or a
 FileRefusal.  The answering node keeps no state between requests, so any node with the same bytes can answer the next one.
 """
 
@@ -21,11 +21,11 @@ from distlog.storage.log_mark import LogMark
 Unsigned = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 Text = Annotated[str, msgspec.Meta(max_length=1000)]
 
-# The most bytes of a file, and the most segments, in one answer.
+# The most bytes of a file, and the most segments, in one response.
 PART_SIZE_MAX = 512 << 10
 LISTED_MAX = 1000
-# Long, because at the slowest pace an answer has many others before it.
-ANSWER_TIMEOUT_S = 15.0
+# Long, because at the slowest pace a response has many others before it.
+RESPONSE_TIMEOUT_S = 15.0
 
 
 class CheckpointRequest(msgspec.Struct, array_like=True, tag=1, gc=False):
@@ -102,7 +102,7 @@ class Reason(IntEnum):
 
 
 class FileRefusal(msgspec.Struct, array_like=True, tag=7, gc=False):
-    """The answer to a request that is refused."""
+    """The response to a request that is refused."""
 
     number: Unsigned
     reason: Reason
@@ -110,22 +110,22 @@ class FileRefusal(msgspec.Struct, array_like=True, tag=7, gc=False):
 
 
 Request = CheckpointRequest | SegmentsRequest | PartRequest
-Answer = CheckpointPart | Segments | Part | FileRefusal
-Expected = TypeVar("Expected", bound=Answer)
+Response = CheckpointPart | Segments | Part | FileRefusal
+Expected = TypeVar("Expected", bound=Response)
 REQUESTS = (CheckpointRequest, SegmentsRequest, PartRequest)
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder: msgspec.msgpack.Decoder[Request | Answer] = msgspec.msgpack.Decoder(Request | Answer)
+_decoder: msgspec.msgpack.Decoder[Request | Response] = msgspec.msgpack.Decoder(Request | Response)
 # A hostile message can nest deeper than the decoder recurses, and hold text that is not UTF-8.
 _DECODING_ERRORS = (msgspec.MsgspecError, RecursionError, ValueError)
 
 
-def encode(message: Request | Answer) -> bytes:
+def encode(message: Request | Response) -> bytes:
     """Return the bytes of one message."""
     return _encoder.encode(message)
 
 
-def decode(payload: bytes, sender: str) -> Request | Answer:
+def decode(payload: bytes, sender: str) -> Request | Response:
     """Parse one message.  Raises PeerRefused if it is invalid: close the connection to `sender` then."""
     try:
         return _decoder.decode(payload)
@@ -159,34 +159,36 @@ class TransferFailed(Exception):
     def __init__(self, peer: str, reason: Reason | None, problem: str) -> None:
         super().__init__(f"{peer}: {problem}")
         self.peer = peer
-        # None if no answer came.
+        # None if no response came.
         self.reason = reason
 
 
 class Requests:
-    """The requests of this node that wait for an answer."""
+    """The requests of this node that wait for a response."""
 
     def __init__(self, send: Callable[[str, bytes], bool]) -> None:
         self._send = send
         self._count = 0
-        # By number: the peer, and the future of the answer.
-        self._waiting: dict[int, tuple[str, asyncio.Future[Answer]]] = {}
+        # By number: the peer, and the future of the response.
+        self._waiting: dict[int, tuple[str, asyncio.Future[Response]]] = {}
 
     def next_number(self) -> int:
         self._count += 1
         return self._count
 
     async def ask(self, peer: str, request: Request, expected: type[Expected]) -> Expected:
-        """Send a request and return its answer.  Raises TransferFailed."""
-        future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        """Send a request and return its response.  Raises TransferFailed."""
+        future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         self._waiting[request.number] = (peer, future)
         try:
             if not self._send(peer, encode(request)):
                 raise TransferFailed(peer, None, "it is not connected, or too much waits for it")
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 response = await future
         except TimeoutError as error:
-            raise TransferFailed(peer, None, f"no answer within {ANSWER_TIMEOUT_S:g} s") from error
+            raise TransferFailed(
+                peer, None, f"no answer within {RESPONSE_TIMEOUT_S:g} s"
+            ) from error
         finally:
             del self._waiting[request.number]
         if isinstance(response, FileRefusal):
@@ -195,8 +197,8 @@ class Requests:
             raise TransferFailed(peer, None, f"it answered with {type(response).__name__}")
         return response
 
-    def receive(self, peer: str, response: Answer) -> None:
-        """Take an answer.  It is ignored if nobody waits for it any more."""
+    def receive(self, peer: str, response: Response) -> None:
+        """Take a response.  It is ignored if nobody waits for it any more."""
         waiting = self._waiting.get(response.number)
         if waiting is not None and waiting[0] == peer and not waiting[1].done():
             waiting[1].set_result(response)

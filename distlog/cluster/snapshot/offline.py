@@ -142,7 +142,9 @@ def _stage_all(
     for name in filter(str.isdecimal, names):
         source, target = f"{topics_path}/{name}", incoming.staged_path(int(name))
         for base_offset, suffixes in list_segments(disk, source).items():
-            counts = _whole_counts(disk, source, base_offset) if suffixes == set(SUFFIXES) else None
+            counts = (
+                _intact_counts(disk, source, base_offset) if suffixes == set(SUFFIXES) else None
+            )
             if counts is None:
                 damaged.append(segment_path(source, base_offset, SUFFIXES[0]))
             elif counts.batch_count:
@@ -152,7 +154,7 @@ def _stage_all(
     return count, size, tuple(damaged)
 
 
-def _whole_counts(disk: Disk, directory: str, base_offset: int) -> Counts | None:
+def _intact_counts(disk: Disk, directory: str, base_offset: int) -> Counts | None:
     """Check every byte of a segment, and return how much data it has; None if it is damaged."""
     try:
         scan = SegmentScan(disk, directory, base_offset)

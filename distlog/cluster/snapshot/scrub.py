@@ -1,7 +1,7 @@
 """Scrubbing: each segment is read again from time to time, at a slow pace, and damaged ones are replaced.
 
     interval over, or a read has found damage -> segments one by one, a window at a time -> a fault
-        sealed: a copy from an undamaged peer is fetched, checked, and put in place, without a restart
+        sealed: a transfer from an undamaged peer is fetched, checked, and put in place, without a restart
         active: logged, since it is still written; the checkpoint of the next copy replaces it
     a start has set segments aside, missing or cut short -> the peer's segments are fetched, and become readable
 
@@ -75,19 +75,19 @@ class Scrub:
         settings: ScrubSettings,
         disk: Disk,
         state_machine: Callable[[], StateMachine | None],
-        is_copying: Callable[[], bool],
+        is_transferring: Callable[[], bool],
         staging: Staging,
         read_worker: Worker,
         clock: Clock,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """state_machine(): that of the running group; None if there is none.  is_copying(): whether a copy uses `incoming`.  read_worker:
-        the worker of client reads; when it has run an operation, no earlier read holds a replaced file.
+        """state_machine(): that of the running replica; None if there is none.  is_transferring(): whether a transfer uses `incoming`.
+        read_worker: the worker of client reads; when it has run an operation, no earlier read holds a replaced file.
         """
         self._settings = settings
         self._disk = disk
         self._state_machine = state_machine
-        self._is_copying = is_copying
+        self._is_transferring = is_transferring
         self._staging = staging
         self._check_worker = staging.check_worker
         self._read_worker = read_worker
@@ -98,16 +98,16 @@ class Scrub:
             passes=0, bytes_checked=0, faults_found=0, segments_repaired=0, repairs_failed=0
         )
         self._work = Background(failed)
-        # Remembers a cancellation, which is lost if a group of tasks fails at the same moment.
+        # Remembers a cancellation, which is lost if a task group fails at the same moment.
         self._is_closed = False
         self._next_pass_at = clock.monotonic() + min(settings.interval_s, FIRST_DELAY_MAX_S)
         self._next_repair_at = 0.0
         # A shorter interval between passes also shortens that between repairs.
         self._repair_interval_s = min(REPAIR_INTERVAL_S, settings.interval_s or REPAIR_INTERVAL_S)
-        # The peers that were connected at the last look.
+        # The peers that were connected at the last poll.
         self._known_peers: frozenset[str] = frozenset()
         # The state whose set-aside segments have been collected.
-        self._looked_at: StateMachine | None = None
+        self._checked_machine: StateMachine | None = None
 
     def start(self) -> None:
         self._work.begin(self._run)
@@ -159,9 +159,9 @@ class Scrub:
     def _check_set_aside(self) -> None:
         """Collect the segments that a start has set aside, once for each state of this node."""
         machine = self._state_machine()
-        if machine is None or machine is self._looked_at:
+        if machine is None or machine is self._checked_machine:
             return
-        self._looked_at = machine
+        self._checked_machine = machine
         if not any(partition.log.has_set_aside for partition in machine.partitions()):
             return
         for target in self._targets():
@@ -242,8 +242,8 @@ class Scrub:
     # --- Repair --------------------------------------------------------------------------------------
 
     async def _repair_all(self) -> None:
-        if self._is_copying():
-            # The copied state replaces it.
+        if self._is_transferring():
+            # The snapshot replaces it.
             return
         known = {target.path: target for target in self._targets(set(self.damaged))}
         for path in list(self.damaged):
@@ -299,7 +299,7 @@ class Scrub:
             for listing in listings:
                 if not await self._check_worker.submit(has, target.partition_id, listing):
                     await fetch.segment(target.partition_id, listing)
-            if self._state_machine() is not machine or self._is_copying():
+            if self._state_machine() is not machine or self._is_transferring():
                 return
             for listing in listings:
                 if not await fetch.write_worker.submit(take_place, target.partition_id, listing):

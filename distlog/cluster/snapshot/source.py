@@ -1,4 +1,4 @@
-"""The source of copies: reads files of this node for peers that are behind, one request after the other.
+"""The source of transfers: reads files of this node for peers that are behind, one request after the other.
 
 Every node with a new enough checkpoint can be a source.  Between two requests it keeps only the bytes of the last requested checkpoint.
 A worker reads the files, and a pace limits what is sent, so that clients come first.
@@ -18,7 +18,6 @@ from distlog.cluster.snapshot.background import Background
 from distlog.cluster.snapshot.messages import (
     LISTED_MAX,
     PART_SIZE_MAX,
-    Answer,
     CheckpointPart,
     CheckpointRequest,
     FileRefusal,
@@ -26,6 +25,7 @@ from distlog.cluster.snapshot.messages import (
     PartRequest,
     Reason,
     Request,
+    Response,
     Segments,
     SegmentsRequest,
 )
@@ -75,13 +75,13 @@ class Source:
         self._topics_path = topics_path
         self._worker = worker
         self._clock = clock
-        self._pace = RateLimiter(clock, rate_max)
+        self._rate_limiter = RateLimiter(clock, rate_max)
         self._send = send
         self._waiting_size = waiting_size
         self._checkpoint_index = checkpoint_index
         self._checkpoint_wanted = checkpoint_wanted
         self._requests: deque[tuple[str, Request]] = deque()
-        # The answers that are being prepared, in the order of sending.
+        # The responses that are being prepared, in the order of sending.
         self._answers: deque[tuple[str, Request, asyncio.Future[bytes]]] = deque()
         self._background = Background(failed)
         # Raft index and bytes of the last requested checkpoint, and the time of the last request.
@@ -111,17 +111,17 @@ class Source:
             while self._requests and len(self._answers) < READ_AHEAD:
                 sender, request = self._requests.popleft()
                 self._answers.append((sender, request, self._begin(request)))
-            delay_s = self._pace.delay_s()
+            delay_s = self._rate_limiter.delay_s()
             if delay_s:
                 await asyncio.sleep(delay_s)
             elif self._waiting_size(self._answers[0][0]) > QUEUED_SIZE_MAX:
-                # Another peer may have room for its answer.
+                # Another peer may have room for its response.
                 self._answers.rotate(-1)
                 await asyncio.sleep(POLL_INTERVAL_S)
             else:
-                await self._send_answer(*self._answers.popleft())
+                await self._send_response(*self._answers.popleft())
 
-    async def _send_answer(
+    async def _send_response(
         self, sender: str, request: Request, response: asyncio.Future[bytes]
     ) -> None:
         try:
@@ -131,7 +131,7 @@ class Source:
             logger.debug("nothing to copy peer=%s problem=%s", sender, error)
             self._refuse(sender, request, Reason.GONE, str(error)[:1000])
             return
-        self._pace.sent(len(payload))
+        self._rate_limiter.sent(len(payload))
         self.counters["bytes_sent"] += len(payload)
         # A disconnected peer asks again when it is back.
         self._send(sender, payload)
@@ -141,7 +141,7 @@ class Source:
         self._send(sender, messages.encode(FileRefusal(request.number, reason, problem)))
 
     def _begin(self, request: Request) -> asyncio.Future[bytes]:
-        """Start to create the payload of an answer."""
+        """Start to create the payload of a response."""
         match request:
             case CheckpointRequest():
                 return asyncio.get_running_loop().create_task(self._checkpoint_part(request))
@@ -174,7 +174,7 @@ class Source:
             self.counters["refusals"] += 1
             problem = "there is another checkpoint by now"
             return messages.encode(FileRefusal(number, Reason.GONE, problem))
-        end = request.position + self._pace.part_size(PART_SIZE_MAX)
+        end = request.position + self._rate_limiter.part_size(PART_SIZE_MAX)
         part = data[request.position : end]
         return messages.encode(CheckpointPart(number, raft_index, len(data), part))
 
@@ -196,12 +196,12 @@ class Source:
         listings, is_last = list_log(self._disk, path, mark, request.from_base, LISTED_MAX)
         return messages.segments_of(request.number, listings, is_last)
 
-    def _read(self, request: PartRequest) -> Answer:
+    def _read(self, request: PartRequest) -> Response:
         directory = f"{self._topics_path}/{request.partition_id:020d}"
         path = segment_path(directory, request.base_offset, SUFFIXES[request.file])
         file = self._disk.open(path, writable=False)
         try:
-            data = file.read_at(request.position, self._pace.part_size(request.size))
+            data = file.read_at(request.position, self._rate_limiter.part_size(request.size))
         finally:
             file.close()
         if not data:
@@ -212,7 +212,7 @@ class Source:
 
 
 class RateLimiter:
-    """The rate at which this node sends copies, to all peers together: a budget that fills with time."""
+    """The rate at which this node sends transfers, to all peers together: a budget that fills with time."""
 
     def __init__(self, clock: Clock, rate_max: int) -> None:
         """rate_max: bytes per second; 0: no limit."""

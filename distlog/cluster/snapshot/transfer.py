@@ -1,6 +1,6 @@
-"""One round of a copy: a checkpoint, and all segments that it needs and that this node lacks.
+"""One round of a snapshot transfer: a checkpoint, and all segments that it needs and that this node lacks.
 
-    checkpoint -> the peer's list of segments for each changed partition -> segments, several at once -> Copied
+    checkpoint -> the peer's list of segments for each changed partition -> segments, several at once -> TransferredSnapshot
 
 If a round fails, staged segments stay (storage/incoming.py).  The next round, perhaps with another checkpoint from another peer, copies
 only what is missing.
@@ -36,7 +36,7 @@ from distlog.storage.listing import SegmentListing
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.segment_files import SUFFIXES, TABLE
 
-# Segments that are copied at once, and requests that wait for an answer: enough to overlap network, disk and checksums.
+# Segments that are copied at once, and requests that wait for a response: enough to overlap network, disk and checksums.
 SEGMENTS_AT_ONCE = 4
 REQUESTS_AT_ONCE = 16
 CHECKPOINT_SIZE_MAX = 256 << 20
@@ -45,22 +45,22 @@ TABLE_SIZE_MAX = 2 << 30
 
 @dataclass(slots=True)
 class Progress:
-    """The progress of a copy."""
+    """The progress of a transfer."""
 
     source: str = ""
     raft_index: int = 0
     # The size of the checkpoint's changed segments, and the part of it that this node has: staged, in its own log, or partly copied.
     size: int = 0
     done_size: int = 0
-    # Bytes received from peers since the copy began.
+    # Bytes received from peers since the transfer began.
     fetched_size: int = 0
-    # What the copy waits for; empty while it proceeds.
+    # What the transfer waits for; empty while it proceeds.
     problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class TransferredSnapshot:
-    """The result of a round: everything that a switch needs."""
+    """The result of a round: everything that the installation needs."""
 
     image: CheckpointImage
     # The segments of each partition whose log differs from this node's.
@@ -69,10 +69,10 @@ class TransferredSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class Staging:
-    """The means to stage segments of peers.  One copy or repair uses them at a time."""
+    """The means to stage segments of peers.  One transfer or repair uses them at a time."""
 
     incoming: Incoming
-    # Held by the copy or repair that uses `incoming`.
+    # Held by the transfer or repair that uses `incoming`.
     lock: asyncio.Lock
     requests: Requests
     # The peers to ask, the best first.
@@ -209,7 +209,7 @@ class Round:
         checked: set[tuple[int, SegmentListing]],
     ) -> None:
         """own_mark(partition_id): the end of this node's own log of a partition; None if there is none.  checked: the segments of its own
-        logs that were fully checked during this copy, with their partitions.  A round adds to them.
+        logs that were fully checked during this transfer, with their partitions.  A round adds to them.
         """
         self._fetch = fetch
         self._own_mark = own_mark

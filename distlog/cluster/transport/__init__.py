@@ -1,30 +1,28 @@
-"""How nodes talk to each other: one TCP connection per pair, carrying frames of several channels.
+"""Connections between nodes: one TCP connection for each pair, with frames of several channels.
 
-    PeerNetwork (network.py)      who is welcome, deadlines, what is logged, when to dial again; tells its owner by PeerEvents
-      Stream                        one connection on its asyncio transport; gathers the frames of one step in one write
-        PeerConnection (connection.py)   bytes in, events out: the handshake, and frames with size, checksum, channel and group
-          handshake.py                     who is who: Greeting, Accepted, Refused, Alive
-      Pairing (pairing.py)          which connection of a pair counts, when both nodes dialled
-      Dialler (dialling.py)         opens connections, backs off
+    network        `PeerNetwork` admits peers, enforces deadlines, and reports to its owner through `PeerEvents`
+      connection   bytes in, events out: frames with a size, a checksum, a channel and a Raft group id
+        handshake  the messages that identify both ends: Greeting, Accepted, Refused, Alive
+      pairing      chooses one connection when both nodes have dialled
+      dialling     opens connections, with backoff
+    log_throttle   limits the rate of log lines about peers
 
-`PeerConnection` and `Pairing` know nothing of asyncio, time or sockets.  `PeerNetwork` knows nothing of how bytes become messages.  The
-network, the clock and the random generator are ports (`runtime.py`), so a simulation runs this very code on virtual time.
-docs/change/protocol.md has the bytes.
+`PeerConnection` and `Pairing` use no asyncio, time or sockets.  `PeerNetwork` does not parse bytes.  The network, the clock and the
+random generator are interfaces (base/runtime.py), so the simulation runs this code on virtual time.  docs/change/protocol.md describes
+the bytes.
 
-Invariants:
-
-- No frame travels before the handshake is over.  Each end has told the other its node id, the random id of its data directory and its
-  cluster id, and each has accepted the other.  A node with the right name and a wiped disk is a stranger.  A refused node is told why,
-  and logs it.
-- Each pair has one live connection.  A peer that dials anew replaces the old connection at once, even one that still looks healthy, and
-  the rules of `pairing.py` make both ends choose the same one.  A connection that has lost delivers nothing after `peer_disconnected`.
-- The frames between `peer_connected` and `peer_disconnected` are the beginning of what the other end sent between the same two events:
-  in order, without gaps or repetition.  The end may be lost, since nothing is sent twice.
-- `send` only queues.  It never calls back, so it may be called from anywhere, even from an event.
-- Everything has a limit (`limits.py`): bytes and time before the handshake is over, strangers, frames, queues, silence.
-- Bytes from a peer can close its connection and do nothing else.  Names that it sends are only compared and logged.
+Invariants
+- No frame travels before the handshake ends.  In it, each end sends its node id, the random id of its data directory and its cluster id,
+  and accepts the other end.  A node with a known name and a wiped disk is a stranger.  A refused node learns the reason, and logs it.
+- Each pair has one live connection.  A peer that dials again replaces the old connection at once, even a healthy one, and `pairing` makes
+  both ends choose the same one.  A replaced connection delivers nothing after `peer_disconnected`.
+- The frames between `peer_connected` and `peer_disconnected` are a prefix of those that the other end sent between the same two events:
+  in order, without gaps or duplicates.  The last ones may be lost, because nothing is sent twice.
+- `send` only queues.  It never calls back, so any code may call it, even an event handler.
+- Everything has a limit (`limits`): the bytes and the time of a handshake, strangers, frames, queues and silence.
+- Invalid bytes from a peer close its connection, and have no other effect.  The names that it sends are only compared and logged.
 - Before the cluster has formed, connections only exchange greetings (`hello_received`).  `restart_connections` then makes every node
-  greet again, and `peer_connected` means that both sides belong to the same cluster.
+  greet again, and `peer_connected` means that both ends belong to the same cluster.
 
 Deliberately absent: acknowledgements and retries (Raft repeats what matters), ordering between connections, routing through a third node,
 discovery of addresses, compression, and threads.  Encryption wraps the transport, below this package.

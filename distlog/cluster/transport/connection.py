@@ -1,7 +1,7 @@
 """One connection between two nodes as a state machine: bytes in, events out; no clock, no socket, no event loop.
 
 The owner passes received bytes to `receive_data` and then takes `next_event` until it returns None.  `greet`, `accept` and `refuse`
-return the bytes to send.  Events come one at a time, because the answer to one (accept or refuse a greeting) decides whether the bytes
+return the bytes to send.  Events come one at a time, because the response to one (accept or refuse a greeting) decides whether the bytes
 after it are welcome.  So the events depend on the bytes, never on how the network cut them.
 
     GREETING -- their Greeting --> DECIDING -- accept() --> ACCEPTING -- their Accepted --> OPEN or ACQUAINTED
@@ -58,13 +58,13 @@ TAIL_SIZE = TAIL.size
 PARTIAL_SIZE_MIN = 64 << 10
 PIECE_SIZE_MIN = 4 << 10
 
-# The answer to a client that connects to the port for nodes, in HTTP/1.1: gRPC clients show its status, curl and browsers its text.
-# Without an answer they could only report a closed connection.
+# The response to a client that connects to the port for nodes, in HTTP/1.1: gRPC clients show its status, curl and browsers its text.
+# Without a response they could only report a closed connection.
 PROBLEM = "a client took this port for its own: it is the one for the other nodes, clients connect to --listen"
 SPEAKS_TLS = "the far end speaks TLS and this node does not: start all nodes with --tls-cert or none; a client connects to --listen instead"
 TEXT = b"This port is for the other nodes. Clients connect to that of --listen.\n"
 # "Misdirected Request": the client of distlog recognizes it (`client/transport/attempts.py`).
-ANSWER = (
+MISDIRECTED_RESPONSE = (
     b"HTTP/1.1 421 Misdirected Request\r\nContent-Type: text/plain\r\nConnection: close\r\n"
     b"Content-Length: %d\r\n\r\n%s" % (len(TEXT), TEXT)
 )
@@ -295,7 +295,7 @@ class PeerConnection(FrameDecoder):
                     return self._violated(problem)
         except ClientReceived as error:
             self.phase = Phase.CLOSED
-            return Violated(str(error), ANSWER)
+            return Violated(str(error), MISDIRECTED_RESPONSE)
         except MalformedFrame as error:
             return self._violated(str(error))
         return None

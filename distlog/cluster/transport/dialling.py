@@ -35,7 +35,7 @@ class Backoff:
         self._refused = False
 
     def refused(self) -> None:
-        """Use the longest delay, since only an operator can change the answer."""
+        """Use the longest delay, since only an operator can change the response."""
         self._refused = True
 
     def next_delay_s(self) -> float:

@@ -172,7 +172,7 @@ def identity_problem(hello: Hello, own: Hello, dialled_id: str | None) -> str | 
     """Return why the sender of `hello` cannot be a peer of `own`; None if nothing forbids it.
 
     dialled_id: the node that was expected at the dialled address; None for an incoming connection.  The caller decides whether the node,
-    and its directory, are known.  Operators of both nodes read the answer, so it names both.
+    and its directory, are known.  Operators of both nodes read the response, so it names both.
     """
     if hello.node_id == own.node_id:
         return (

@@ -1,7 +1,7 @@
 """Log lines about peers, limited to a rate that people can read.
 
 An unreachable or refused peer is dialled again every second, and strangers may connect at any rate.  Counters count everything, but the
-log gets the same complaint about the same peer once a minute, and complaints of one kind once a second.  Problems that usually pass by
+log gets the same warning about the same peer once a minute, and warnings of one kind once a second.  Problems that usually pass by
 themselves, because one node learns something a moment later than another, are logged only if they last.
 """
 
@@ -14,7 +14,7 @@ from distlog.base.runtime import Clock
 REPEAT_S = 60.0
 INTERVAL_S = 1.0
 # A passing problem lasts if it is still there after the first time, without a longer pause than the second.
-PATIENCE_S, PATIENCE_GAP_S = 5.0, 10.0
+GRACE_S, GRACE_GAP_S = 5.0, 10.0
 # The id for all nodes that have not been identified.  They share one allowance, so the table stays small.
 STRANGER = ""
 
@@ -22,7 +22,7 @@ logger = logging.getLogger("distlog.peer")
 
 
 class LogThrottle:
-    """Decides which complaints are logged."""
+    """Decides which warnings are logged."""
 
     def __init__(self, clock: Clock, passing: tuple[str, ...] = ()) -> None:
         """passing: the endings of problems that usually pass by themselves."""
@@ -48,13 +48,13 @@ class LogThrottle:
 
     def _lasts(self, key: tuple[str, str], now: float) -> bool:
         since, last = self._lasting.get(key, (now, now))
-        if now - last > PATIENCE_GAP_S:
+        if now - last > GRACE_GAP_S:
             since = now
         self._lasting[key] = (since, now)
-        return now - since >= PATIENCE_S
+        return now - since >= GRACE_S
 
     def forget(self, node_id: str) -> None:
-        """Log the next complaint about this node soon, and not only after a minute, since it has worked in between.
+        """Log the next warning about this node soon, and not only after a minute, since it has worked in between.
 
         Not at once, because a peer may finish handshakes and then break the protocol at any rate.
         """

@@ -280,7 +280,7 @@ class PeerNetwork:
         """Queue one frame.  It leaves at the end of this step of the loop, or at `flush`.
 
         A payload may have several parts, which are never joined, so several nodes can be sent the same large part.
-        Returns False, and sends nothing, if the node is not connected or too many bytes wait for it.  True promises nothing, since the
+        Returns False, and sends nothing, if the node is not connected or too many bytes wait for it.  True is no guarantee, since the
         connection may break.  Never calls back.
         """
         stream = self._open.get(node_id)

@@ -6,7 +6,7 @@ up (`attempt`), and these rules decide:
 
 1. Of two connections on which both ends have greeted, the one counts on which the node with the smaller id greeted last.  Both ends know
 that number.
-2. An incoming dial is stale if the same process has greeted later on the current connection.  It is dropped without an answer.  Any other
+2. An incoming dial is stale if the same process has greeted later on the current connection.  It is dropped without a response.  Any other
 dial replaces the current connection at once, even a healthy one: its sender has no connection, or it would not have dialled.
 3. A node with a current connection does not dial, and drops a dial of its own that finishes meanwhile.
 

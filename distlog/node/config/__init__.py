@@ -5,7 +5,6 @@
     kinds      the syntax of addresses, sizes, times and other values
     table      ServeConfig: each field has a kind, limits and a help text
     load       reads the three sources into one checked ServeConfig
-    key_files  reads passwords and keys from files
 
 Invariants: `load` raises ConfigurationInvalid for an unknown flag or key, for a variable that looks like a misspelled setting, and for a
 value beyond its limits.  The error names the problem and the nearest known name.  A ServeConfig that `load` returned needs no further

@@ -172,7 +172,7 @@ def parse_seconds(value: object) -> float:
     return seconds
 
 
-def parse_install_marker(value: object) -> bool:
+def parse_switch(value: object) -> bool:
     if isinstance(value, bool):
         return value
     if value in ("true", "false"):
@@ -262,4 +262,4 @@ DISCOVERY = ValueSyntax("gossip|static|dns://NAME:PORT|serf|serf://HOST:PORT", p
 BYTES = ValueSyntax("BYTES", parse_bytes, show_bytes)
 NUMBER = ValueSyntax("NUMBER", parse_number)
 SECONDS = ValueSyntax("SECONDS", parse_seconds, lambda seconds: f"{seconds:.10g}")
-SWITCH = ValueSyntax("true|false", parse_install_marker, lambda switch: str(switch).lower())
+SWITCH = ValueSyntax("true|false", parse_switch, lambda switch: str(switch).lower())

@@ -198,7 +198,7 @@ class StreamContext(CallContext):
     """The context of a streaming call."""
 
     def __init__(self, peer: str, requests: Pipe, responses: Pipe, serialize: Any) -> None:
-        """serialize: of the answers; None if the handler writes bytes."""
+        """serialize: of the responses; None if the handler writes bytes."""
         super().__init__(peer)
         self._requests, self._answers = requests, responses
         self._serialize = serialize

@@ -5,5 +5,5 @@
     node_discovery  connects the discovery backend with the node
     leaving         removes the node from its cluster for good
 
-Only `consensus` decides who is a member, by entries of the journal.  This package takes no part in votes, and uses no files of the log.
+Only `cluster.replica` changes the members, by journal entries.  This package takes no part in votes, and uses no files of the log.
 """

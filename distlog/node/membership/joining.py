@@ -33,7 +33,7 @@ from distlog.storage.data_directory import DataDirectory
 
 logger = logging.getLogger("distlog.membership.joining")
 
-ANSWER_TIMEOUT_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 DELAY_MIN_S = 0.25
 DELAY_MAX_S = 5.0
 # After this many failed rounds, the log reports a warning.
@@ -129,17 +129,17 @@ class JoinProcess:
             self._interfaces.random,
             judge=self._known_peers.judge_found,
             is_finished=self._known_peers.is_in_touch,
-            looked_around=self._looked_around,
+            discovery_finished=self._discovery_finished,
         )
 
-    def _looked_around(self, found: Sequence[NodeDescription]) -> None:
+    def _discovery_finished(self, found: Sequence[NodeDescription]) -> None:
         agreement = self._formation.agreement
         if agreement is None or self._formation.configuration is not None:
             return
         for each in found:
             if each.cluster_id:
                 agreement.found(each.cluster_id)
-        if agreement.looked_around():
+        if agreement.discovery_finished():
             # This node may now agree to a proposal that it received earlier.
             self._known_peers.peers.restart_connections()
         self._say_what_is_missing()
@@ -218,7 +218,7 @@ class JoinRequester:
     async def _try(self, address: tuple[str, int]) -> str:
         """Ask one node for the members; return what went wrong."""
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 members = await self._ask_members(address)
         except (DistlogError, OSError) as error:
             return str(error) or type(error).__name__
@@ -256,7 +256,7 @@ class NodeFinder:
         *,
         judge: Callable[[NodeDescription], str | None],
         is_finished: Callable[[], bool],
-        looked_around: Callable[[Sequence[NodeDescription]], None],
+        discovery_finished: Callable[[Sequence[NodeDescription]], None],
     ) -> None:
         """addresses(): client addresses of nodes, perhaps including this one.
 
@@ -270,7 +270,7 @@ class NodeFinder:
         self._random = random
         self._judge = judge
         self._is_finished = is_finished
-        self._looked_around = looked_around
+        self._discovery_finished = discovery_finished
         # Client addresses of the nodes that belong to a cluster already.
         self.members: tuple[tuple[str, int], ...] = ()
         # The last logged problem of each address, and its number of unanswered questions in a row.
@@ -289,7 +289,7 @@ class NodeFinder:
                 if each is not None and each.cluster_id
             )
             if addresses:
-                self._looked_around([each for each in responses if each is not None])
+                self._discovery_finished([each for each in responses if each is not None])
             await asyncio.sleep(delay_s * self._random.uniform(0.75, 1.0))
             delay_s = min(2 * delay_s, SEARCH_DELAY_MAX_S)
 
@@ -309,7 +309,7 @@ class NodeFinder:
         """Return the node at an address if it belongs together with this one."""
         self._silences[address] += 1
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 found, _ = await self._ask_node(address)
         except (DistlogError, OSError) as error:
             problem: str | None = str(error) or type(error).__name__

@@ -40,7 +40,7 @@ class KnownPeers:
         replica: Callable[[], Replica | None],
         events: PeerEvents,
     ) -> None:
-        """group(): the running group; None: the cluster is not formed.  events: receives the events of the connections in `peers`."""
+        """replica(): the running replica; None: the cluster is not formed.  events: receives the events of the connections in `peers`."""
         self._settings = settings
         self._directory_id = directory_id
         self._formation = formation
@@ -126,7 +126,7 @@ class KnownPeers:
 
     @property
     def configuration(self) -> Configuration:
-        """Return the present configuration.  There must be a group."""
+        """Return the present configuration.  There must be a replica."""
         replica = self._replica()
         assert replica is not None, "there are members only after the cluster is formed"
         return replica.configuration

@@ -51,7 +51,7 @@ class LeaveProcess:
         discovery: NodeDiscovery,
         replica: Callable[[], Replica | None],
     ) -> None:
-        """group(): the running group; None: this node belongs to no cluster."""
+        """replica(): the running replica; None: this node belongs to no cluster."""
         self._settings = settings
         self._interfaces = interfaces
         self._log = log

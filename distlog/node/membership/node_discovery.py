@@ -87,7 +87,9 @@ def _agent(settings: NodeSettings, interfaces: NodeInterfaces, name: str) -> Age
     if chosen.host:
         address = AgentAddress(chosen.host, chosen.port, options.rpc_auth)
         return ExternalAgent(address, interfaces.network)
-    assert interfaces.programs is not None, "a node that starts an agent needs a port for programs"
+    assert interfaces.programs is not None, (
+        "a node that starts an agent needs an interface to programs"
+    )
     host, port = options.listen
     return ManagedAgent(
         AgentSettings(
@@ -117,7 +119,7 @@ class NodeDiscovery:
         known_peers: KnownPeers,
         replica: Callable[[], Replica | None],
     ) -> None:
-        """group(): the running group; None: the cluster is not formed."""
+        """replica(): the running replica; None: the cluster is not formed."""
         self._settings = settings
         self._interfaces = interfaces
         self._known_peers = known_peers

@@ -1,12 +1,11 @@
 """The monitoring port of a node: metrics, health and status by HTTP.
 
-    http      a small HTTP/1.1 server with limits: bytes -> h11 -> path -> page
-    monitor   the pages: /metrics, /livez, /readyz and /status
+    monitor   the pages: /metrics, /livez, /readyz and /status, which `server.http` serves
     metrics   the table of all metrics, from which docs/operate/metrics.md is generated
     collector reads the values of all metrics from a node
 
 Invariants
-- The code that handles records does not know this package.  It counts with plain integers and `measures.Histogram`, which the collector
+- The code that handles records does not know this package.  It counts with plain integers and `Histogram`s, which the collector
   reads on request.  Without requests, monitoring costs nothing else.
 - Requests are limited, too: by number of connections, by time, and each page is generated only a few times per second.
 - Clients cannot choose the value of a label, except for names of topics, of which only a fixed number is shown.

@@ -45,7 +45,7 @@ from distlog.state.topics import Partition, Topic
 # How many topics have their own label: the oldest ones, so that a new topic changes no existing series.
 TOPIC_COUNT_MAX = 100
 # How many of the other topics to read per request.
-LOOK_COUNT = 250
+REFRESH_COUNT = 250
 # The label for all other topics together.  It is not a valid topic name.
 OTHERS = "*"
 PEER_COUNTED = {"bytes_sent", "bytes_received", "frames_sent", "frames_received"}
@@ -61,7 +61,7 @@ class CallCounters(Protocol):
     @property
     def limits(self) -> ServerLimits: ...
     @property
-    def room(self) -> WriteBudget: ...
+    def budget(self) -> WriteBudget: ...
     @property
     def tail_count(self) -> int: ...
     @property
@@ -213,13 +213,13 @@ class NodeCollector(Collector):
 
 def _node(samples: MetricSamples, sources: MetricSources) -> None:
     log = sources.node.replicated_log
-    standing, status = log.standing(), log.status(with_topics=False)
+    readiness, status = log.readiness(), log.status(with_topics=False)
     samples.put("build_info", 1, __version__)
     samples.put("node_info", 1, status.node_id, status.cluster_id)
     samples.put("start_time_seconds", sources.started_at_s)
-    samples.put("ready", standing.is_ready)
+    samples.put("ready", readiness.is_ready)
     for state in STATES:
-        samples.put("state", state == standing.state, state)
+        samples.put("state", state == readiness.state, state)
     for (package, level), count in list(sources.log.counts.items()):
         samples.put("log_messages_total", count, package, level)
 
@@ -268,8 +268,8 @@ def _calls(samples: MetricSamples, listener: CallCounters) -> None:
     samples.put("tails_max", listener.limits.tail_count_max)
     samples.put("unread_bytes", listener.unread_size)
     samples.put("unread_max_bytes", listener.limits.unread_size_max)
-    samples.put("writes_bytes", listener.room.size)
-    samples.put("writes_max_bytes", listener.room.size_max)
+    samples.put("writes_bytes", listener.budget.size)
+    samples.put("writes_max_bytes", listener.budget.size_max)
 
 
 def _kafka(samples: MetricSamples, listener: KafkaCounters) -> None:
@@ -343,12 +343,12 @@ class TopicTotals:
 
     def _refresh_some(self, partitions: list[Partition]) -> None:
         """Look at the next of the others: at all of ten thousand each time would hold up the node."""
-        looked_at = partitions[self._position : self._position + LOOK_COUNT]
-        logs = [partition.log for partition in looked_at]
+        refreshed = partitions[self._position : self._position + REFRESH_COUNT]
+        logs = [partition.log for partition in refreshed]
         size, record_count = self._adding
         size += sum(log.size for log in logs)
         record_count += sum(log.next_offset - log.start_offset for log in logs)
-        self._position += LOOK_COUNT
+        self._position += REFRESH_COUNT
         self._adding = (size, record_count)
         if self._position >= len(partitions):
             self._others = self._adding
@@ -476,7 +476,7 @@ def _loop(samples: MetricSamples, replica: Replica) -> None:
 
 
 # How many groups to read per request; fewer if they have committed more offsets than this.
-GROUP_LOOK_COUNT, OFFSET_COUNT = 500, 2000
+GROUP_REFRESH_COUNT, OFFSET_COUNT = 500, 2000
 # How many groups have their own label: those with the greatest lag.
 LAG_COUNT_MAX = 100
 
@@ -521,7 +521,7 @@ class GroupTotals:
             self._left = list(groups.names())
             self._begin()
         offset_count = 0
-        for _ in range(min(GROUP_LOOK_COUNT, len(self._left))):
+        for _ in range(min(GROUP_REFRESH_COUNT, len(self._left))):
             offset_count += self._read_group(groups, self._left.pop())
             if offset_count >= OFFSET_COUNT:
                 break

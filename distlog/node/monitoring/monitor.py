@@ -91,8 +91,8 @@ class Monitor:
 
     # --- The content of the pages ---------------------------------------------------------------
 
-    def standing(self) -> Readiness:
-        return self._node.replicated_log.standing()
+    def readiness(self) -> Readiness:
+        return self._node.replicated_log.readiness()
 
     def status(self) -> NodeReport:
         return self._node.replicated_log.status(with_topics=False)
@@ -171,7 +171,7 @@ def pages_of(
 
 
 def livez(node: Monitor) -> Page:
-    """Tell whether the process is alive.  An answer already shows that its event loop runs."""
+    """Tell whether the process is alive.  A response already shows that its event loop runs."""
     if node.failure:
         return text_page(
             f"not alive: this node stops because of an error: {node.failure}", UNAVAILABLE
@@ -185,17 +185,17 @@ def readyz(node: Monitor) -> Page:
         return text_page(
             f"not ready: this node stops because of an error: {node.failure}", UNAVAILABLE
         )
-    standing = node.standing()
-    return text_page(standing.text, 200 if standing.is_ready else UNAVAILABLE)
+    readiness = node.readiness()
+    return text_page(readiness.text, 200 if readiness.is_ready else UNAVAILABLE)
 
 
 def status(node: Monitor) -> Page:
     """Return the status of the node, and what it knows about the others, without asking them."""
-    standing = node.standing()
+    readiness = node.readiness()
     shown = {
-        "ready": standing.is_ready and not node.failure,
-        "state": standing.state,
-        "problem": node.failure or standing.problem,
+        "ready": readiness.is_ready and not node.failure,
+        "state": readiness.state,
+        "problem": node.failure or readiness.problem,
         **dataclasses.asdict(node.status()),
         **node.extras(),
     }

@@ -1,8 +1,8 @@
-"""Record batches of Kafka (format 2, since version 0.11): checked, stored as they came, read and made.
+"""Validates, reads and builds Kafka's record batches (format 2, since Kafka 0.11).
 
-    check_batch          a producer's batch before it is stored: every record in it, so that no consumer ever stops at it
-    kafka_frames         what a Kafka consumer gets of a stored batch, also of records that came by gRPC (`fetching`)
-    records_of           the records of a stored batch, for readers that are no Kafka clients
+    check_batch          validates every record of a producer's batch, so that no consumer can fail on it
+    kafka_frames         converts a stored batch for Kafka consumers, even if it arrived by gRPC (`fetching`)
+    records_of           the records of a stored batch, for all other readers
     first_at_or_after    the search by time inside a stored batch
 
     header      the 61 bytes before the records        refusals    why a batch is refused, each with Kafka's error code
@@ -13,8 +13,8 @@
 Everything here is a pure function of bytes, so it may run in any thread.
 
 Invariants
-- What `check_batch` returns can be read by every client: Java's, librdkafka and what rests on it, aiokafka, kafka-python.
-- A stored batch keeps its producer's bytes.  Only the 16 bytes before its checksum's range are written anew for each reader.
+- Every client can read a batch that `check_batch` accepts: Java's, librdkafka, aiokafka and kafka-python.
+- A stored batch keeps its producer's bytes.  Only the 16 bytes before its checksum's range are rewritten for each reader.
 - Nodes with the same records send the same bytes.
 
 Deliberately absent: transactions, and the formats of Kafka before 0.11.

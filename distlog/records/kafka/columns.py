@@ -98,12 +98,12 @@ class ColumnReader:
     def _record_starts(self, position: int, count: int) -> tuple[Numbers, int]:
         """Return where each record begins, and where the last one ends, as far as their sizes say so."""
         starts = np.empty(count, dtype=np.int64)
-        done, look_count, walk_count = 0, WALK_COUNT_MIN, WALK_COUNT_MIN
+        done, guess_count, walk_count = 0, WALK_COUNT_MIN, WALK_COUNT_MIN
         while done < count:
             # Records of one size lie at equal distances, and their first bytes are the same.
             distance = _walk(self._data, position, 1)[1] - position
             mask = BYTE_MASKS[1 if distance <= 64 else 2 if distance <= 8193 else 5]
-            behind = position + distance * min(look_count, count - done)
+            behind = position + distance * min(guess_count, count - done)
             words = self._words[position:behind:distance]
             if not len(words):
                 # The last record is shorter than a word.
@@ -112,13 +112,13 @@ class ColumnReader:
             equal_count = int(((words ^ words[0]) & mask).astype(bool).argmax()) or len(words)
             starts[done : done + equal_count] = position + distance * np.arange(equal_count)
             done, position = done + equal_count, position + distance * equal_count
-            if equal_count == look_count:
-                look_count *= 8
+            if equal_count == guess_count:
+                guess_count *= 8
             elif equal_count < WALK_COUNT_MIN:
                 # Walk further each time before looking again.
                 walked, position = _walk(self._data, position, min(walk_count, count - done))
                 starts[done : done + len(walked)] = walked
-                done, look_count, walk_count = done + len(walked), WALK_COUNT_MIN, 2 * walk_count
+                done, guess_count, walk_count = done + len(walked), WALK_COUNT_MIN, 2 * walk_count
         return starts, position
 
     def _words_at(self, at: Numbers) -> npt.NDArray[np.uint64]:

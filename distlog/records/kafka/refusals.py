@@ -12,7 +12,7 @@ from distlog.errors.base import DistlogError
 class BatchRefused(DistlogError):
     """The batch is not stored.  Catch this to catch all of them."""
 
-    # The error code in the answer to a Produce.
+    # The error code in the response to a Produce.
     kafka_error: ClassVar[int]
 
 

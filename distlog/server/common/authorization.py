@@ -26,7 +26,7 @@ from distlog.server.common.gate import Gate
 
 logger = logging.getLogger("distlog.server.authorization")
 
-# Between two looks at the policy file.
+# Between two checks of the policy file.
 FILE_INTERVAL_S = 1.0
 LEARN_TIMEOUT_S = 5.0
 LEARN_PAUSE_S = 0.05
@@ -43,7 +43,7 @@ class AuthorizationSettings:
 
     # "": the policy that the cluster has agreed on.
     policy_path: str = ""
-    # "": the model of deciding.py.
+    # "": the model of enforcer.py.
     model_path: str = ""
     # Nothing is allowed until the node has caught up, even if it knows no rule and no user.
     is_strict: bool = False

@@ -42,7 +42,7 @@ DONE, CANCELLED = "DONE", "CANCELLED"
 # Between a change of the users and the end of their streams.
 USERS_DELAY_S = 0.2
 LOGGED_OUT = "the user is gone, or has another password"
-# Actions whose answers contain data, and not the outcome of a write.
+# Actions whose responses contain data, and not the outcome of a write.
 READING = (Action.CONSUME, Action.DESCRIBE)
 # The subject in the error for a certificate without a usable name.
 NAMELESS = "anonymous (the certificate has no usable name: docs/operate/security.md#certificates)"
@@ -113,7 +113,7 @@ class Gate:
         authorizer.changed.append(self._policy_changed)
         if logins is not None:
             logins.users.changed.append(self._users_changed)
-        self._is_looking_at_users = False
+        self._is_user_check_due = False
 
     @property
     def has_users(self) -> bool:
@@ -185,14 +185,14 @@ class Gate:
 
     def _users_changed(self) -> None:
         self.admits_all = self.is_open and not self.has_users
-        if self._watched and not self._is_looking_at_users:
+        if self._watched and not self._is_user_check_due:
             # Many may change at once.
-            self._is_looking_at_users = True
+            self._is_user_check_due = True
             asyncio.get_running_loop().call_later(USERS_DELAY_S, self._end_logged_out)
 
     def _end_logged_out(self) -> None:
         """End the streams of users who are gone, or have another password."""
-        self._is_looking_at_users = False
+        self._is_user_check_due = False
         assert self.logins is not None, "users change only where there are logins"
         for access, scope in tuple(self._watched.items()):
             if access.user is not None and not self.logins.is_current(access.user):
@@ -304,7 +304,7 @@ class Access:
         if self.unconfirmed is not None:
             raise self.unconfirmed
         gate = self._gate
-        # A stream asks for each request: the answer holds until the policy changes.
+        # A stream asks for each request: the response holds until the policy changes.
         is_known = resource in self._topics and self._changes_seen == gate.change_count
         if not is_known and not gate.authorizer.is_allowed(self.subject, action, resource):
             raise self._denied(action, resource)
@@ -358,8 +358,8 @@ class Access:
             self.refusal = error
             raise
 
-    def check_answer(self) -> None:
-        """Check a call that reads again if the policy has changed since it began: it may have waited for its answer."""
+    def check_response(self) -> None:
+        """Check a call that reads again if the policy has changed since it began: it may have waited for its response."""
         if self.is_outdated and not self.operation.is_administrative:
             for resource, action in tuple(self._topics.items()):
                 if action in READING:

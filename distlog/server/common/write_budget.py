@@ -1,9 +1,9 @@
 """Limits the memory for incoming writes of a node, over all connections of both protocols.
 
-A node does not read a connection without room, so flow control makes the client wait, and nothing is received only to be refused.
-Connections get room in the order in which they ask for it, one message at a time.  A connection that holds more than its share waits for
-its own answers, so a client with many writes under way gets no more than the others.  Small messages have room of their own that large ones
-cannot take.
+A node reads a connection only when the budget allows it, so flow control makes the client wait, and nothing is received only to be refused.
+Connections get memory in the order in which they ask for it, one message at a time.  A connection that holds more than its share waits for
+its own responses, so a client with many writes under way gets no more than the others.  Small messages have a budget of their own, which
+large ones cannot use.
 
     connection --ask--> BudgetShare of small or of large messages --granted--> read, propose --answered--> release
 """
@@ -17,7 +17,7 @@ SMALL_SIZE_MAX = 1 << 16
 
 
 class BudgetShare:
-    """Room for messages of one kind, and the connections that wait for some."""
+    """The memory for small or for large messages, and the connections that wait for it."""
 
     def __init__(self, size_max: int) -> None:
         self.size_max = size_max
@@ -32,7 +32,7 @@ class BudgetShare:
         return self.size >= self.size_max or bool(self._waiting)
 
     def ask(self, size: int, granted: Callable[[], None]) -> bool:
-        """Hold `size` bytes and return True if there is room and nobody waits; otherwise hold them later, and call `granted` then."""
+        """Hold `size` bytes and return True if they fit and nobody waits; otherwise hold them later, and call `granted` then."""
         if not self._waiting and self._fits(size):
             self.size += size
             return True
@@ -44,7 +44,7 @@ class BudgetShare:
         return self._waiting.pop(granted, None) is not None
 
     def release(self, size: int) -> None:
-        """Release bytes, and give room to those that fit now."""
+        """Release bytes, and grant the waiting requests that fit now."""
         self.size -= size
         while self._waiting:
             granted, needed = next(iter(self._waiting.items()))
@@ -60,7 +60,7 @@ class BudgetShare:
 
 
 class WriteBudget:
-    """The room of one node."""
+    """The memory budget of one node."""
 
     def __init__(self, small_size_max: int, large_size_max: int) -> None:
         self.small = BudgetShare(small_size_max)
@@ -85,7 +85,7 @@ class WriteBudget:
         (self.small if size <= SMALL_SIZE_MAX else self.large).release(size)
 
     def is_beyond_share(self, size: int) -> bool:
-        """Tell whether `size` bytes of unanswered messages are more than one connection's equal part of the room."""
+        """Tell whether `size` bytes of unanswered messages are more than one connection's equal part of the budget."""
         return size * self.holder_count > self.size_max
 
     def share_of(self, size: int) -> BudgetShare:

@@ -285,7 +285,7 @@ async def _checked(access: Access, handler: Handler, request: Any, context: Any)
         context = access
     if not access.is_stream:
         response = await handler(request, context)
-        access.check_answer()
+        access.check_response()
         return response
     async with access.watched():
         return await handler(request, context)
@@ -309,7 +309,7 @@ class OpenStreams:
     def __init__(self, tail_count_max: int) -> None:
         self._tail_count_max = tail_count_max
         self.tail_count = 0
-        # Requests of streams that read many, by the method of the stream.  They take from their arrival until their answer is written.
+        # Requests of streams that read many, by the method of the stream.  They take from their arrival until their response is written.
         self.answered: dict[str, CallStats] = {}
         self._scopes: set[asyncio.Timeout] = set()
         self._ended = False

@@ -60,7 +60,7 @@ class ClusterService:
 
     async def status(self, request: log_pb2.StatusRequest, context: Any) -> log_pb2.StatusResponse:
         """Describe this node and the state that it knows.  It asks no other node, so this works without a leader."""
-        status, standing = self._log.status(with_topics=False), self._log.standing()
+        status, readiness = self._log.status(with_topics=False), self._log.readiness()
         response = log_pb2.StatusResponse(
             node_id=status.node_id,
             cluster_id=status.cluster_id,
@@ -91,9 +91,9 @@ class ClusterService:
                 )
                 for each in status.planned
             ],
-            ready=standing.is_ready,
-            state=standing.state,
-            problem=standing.problem,
+            ready=readiness.is_ready,
+            state=readiness.state,
+            problem=readiness.problem,
             level=status.level,
             group_count=status.group_count,
         )

@@ -75,7 +75,7 @@ class ConsumeCalls:
         self._limits = limits
         self._streams = streams
         self._kafka = KafkaRecords(worker)
-        self.unread = ReadBudget(limits)
+        self.read_budget = ReadBudget(limits)
 
     async def consume(
         self, request: log_pb2.ConsumeRequest, context: Any
@@ -104,7 +104,7 @@ class ConsumeCalls:
             # Send the metadata before the first record, which may take long to come.  If the first write sent it and were interrupted,
             # nobody would know whether it was sent, and so how the call can end.
             await context.send_initial_metadata(())
-            with self.unread.reader(context.peer()) as reader:
+            with self.read_budget.reader(context.peer()) as reader:
                 await tail_records(self._log, name, offset, context.write, reader, self._kafka)
 
     async def consume_batch(self, request: log_pb2.ConsumeBatchRequest, context: Any) -> None:
@@ -119,7 +119,7 @@ class ConsumeCalls:
                 await check_start(self._log, name, request.offset, consistency)
             # As in `consume_stream`.
             await context.send_initial_metadata(())
-            with self.unread.reader(context.peer()) as reader:
+            with self.read_budget.reader(context.peer()) as reader:
                 await tail.run(reader)
 
 

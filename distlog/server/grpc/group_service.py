@@ -52,7 +52,7 @@ class GroupService:
     async def attend_group(
         self, request: log_pb2.AttendGroupRequest, context: Any
     ) -> log_pb2.AttendGroupResponse:
-        """Join a group or stay in it.  The answer comes when the member has to change something, or after a part of its session."""
+        """Join a group or stay in it.  The response comes when the member has to change something, or after a part of its session."""
         for field, text in (("member_id", request.member_id), ("client_id", request.client_id)):
             if not is_group_name(text) and (text or field == "member_id"):
                 problem = f"is 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters"

@@ -1,4 +1,4 @@
-"""The service `grpc.health.v1.Health`.  It computes each answer when it is asked, so it is never out of date.
+"""The service `grpc.health.v1.Health`.  It computes each response when it is asked, so it is never out of date.
 
     ""            the process lives
     log.v1.Log    this node is ready: it can prove reads and say where writes go (cluster/replica/status.py has the states)
@@ -83,9 +83,9 @@ class Health:
         if service == ALIVE:
             return SERVING
         if service == READY:
-            serving = self._log.standing().is_ready
+            serving = self._log.readiness().is_ready
         elif service == LEADER:
-            serving = self._log.is_leader and self._log.standing().is_ready
+            serving = self._log.is_leader and self._log.readiness().is_ready
         else:
             return SERVICE_UNKNOWN
         return SERVING if serving and not self._stopping else NOT_SERVING

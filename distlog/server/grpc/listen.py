@@ -1,7 +1,7 @@
 """Serves gRPC clients at an address.
 
 Use: `listener = Listener(log, ...)`, `port = await listener.start()`, and at the end `await listener.stop()`, before the
-replicated log is closed, so that writes in flight still get their answers.
+replicated log is closed, so that writes in flight still get their responses.
 """
 
 from __future__ import annotations
@@ -83,14 +83,14 @@ class Listener:
             tracer=tracer,
             worker=worker,
         )
-        self.limits, self.room = self._services.limits, self._services.room
+        self.limits, self.budget = self._services.limits, self._services.budget
         self.calls = self._services.calls
         log_handlers, *others = self._services.handlers
         with all_wake_ups_read():
             # All have the same address.  In a busy process, one server accepts so few calls that new clients would wait for seconds.
             self._servers = [
                 grpc.aio.server(
-                    handlers=(LargeRecordsWait(log_handlers, self.room, self.limits), *others),
+                    handlers=(LargeRecordsWait(log_handlers, self.budget, self.limits), *others),
                     options=server_options(self.limits),
                     maximum_concurrent_rpcs=self.limits.call_count_max // self.limits.server_count,
                 )

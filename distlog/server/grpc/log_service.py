@@ -32,7 +32,7 @@ class LogService:
         log: ReplicatedLog,
         limits: ServerLimits,
         streams: OpenStreams,
-        room: WriteBudget,
+        budget: WriteBudget,
         refused: Counter[str] | None = None,
         tracer: Tracer = NO_TRACER,
         worker: Worker | None = None,
@@ -43,7 +43,7 @@ class LogService:
         """
         self._log = log
         self._limits = limits
-        produce = ProduceCalls(log, limits, streams, room, refused, tracer, worker)
+        produce = ProduceCalls(log, limits, streams, budget, refused, tracer, worker)
         self.produce, self.produce_stream = produce.produce, produce.produce_stream
         self.produce_batch = produce.produce_batch
         self._consume = consume = ConsumeCalls(log, limits, streams, worker)
@@ -53,16 +53,16 @@ class LogService:
     @property
     def unread_size(self) -> int:
         """Bytes that were read for consumers that have not taken them."""
-        return self._consume.unread.size
+        return self._consume.read_budget.size
 
     async def get_servers(
         self, request: log_pb2.GetServersRequest, context: Any
     ) -> log_pb2.GetServersResponse:
         """Return the nodes of the cluster, without asking them."""
-        status, standing = self._log.status(with_topics=False), self._log.standing()
+        status, readiness = self._log.status(with_topics=False), self._log.readiness()
         return log_pb2.GetServersResponse(
             cluster_id=status.cluster_id,
-            problem="" if standing.is_ready else standing.problem,
+            problem="" if readiness.is_ready else readiness.problem,
             record_size_max=self._limits.record_size_max,
             level_max=HIGHEST_LEVEL,
             servers=[

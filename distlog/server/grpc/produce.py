@@ -1,17 +1,17 @@
 """Writing by gRPC: the calls Produce, ProduceStream and ProduceBatch.
 
-    Produce         one record, one answer
+    Produce         one record, one response
     ProduceStream   records in a pipeline; the first error ends the stream, and nothing behind it is written
-    ProduceBatch    blocks of records in a pipeline; an error is an answer, since several producers may share the stream
+    ProduceBatch    blocks of records in a pipeline; an error is a response, since several producers may share the stream
 
 A stream reads and answers at the same time (`RequestStream`):
 
-    reader   message -> room under the limits -> propose ->+
+    reader   message -> wait under the limits -> propose ->+
                                                            |  queue, in order: proposed writes, then one end
     writer   answer  <- wait for the oldest write <--------+
 
-A ProduceStream sends the answers of all earlier requests before it ends with the error of a refused one.  An append can also fail after it
-was proposed: if leadership was lost, everything behind it fails too.  If the state machine refused it, what follows has sequences of its
+A ProduceStream sends the responses of all earlier requests before it ends with the error of a refused one.  An append can also fail after
+it was proposed: if leadership was lost, everything behind it fails too.  If the state machine refused it, what follows has sequences of its
 own or does not depend on it.
 
 After an error, a ProduceBatch writes nothing more of the same producer: its later blocks are out of sequence until it repeats the missing
@@ -69,7 +69,7 @@ BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
 PRODUCE = f"/{log_pb2.DESCRIPTOR.services_by_name['Log'].full_name}/Produce"
 # If no record may be larger, a Produce call that does not tell its size is received before its handler runs.
 UNTOLD_SIZE_MAX = 4 * MIB
-# A slow client gives the room for its large record back after this time.
+# A slow client loses the reservation for its large record after this time.
 READ_TIME_MAX_S = 5.0
 
 
@@ -81,7 +81,7 @@ class ProduceCalls:
         log: ReplicatedLog,
         limits: ServerLimits,
         streams: OpenStreams,
-        room: WriteBudget,
+        budget: WriteBudget,
         refused: Counter[str] | None = None,
         tracer: Tracer = NO_TRACER,
         worker: Worker | None = None,
@@ -90,7 +90,7 @@ class ProduceCalls:
         self.log = log
         self.limits = limits
         self.streams = streams
-        self.room = room
+        self.budget = budget
         self.refused: Counter[str] = Counter() if refused is None else refused
         self.tracer = tracer
         self.worker = worker
@@ -114,7 +114,7 @@ class ProduceCalls:
         await ProduceStreamCall(self, access, context).run()
 
     async def produce_batch(self, access: Access, context: Any) -> None:
-        """Append blocks in order, many at a time, each with its own answer."""
+        """Append blocks in order, many at a time, each with its own response."""
         await ProduceBatchCall(self, access, context).run()
 
     def record_size_max(self, topic: str) -> int:
@@ -170,7 +170,7 @@ class ProposedWrite(NamedTuple):
     partition: int
 
 
-# What a request became: a proposed write, or for some streams also an error that is an answer.
+# What a request became: a proposed write, or for some streams also an error that is a response.
 Outcome = TypeVar("Outcome", bound=ProposedWrite | DistlogError)
 
 
@@ -184,8 +184,8 @@ class RequestStream(Generic[Outcome]):
         self._context = context
         self._stats = calls.streams.stats_of(access.method)
         limits = calls.limits
-        self._room = StreamBudget(
-            calls.room,
+        self._budget = StreamBudget(
+            calls.budget,
             unanswered_count_max=limits.stream_in_flight_count_max,
             unanswered_size_max=limits.stream_in_flight_size_max,
         )
@@ -204,7 +204,7 @@ class RequestStream(Generic[Outcome]):
         """Serve the stream to its end.  Raises the error that it ends with.
 
         take(data): returns what a request became.  An error ends the reading.
-        answer(outcome): writes the answer and returns its status code.  An error ends the stream at once.
+        answer(outcome): writes the response and returns its status code.  An error ends the stream at once.
         """
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -213,7 +213,7 @@ class RequestStream(Generic[Outcome]):
                 reading.cancel()
         finally:
             self._abandon()
-            self._room.close()
+            self._budget.close()
             if self.spans is not None:
                 self.spans.close()
         if end is not None:
@@ -223,7 +223,7 @@ class RequestStream(Generic[Outcome]):
         end: Exception | None = None
         try:
             async with self._access.watched(), self._calls.streams.open():
-                while (data := await self._room.read(self._context)) is not grpc.aio.EOF:
+                while (data := await self._budget.read(self._context)) is not grpc.aio.EOF:
                     read_at = self._now()
                     if self.spans is not None:
                         self.spans.taken()
@@ -240,7 +240,7 @@ class RequestStream(Generic[Outcome]):
             while isinstance(taken := await self._queue.get(), tuple):
                 outcome, read_at = taken
                 code = await answer(outcome)
-                self._room.answered()
+                self._budget.answered()
                 self._stats.codes[code] += 1
                 self._stats.durations.add(self._now() - read_at)
                 if self.spans is not None:
@@ -414,7 +414,7 @@ def parse_request(data: bytes) -> tuple[log_pb2.ProduceBatchRequest, memoryview]
 
 
 class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
-    """The handlers of the service `Log`, where a Produce call with a large record waits for room before it is received.
+    """The handlers of the service `Log`, where a Produce call with a large record waits for memory before it is received.
 
     gRPC receives the request of a unary call before its handler runs, so a hundred clients with records of 30 MiB would fill the memory of
     a node.  On the wire, a stream with one request is the same call, and a stream is received only when its handler reads it.  That takes
@@ -423,10 +423,10 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
     """
 
     def __init__(
-        self, handlers: grpc.GenericRpcHandler, room: WriteBudget, limits: ServerLimits
+        self, handlers: grpc.GenericRpcHandler, budget: WriteBudget, limits: ServerLimits
     ) -> None:
         self._handlers = handlers
-        self._room = room
+        self._budget = budget
         self._untold_size = (
             limits.record_size_max if limits.record_size_max > UNTOLD_SIZE_MAX else 0
         )
@@ -449,12 +449,12 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
 
     def _reading(self, handler: Callable[[bytes, Any], Any], size: int) -> Callable[..., Any]:
         async def read_and_handle(_requests: Iterable[bytes], context: Any) -> None:
-            room = StreamBudget(self._room, size, READ_TIME_MAX_S)
+            budget = StreamBudget(self._budget, size, READ_TIME_MAX_S)
             try:
-                data = await room.read(context)
+                data = await budget.read(context)
                 if data is not grpc.aio.EOF:
                     await context.write(await handler(data, context))
             finally:
-                room.close()
+                budget.close()
 
         return read_and_handle

@@ -101,8 +101,8 @@ class _ConnectionMemory:
 class Reader:
     """The memory that one tail holds."""
 
-    def __init__(self, unread: ReadBudget, connection: _ConnectionMemory) -> None:
-        self._unread = unread
+    def __init__(self, read_budget: ReadBudget, connection: _ConnectionMemory) -> None:
+        self._read_budget = read_budget
         self._connection = connection
         self._size = 0
 
@@ -110,14 +110,14 @@ class Reader:
         """Return when `size` bytes may be read, and hold them from then on.  Raises Overloaded."""
         assert not self._size, "what was read before is taken"
         # Waiting tails go first.  Otherwise a tail whose client reads would take its room again each time before they wake.
-        if self._connection.waiting or not self._unread.fits(self._connection, size):
-            await self._unread.room_for(self._connection, size)
+        if self._connection.waiting or not self._read_budget.fits(self._connection, size):
+            await self._read_budget.room_for(self._connection, size)
         self._hold(size)
 
     def has_read(self, size: int) -> bool:
         """Hold the real size of the read.  Return False and hold nothing if there is no room for it."""
         self.release()
-        if not self._unread.fits(self._connection, size):
+        if not self._read_budget.fits(self._connection, size):
             return False
         self._hold(size)
         return True
@@ -129,4 +129,4 @@ class Reader:
 
     def _hold(self, size: int) -> None:
         self._size += size
-        self._unread.change(self._connection, size)
+        self._read_budget.change(self._connection, size)

@@ -58,7 +58,7 @@ class Services:
         """Call this while the event loop runs.  The parameters are those of `Listener`."""
         self.limits = limits or ServerLimits()
         # Also for the writes of Kafka clients.
-        self.room = WriteBudget(
+        self.budget = WriteBudget(
             self.limits.small_writes_size_max, self.limits.large_writes_size_max
         )
         self._streams = OpenStreams(self.limits.tail_count_max)
@@ -68,7 +68,7 @@ class Services:
         )
         self._health = Health(log, self._streams)
         self._log_service = LogService(
-            log, self.limits, self._streams, self.room, self.calls.refused, tracer, worker
+            log, self.limits, self._streams, self.budget, self.calls.refused, tracer, worker
         )
         policy = PolicyCalls(log, self.limits, gate.authorizer)
         cluster = ClusterService(log, self.limits, __version__, policy, itself, view, about)

@@ -12,31 +12,31 @@ from distlog.server.common.write_budget import WriteBudget
 
 # A gRPC stream asks for this much before its first message, whose size is unknown: a usual batch.
 FIRST_SIZE = 1 << 20
-# A stream gives its room back if no message comes in this time: its client has nothing to write, or is slow.
+# A stream releases its reservation if no message comes in this time: its client has nothing to write, or is slow.
 READ_TIME_MAX_S = 0.2
 
 
 class StreamBudget:
-    """The room that one gRPC call holds.
+    """The part of the budget that one gRPC call holds.
 
     gRPC tells the size of a message only after it has received all of it, so a stream asks for as much as its last message had.
     """
 
     def __init__(
         self,
-        room: WriteBudget,
+        budget: WriteBudget,
         first_size: int = FIRST_SIZE,
         read_time_max_s: float | None = None,
         *,
         unanswered_count_max: float = float("inf"),
         unanswered_size_max: float = float("inf"),
     ) -> None:
-        """read_time_max_s: a message that has not come after this time gives its room back; None: READ_TIME_MAX_S.
+        """read_time_max_s: a message that has not come after this time releases its reservation; None: READ_TIME_MAX_S.
 
         unanswered_count_max, unanswered_size_max: `read` returns a message when it fits under these with all unanswered ones.  A larger
         message goes alone.
         """
-        self._room = room
+        self._budget = budget
         self._read_time_max_s = READ_TIME_MAX_S if read_time_max_s is None else read_time_max_s
         self._count_max = unanswered_count_max
         self._size_max = unanswered_size_max
@@ -46,13 +46,13 @@ class StreamBudget:
         # The sizes of unanswered messages, the oldest first, and their sum.
         self._unanswered: deque[int] = deque()
         self._unanswered_size = 0
-        # Set at each answer.
+        # Set at each response.
         self._has_answered = asyncio.Event()
 
     async def read(self, context: Any) -> Any:
-        """Return the next message of a call, or EOF, when there is room for it."""
-        while self._room.is_beyond_share(self._unanswered_size):
-            await self._next_answer()
+        """Return the next message of a call, or EOF, when the budget allows it."""
+        while self._budget.is_beyond_share(self._unanswered_size):
+            await self._next_response()
         await self._reserve()
         timer = asyncio.get_running_loop().call_later(self._read_time_max_s, self._give_back)
         try:
@@ -60,7 +60,7 @@ class StreamBudget:
             if data is grpc.aio.EOF:
                 return data
             size = self._expected_size = len(data)
-            self._room.hold(size, is_first=not self._unanswered)
+            self._budget.hold(size, is_first=not self._unanswered)
             self._unanswered.append(size)
             self._unanswered_size += size
         finally:
@@ -69,14 +69,14 @@ class StreamBudget:
         while len(self._unanswered) > 1 and (
             len(self._unanswered) > self._count_max or self._unanswered_size > self._size_max
         ):
-            await self._next_answer()
+            await self._next_response()
         return data
 
     def answered(self) -> None:
         """Release the oldest message."""
         size = self._unanswered.popleft()
         self._unanswered_size -= size
-        self._room.release(size, is_last=not self._unanswered)
+        self._budget.release(size, is_last=not self._unanswered)
         self._has_answered.set()
 
     def close(self) -> None:
@@ -84,13 +84,13 @@ class StreamBudget:
         while self._unanswered:
             self.answered()
 
-    async def _next_answer(self) -> None:
+    async def _next_response(self) -> None:
         self._has_answered.clear()
         await self._has_answered.wait()
 
     async def _reserve(self) -> None:
         size = self._expected_size
-        share = self._room.share_of(size)
+        share = self._budget.share_of(size)
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def grant() -> None:
@@ -109,4 +109,4 @@ class StreamBudget:
     def _give_back(self) -> None:
         size, self._reserved_size = self._reserved_size, 0
         if size:
-            self._room.share_of(size).release(size)
+            self._budget.share_of(size).release(size)

@@ -60,7 +60,7 @@ def end_call(span: Span, code: str) -> None:
 
 
 def end(span: Span, code: str) -> None:
-    """End a span with the status code of the answer."""
+    """End a span with the status code of the response."""
     span.note({"rpc.response.status_code": code})
     if code in FAULTS:
         span.end(code)
@@ -98,7 +98,7 @@ class RequestSpans:
             self._open[-1] = span
 
     def answered(self, code: str = OK) -> None:
-        """End the span of the oldest request, with the code of its answer."""
+        """End the span of the oldest request, with the code of its response."""
         span = self._open.popleft()
         if span is not None:
             end(span, code)

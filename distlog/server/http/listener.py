@@ -2,7 +2,7 @@
 
     bytes -> h11 -> path -> page() -> bytes
 
-A request has a small head and no body.  There are time limits for its arrival and for sending the answer.  At the limit of connections, a
+A request has a small head and no body.  There are time limits for its arrival and for sending the response.  At the limit of connections, a
 new one replaces the oldest, so that nobody can block the port.  The server does not support pipelining: if a request arrives before the
 last
 answer is sent, it closes the connection after that answer, so that answers cannot pile up.  On encrypted connections, some pages need a
@@ -41,9 +41,9 @@ class HttpLimits:
 
     # Open connections.  A new one beyond the limit replaces the oldest.
     connection_count_max: int = 32
-    # Size of the head of a request; beyond it, the answer is 431.
+    # Size of the head of a request; beyond it, the response is 431.
     request_size_max: int = 8 << 10
-    # Time for a request to arrive, and for the last answer to be sent; then the connection is closed.
+    # Time for a request to arrive, and for the last response to be sent; then the connection is closed.
     exchange_timeout_s: float = 5.0
     # Idle time between two requests.
     idle_timeout_s: float = 75.0
@@ -53,7 +53,7 @@ class HttpLimits:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """An answer."""
+    """A response."""
 
     body: bytes
     status: int = 200
@@ -152,7 +152,7 @@ class _HttpConnection(asyncio.Protocol):
             h11.SERVER, max_incomplete_event_size=self._limits.request_size_max
         )
         self._deadline: asyncio.TimerHandle | None = None
-        # Number of bytes since the last answer.
+        # Number of bytes since the last response.
         self._received_size = 0
         # Whether no byte of the next request has arrived.
         self._is_idle = False
@@ -184,7 +184,7 @@ class _HttpConnection(asyncio.Protocol):
         if self._is_closing:
             return
         if self._is_idle and self._transport.get_write_buffer_size():
-            # The client sends the next request without reading the last answer, so answers would pile up.
+            # The client sends the next request without reading the last response, so responses would pile up.
             self._close()
             return
         if self._is_idle:
@@ -259,7 +259,7 @@ class _HttpConnection(asyncio.Protocol):
         self._expect_within(self._limits.idle_timeout_s)
 
     def _close(self) -> None:
-        """Close the connection when the answer has been sent, or after the time limit."""
+        """Close the connection when the response has been sent, or after the time limit."""
         self._is_closing = True
         self._expect_within(self._limits.exchange_timeout_s)
         assert self._transport is not None

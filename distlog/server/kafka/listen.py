@@ -37,7 +37,7 @@ class KafkaListener:
         *,
         node_id: str,
         gate: Gate,
-        room: WriteBudget,
+        budget: WriteBudget,
         clock: Clock,
         worker: Worker,
         random_bytes: Callable[[int], bytes],
@@ -49,7 +49,7 @@ class KafkaListener:
     ) -> None:
         """room: the memory budget for writes, shared with gRPC.  `KafkaContext` explains the other arguments."""
         self.limits = limits or KafkaLimits()
-        self.room = room
+        self.budget = budget
         self._context = KafkaContext(
             log=log,
             node_id=node_id,
@@ -66,7 +66,7 @@ class KafkaListener:
         )
         log.on_role_change(self._context.role_changed)
         self.stats = self._context.stats
-        self._connections = Connections(room)
+        self._connections = Connections(budget)
         self._server: asyncio.AbstractServer | None = None
         self._checking: asyncio.Task[None] | None = None
 

@@ -6,7 +6,7 @@
     assignment.py          that assignment: balanced, and it moves as little as possible
     consumer_protocol.py   the bytes in which both kinds of members say what they subscribe to and what they are assigned
 
-There is no clock, socket, disk or event loop here.  Each method is told the time, and answers through a callback that came with the
+There is no clock, socket, disk or event loop here.  Each method receives the time, and responds through a callback that came with the
 request.  `cluster/replica/group_coordinator.py` runs the groups on the leader, and `cluster/replica/group_lifetime.py` expires them.
 
 Invariants:

@@ -5,7 +5,7 @@
 This module does not read the assignment.  Members get it only after a majority has stored it: the caller stores the result of
 `take_to_store`, and then calls `stored` or `not_stored`.
 
-Every answer goes through the callback that came with its request.  After each call, the caller reads `deadline_s`, and calls `tick` then.
+Every response goes through the callback that came with its request.  After each call, the caller reads `deadline_s`, and calls `tick` then.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class JoinRequest:
 
 @dataclass(frozen=True, slots=True)
 class JoinResponse:
-    """The answer to a JoinRequest: the new generation, or a problem."""
+    """The response to a JoinRequest: the new generation, or a problem."""
 
     problem: GroupProblem
     member_id: str
@@ -90,7 +90,7 @@ class JoinResponse:
 
 @dataclass(frozen=True, slots=True)
 class SyncResponse:
-    """The answer with the assignment of a member."""
+    """The response with the assignment of a member."""
 
     problem: GroupProblem
     protocol_type: str = ""
@@ -117,7 +117,7 @@ class ClassicMember:
     # The callbacks of a waiting JoinRequest, and of a waiting request for the assignment.
     join_reply: JoinReply | None = None
     sync_reply: SyncReply | None = None
-    # When the session ends, unless the member waits for an answer.
+    # When the session ends, unless the member waits for a response.
     expires_s: float = 0.0
 
     @property
@@ -152,7 +152,7 @@ class ClassicGroup:
     # The static members, by instance id.
     _statics: dict[str, ClassicMember] = field(default_factory=dict)
     # Assigned ids that have not joined yet, with the time at which they expire.
-    _promised_ids: dict[str, float] = field(default_factory=dict)
+    _pending_ids: dict[str, float] = field(default_factory=dict)
     # When a running rebalance continues without the missing members.
     _rebalance_ends_s: float = float("inf")
     # The latest end of the first rebalance, which waits for further members.
@@ -191,12 +191,12 @@ class ClassicGroup:
     # --- Requests ---
 
     def join(self, request: JoinRequest, now_s: float, reply: JoinReply) -> None:
-        """Take part in the next generation.  The answer comes when it begins."""
+        """Take part in the next generation.  The response comes when it begins."""
         problem, member = self._admit(request, now_s)
         if problem is GroupProblem.MEMBER_ID_REQUIRED:
             member_id = self.new_member_id(request.client_id)
-            promise_s = min(request.session_s, self.sessions.promise_s_max)
-            self._promised_ids[member_id] = now_s + promise_s
+            pending_s = min(request.session_s, self.sessions.pending_s_max)
+            self._pending_ids[member_id] = now_s + pending_s
             reply(JoinResponse(problem, member_id))
             return
         if problem:
@@ -211,7 +211,7 @@ class ClassicGroup:
             self.state is GroupState.COMPLETING
             or (self.state is GroupState.STABLE and member.member_id != self.leader_id)
         ):
-            # The member is up to date, and has only missed the answer.
+            # The member is up to date, and has only missed the response.
             self._alive(member, now_s)
             reply(self._joined(member))
             return
@@ -268,7 +268,7 @@ class ClassicGroup:
 
     def leave(self, member_id: str, instance_id: str, now_s: float) -> GroupProblem:
         """Remove a member.  For a static one, the instance id is enough."""
-        if self._promised_ids.pop(member_id, None) is not None:
+        if self._pending_ids.pop(member_id, None) is not None:
             return GroupProblem.NONE
         member = self._statics.get(instance_id) if instance_id else self.members.get(member_id)
         if member is None:
@@ -305,7 +305,7 @@ class ClassicGroup:
         return GroupProblem.NONE if is_stored else GroupProblem.REBALANCE_IN_PROGRESS
 
     def gone(self, reply: JoinReply | SyncReply, now_s: float) -> None:
-        """Handle a caller that has stopped waiting for its answer: the session of the member continues from now on."""
+        """Handle a caller that has stopped waiting for its response: the session of the member continues from now on."""
         for member in self.members.values():
             if reply in (member.join_reply, member.sync_reply):
                 member.join_reply = member.sync_reply = None
@@ -317,7 +317,7 @@ class ClassicGroup:
     def deadline_s(self) -> float:
         """Return when to call `tick`."""
         sessions = [member.expires_s for member in self.members.values() if not member.is_waiting]
-        return min((self._rebalance_ends_s, *self._promised_ids.values(), *sessions))
+        return min((self._rebalance_ends_s, *self._pending_ids.values(), *sessions))
 
     def restart_sessions(self, now_s: float) -> None:
         """Restart the sessions of all members, because this node could not receive anything for a while."""
@@ -326,9 +326,9 @@ class ClassicGroup:
 
     def tick(self, now_s: float) -> None:
         """Remove members whose session has ended, and complete a rebalance that has reached its time limit."""
-        for member_id, end_s in tuple(self._promised_ids.items()):
+        for member_id, end_s in tuple(self._pending_ids.items()):
             if end_s <= now_s:
-                del self._promised_ids[member_id]
+                del self._pending_ids[member_id]
         dead = [
             member
             for member in self.members.values()
@@ -396,7 +396,7 @@ class ClassicGroup:
     @property
     def is_idle(self) -> bool:
         """Tell whether the complete state of the group is stored."""
-        return not self.members and not self._promised_ids and self.state is GroupState.EMPTY
+        return not self.members and not self._pending_ids and self.state is GroupState.EMPTY
 
     # --- Members ---
 
@@ -426,9 +426,9 @@ class ClassicGroup:
             return GroupProblem.GROUP_MAX_SIZE_REACHED, None
         if member is not None:
             return GroupProblem.NONE, member
-        if request.member_id and self._promised_ids.pop(request.member_id, None) is None:
+        if request.member_id and self._pending_ids.pop(request.member_id, None) is None:
             return GroupProblem.UNKNOWN_MEMBER_ID, None
-        if len(self.members) + len(self._promised_ids) >= self.limits.member_count_max:
+        if len(self.members) + len(self._pending_ids) >= self.limits.member_count_max:
             return GroupProblem.GROUP_MAX_SIZE_REACHED, None
         if not request.member_id and request.needs_id_first and not request.instance_id:
             return GroupProblem.MEMBER_ID_REQUIRED, None
@@ -464,7 +464,7 @@ class ClassicGroup:
     def _replace(
         self, member: ClassicMember, request: JoinRequest, now_s: float, reply: JoinReply
     ) -> bool:
-        """Give a static member that came back a new id.  Return True if nothing else has changed; then the answer waits until it is
+        """Give a static member that came back a new id.  Return True if nothing else has changed; then the response waits until it is
         stored."""
         is_leader = member.member_id == self.leader_id
         old_id = member.member_id
@@ -537,9 +537,9 @@ class ClassicGroup:
             self.state = GroupState.PREPARING
             for member in self.members.values():
                 _end_sync(member, GroupProblem.REBALANCE_IN_PROGRESS)
-            patience_s = max((member.rebalance_s for member in self.members.values()), default=0.0)
+            timeout_s = max((member.rebalance_s for member in self.members.values()), default=0.0)
             self._gathers_until_s = now_s + self.sessions.gather_s_max if is_first else 0.0
-            self._rebalance_ends_s = now_s + patience_s
+            self._rebalance_ends_s = now_s + timeout_s
         if self._gathers_until_s:
             if is_new or not self.members:
                 gathered_s = now_s + self.sessions.gather_s if self.members else now_s
@@ -557,8 +557,8 @@ class ClassicGroup:
                 self._remove(member)
         if self.members and not joined:
             # Only static members are left, and none has come back.  Wait until their sessions end.
-            patience_s = max(member.rebalance_s for member in self.members.values())
-            self._rebalance_ends_s = now_s + max(patience_s, self.sessions.session_s_min)
+            timeout_s = max(member.rebalance_s for member in self.members.values())
+            self._rebalance_ends_s = now_s + max(timeout_s, self.sessions.session_s_min)
             return
         self.generation += 1
         self._rebalance_ends_s = float("inf")

@@ -1,19 +1,20 @@
 """A group of distlog clients.  The leader of the cluster assigns the partitions, and members continue to read while some of them move.
 
-A member sends *attend* requests with its partitions, and gets an answer when it should change them.  A partition moves in three steps, and
-a
+A member sends heartbeats (AttendGroup) with its partitions, and gets a response when it should change them.  A partition moves in three
+steps, and a
 majority stores each step before the next one begins:
 
-    the owner is told to release it  ->  the owner finishes its record, commits, and attends without the partition
+    the owner is told to release it  ->  the owner finishes its record, commits, and sends a heartbeat without the partition
                                      ->  the next generation assigns it to the other member, which is told
 
 So a partition never has two owners, and a slow member delays only the partitions that it should release.  If it does not release them in
-time, or does not attend within its session, the partitions move anyway, and their new owner reads the unfinished record again.
+time, or sends no heartbeat within its session, the partitions move anyway, and their new owner reads the unfinished record again.
 
 A member that has read its partitions to their ends asks whether it may end.  The group answers the waiting requests of the others, so the
-living attend again at once.  The member is *finished* when all other owners have done so, or have lost their sessions and partitions.
+live ones send a heartbeat at once.  The member is *finished* when all other owners have done so, or have lost their sessions and
+partitions.
 
-Every answer goes through the callback that came with its request.  After each call, the caller reads `deadline_s`, and calls `tick` then.
+Every response goes through the callback that came with its request.  After each call, the caller reads `deadline_s`, and calls `tick` then.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from distlog.state.groups.consumer_protocol import (
 from distlog.state.groups.limits import SESSIONS, STORED, SessionLimits, StoredLimits
 from distlog.state.groups.stored import StoredGroup, StoredMember
 
-# The answer to a request that was overtaken by a later one.
+# The response to a request that was overtaken by a later one.
 OUTDATED = InvalidRequest("number", "this member has sent a later request")
 # The protocol name of such a group, where Kafka clients name their way to assign partitions.
 PROTOCOL = "distlog"
@@ -73,7 +74,7 @@ class HeartbeatRequest:
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatResponse:
-    """The answer: all partitions that the member should read from now on."""
+    """The response: all partitions that the member should read from now on."""
 
     # 0 if the cluster has not stored the member yet; then it must ask again.
     generation: int
@@ -100,7 +101,7 @@ class CooperativeMember:
     # The partitions that are stored as its own, and those that it may be reading.
     owned: frozenset[TopicPartition] = frozenset()
     held: frozenset[TopicPartition] = frozenset()
-    # The last answer, and the number of the last request.
+    # The last response, and the number of the last request.
     told: HeartbeatResponse | None = None
     number: int = 0
     # The callback of a waiting request, and the time of the latest answer.
@@ -116,7 +117,7 @@ class CooperativeMember:
 class EndRequest:
     """The open question of a member whether it may end."""
 
-    # The members that have not attended since.
+    # The members that have sent no heartbeat since.
     silent: set[str]
     # Until then, the member also waits for partitions that move to it.
     waits_until_s: float
@@ -176,7 +177,7 @@ class CooperativeGroup:
     # --- Requests ---
 
     def member_heartbeat(self, request: HeartbeatRequest, now_s: float, reply: Reply) -> None:
-        """Take part in the group.  The answer comes when the member should change its partitions, or after a part of its session."""
+        """Take part in the group.  The response comes when the member should change its partitions, or after a part of its session."""
         member = self.members.get(request.member_id)
         refused = self._refusal_of(request, member)
         if refused is not None:
@@ -202,7 +203,7 @@ class CooperativeGroup:
             member.reply(OUTDATED)
         member.held = request.held & member.owned
         if member.told is not None and request.generation != member.told.generation:
-            # The client has not received the last answer.
+            # The client has not received the last response.
             member.told = None
         member.session_s, member.release_s = request.session_s, request.release_s
         member.expires_s = now_s + member.session_s
@@ -256,7 +257,7 @@ class CooperativeGroup:
         return None
 
     def gone(self, member_id: str, reply: Reply) -> None:
-        """Handle a caller that has stopped waiting for its answer."""
+        """Handle a caller that has stopped waiting for its response."""
         member = self.members.get(member_id)
         if member is not None and member.reply is reply:
             member.reply, member.parked_until_s = None, float("inf")

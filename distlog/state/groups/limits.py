@@ -41,7 +41,7 @@ class SessionLimits:
     gather_s: float = 0.3
     gather_s_max: float = 3.0
     # A Kafka client must join with the member id that it was given within its session timeout, and at most within this time.
-    promise_s_max: float = 300.0
+    pending_s_max: float = 300.0
     # How many assignment strategies a Kafka client may offer.
     protocol_count_max: int = 100
     # How many partitions one request may name.  A cluster has no more.
@@ -51,7 +51,7 @@ class SessionLimits:
     members_size_max: int = 128 << 20
     member_overhead_size: int = 1 << 10
     usual_subscription_size: int = 16 << 10
-    # The longest wait for an answer, as a part of the session.
+    # The longest wait for a response, as a part of the session.
     parked_part: float = 1 / 3
 
 

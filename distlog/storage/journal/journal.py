@@ -4,14 +4,14 @@
     begin_sync -> ticket                    loop: takes all queued operations
     ticket.run()                            worker: one write and one sync for each file it touches;
                                             or ticket.write() on the loop, and one sync by the kernel
-    finish_sync(ticket)                     loop: the ticket's operations become promisable
+    finish_sync(ticket)                     loop: the ticket's operations become acknowledgeable
 
-Operations are numbered by `sequence`.  An operation is *promisable* once the node may send a vote or an acknowledgement that depends on
-it.  A sender notes the current `sequence`, and waits until `acknowledgeable_sequence` reaches it.  Truncation is an operation too, so one
-sync covers all changes in order.  After a power cut the journal holds a prefix of its operations, at least up to `durable_sequence`
+Operations are numbered by `sequence`.  An operation is *acknowledgeable* once the node may send a vote or an acknowledgement that depends
+on it.  A sender notes the current `sequence`, and waits until `acknowledgeable_sequence` reaches it.  Truncation is an operation too, so
+one sync covers all changes in order.  After a power cut the journal holds a prefix of its operations, at least up to `durable_sequence`
 (recovery.py).
 
-With durability FSYNC, promisable means durable.  With durability OS it means written to the page cache, which survives a kill of the
+With durability FSYNC, acknowledgeable means durable.  With durability OS it means written to the page cache, which survives a kill of the
 process.  A ticket then syncs only if it changes the term or vote, or begins a new file; that sync also covers all earlier operations.
 A background flush syncs the other writes:
 
@@ -26,9 +26,9 @@ so that `compact` can delete older files.
 
 If `ticket.run()` (or `write`) raises StorageFull or DescriptorsExhausted, nothing is lost.  Run it again later, and it resumes where it
 stopped.  If it raises DiskFailed, stop the process, because the contents of the disk are unknown.  Until the ticket succeeds, its
-operations are not promisable, and no other ticket can begin.
+operations are not acknowledgeable, and no other ticket can begin.
 
-Memory: 24 bytes per entry, plus the newest payloads: all that are not promisable yet, and others up to `cache_size_max`.  The journal
+Memory: 24 bytes per entry, plus the newest payloads: all that are not acknowledgeable yet, and others up to `cache_size_max`.  The journal
 reads older payloads from their files, which blocks the loop.
 """
 
@@ -115,7 +115,7 @@ class Journal:
         self.durability = durability
         self._file_size_max = file_size_max
         self._cache_size_max = cache_size_max
-        # The current term and vote.  They are durable once promisable_sequence >= vote_sequence.
+        # The current term and vote.  They are durable once acknowledgeable_sequence >= vote_sequence.
         self.term = 0
         self.vote: str | None = None
         # The operation that last changed term or vote.
@@ -127,8 +127,8 @@ class Journal:
         self.durable_sequence = 0
         # The last entry that is synced and has not been truncated since; 0 if there is none.
         self.durable_index = 0
-        # The last promisable operation, and the last promisable entry that has not been truncated since.  Invariant: every term and vote up
-        # to promisable_sequence is durable.
+        # The last acknowledgeable operation, and the last acknowledgeable entry that has not been truncated since.  Invariant: every term
+        # and vote up to acknowledgeable_sequence is durable.
         self.acknowledgeable_sequence = 0
         self.acknowledgeable_index = 0
         # The size of the retained files, including queued operations.
@@ -137,7 +137,7 @@ class Journal:
         self.unsynced_size = 0
         # Notes from recovery for the operator, as sentences.
         self.recovery: list[str] = []
-        # The value of promisable_index after the current ticket finishes, and of durable_index after the current flush.
+        # The value of acknowledgeable_index after the current ticket finishes, and of durable_index after the current flush.
         self._syncing_index = 0
         self._flushing_index = 0
         # Bytes of the ticket under way, and unsynced bytes that the flush covers.
@@ -378,7 +378,7 @@ class Journal:
         return self._under_way
 
     def finish_sync(self, ticket: SyncTicket) -> None:
-        """Mark a ticket's operations as promisable, and as durable if it synced.  Call only after its I/O has completed."""
+        """Mark a ticket's operations as acknowledgeable, and as durable if it synced.  Call only after its I/O has completed."""
         assert ticket is self._under_way
         self._under_way = None
         self.acknowledgeable_sequence = ticket.sequence
@@ -465,7 +465,7 @@ class Journal:
             self._removable.popleft()
 
     def close(self) -> None:
-        """Close the files.  No sync may be in progress.  Queued operations are lost, which is safe: none of them was promisable."""
+        """Close the files.  No sync may be in progress.  Queued operations are lost, which is safe: none of them was acknowledgeable."""
         self._reader.close()
         self._writer.close()
 
@@ -555,7 +555,7 @@ class JournalWriter:
         """Write the batches in order.  With `syncs`, each batch is durable before the next begins.
 
         Finished batches are removed from `writes`.  A write that ran out of space may be partial.  The retry writes the same bytes to the
-        same position, before any of them are promisable.
+        same position, before any of them are acknowledgeable.
 
         is_unsynced: the open file has bytes that are written but not synced.
         """

@@ -1,6 +1,6 @@
 """Reads the operations of a journal directory in order, and distinguishes a torn tail from corruption.  It changes no file.
 
-The reader yields operations as long as each is whole (complete, with a valid checksum) and follows the previous one.  The meaning of a
+The reader yields operations as long as each is intact (complete, with a valid checksum) and follows the previous one.  The meaning of a
 damaged or missing operation depends on its location:
 
 - Before the last file: CorruptJournal.  Each file was fully synced before the next began, so the operation was durable.  (The reader
@@ -13,7 +13,7 @@ damaged or missing operation depends on its location:
   it.  A node with durability OS may have, but that setting accepts such a loss in a power cut.
 
 A whole operation that does not fit also raises CorruptJournal: a wrong sequence, a wrong predecessor, an unknown kind, or an entry that
-leaves a gap.  A crash never leaves a whole operation in the wrong place.
+leaves a gap.  A crash never leaves an intact operation in the wrong place.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class JournalFile:
 
 
 class _NotIntact(Exception):
-    """The bytes at `position` are not a whole operation."""
+    """The bytes at `position` are not an intact operation."""
 
     def __init__(self, position: int, problem: str) -> None:
         super().__init__(problem)
@@ -89,7 +89,7 @@ class OperationReader:
         # (sequence, position) of the operations in the last file that are not known to be durable.
         self._doubtful: deque[tuple[int, int]] = deque()
         # One past the last byte of the last whole operation of the last file.
-        self._whole_size = 0
+        self._intact_size = 0
 
     def __iter__(self) -> Iterator[Operation]:
         firsts = self._file_sequences()
@@ -108,12 +108,12 @@ class OperationReader:
     @property
     def doubtful_bytes(self) -> tuple[int, int]:
         """Return the byte range [start, end) of the last file's whole operations that may exist only in the page cache."""
-        first = self._doubtful[0][1] if self._doubtful else self._whole_size
-        return first, self._whole_size
+        first = self._doubtful[0][1] if self._doubtful else self._intact_size
+        return first, self._intact_size
 
     @property
     def last_file_is_void(self) -> bool:
-        """Whether there is a last file and it holds no whole operation."""
+        """Whether there is a last file and it holds no intact operation."""
         return bool(self.files) and self.sequence < self.files[-1].first_sequence
 
     def _file_sequences(self) -> list[int]:
@@ -137,9 +137,9 @@ class OperationReader:
             self.files.append(JournalFile(first, size))
             position, problem = size, "the file ends"
             self._doubtful.clear()
-            self._whole_size = 0
+            self._intact_size = 0
             try:
-                for operation in _whole_operations(file, first, size):
+                for operation in _intact_operations(file, first, size):
                     self._check_fits(path, operation)
                     self.sequence, self.crc32c = operation.sequence, operation.crc32c
                     self._note_doubt(operation)
@@ -157,13 +157,13 @@ class OperationReader:
 
     def _note_doubt(self, operation: Operation) -> None:
         self._doubtful.append((operation.sequence, operation.position))
-        self._whole_size = operation.position + operation_size(len(operation.payload))
+        self._intact_size = operation.position + operation_size(len(operation.payload))
         durable = max(operation.durable_sequence, self._known_durable_sequence)
         while self._doubtful and self._doubtful[0][0] <= durable:
             self._doubtful.popleft()
 
     def _check_fits(self, path: str, operation: Operation) -> None:
-        """Raise CorruptJournal if a whole operation cannot come after the one before."""
+        """Raise CorruptJournal if an intact operation cannot come after the one before."""
         if operation.sequence != self.sequence + 1:
             problem = f"operation {operation.sequence} follows {self.sequence}"
         elif self.crc32c is not None and operation.previous_crc32c != self.crc32c:
@@ -197,7 +197,7 @@ class OperationReader:
             )
 
 
-def _whole_operations(file: DiskFile, file_sequence: int, size: int) -> Iterator[Operation]:
+def _intact_operations(file: DiskFile, file_sequence: int, size: int) -> Iterator[Operation]:
     """Yield the operations of a file until it ends.  Raises _NotIntact at anything else."""
     position = 0
     # The bytes [start, start + len(window)) of the file.
@@ -219,7 +219,7 @@ def _whole_operations(file: DiskFile, file_sequence: int, size: int) -> Iterator
 
 
 def durable_sequence_in(tail: bytes, sequence: int) -> int:
-    """Return the highest durable sequence that a whole operation in `tail` carries; 0 if none does.
+    """Return the highest durable sequence that an intact operation in `tail` carries; 0 if none does.
 
     `tail` starts at the position of the missing operation `sequence + 1`.  An operation counts only if all its predecessors from
     `sequence + 1` on would fit in the bytes before it.
@@ -249,7 +249,7 @@ def durable_sequence_in(tail: bytes, sequence: int) -> int:
     highest = end = 0
     for slot in np.flatnonzero(plausible).tolist():
         start = slot * ALIGNMENT
-        # Bytes inside a whole operation are payload, even if they look like a header.
+        # Bytes inside an intact operation are payload, even if they look like a header.
         if start < end:
             continue
         size, crc32c = SIZE_AND_CRC.unpack_from(tail, start)

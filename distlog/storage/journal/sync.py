@@ -1,6 +1,6 @@
 """Group commit: all queued journal operations share one write and one fsync.  Operations that arrive meanwhile share the next.
 
-    start -> ticket -> [worker] write + fdatasync -> promisable() -> start again -> finished()
+    start -> ticket -> [worker] write + fdatasync -> acknowledgeable() -> start again -> finished()
 
 With durability OS most tickets only write, and small ones do so at once on the loop.  A background flush syncs the written data after
 `FLUSH_INTERVAL_S`, when it reaches `FLUSH_SIZE`, or on request.
@@ -46,8 +46,8 @@ class JournalSync:
     ) -> None:
         """now() is a clock in seconds.  guarded(action) runs the body of a loop callback, and stops the node if it raises.
 
-        promisable() is called whenever more operations become promisable.  finished() follows, unless the ticket completed synchronously on
-        the loop.
+        acknowledgeable() is called whenever more operations become acknowledgeable.  finished() follows, unless the ticket completed
+        synchronously on the loop.
         """
         self._journal = journal
         self._worker = worker
@@ -196,7 +196,7 @@ class JournalSync:
     # --- Waiting --------------------------------------------------------------------------------
 
     async def flush(self) -> None:
-        """Wait until all operations that are promisable now are durable."""
+        """Wait until all operations that are acknowledgeable now are durable."""
         sequence = self._journal.acknowledgeable_sequence
         while self._journal.durable_sequence < sequence and not self._is_closed:
             self._begin_flush()

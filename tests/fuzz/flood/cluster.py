@@ -72,7 +72,11 @@ class ServedNode:
         shared = {"gate": self.authorization.gate, "random_bytes": random_bytes, "worker": worker}
         self.grpc = Services(self.log, now=machine.clock.monotonic, **shared)
         self.kafka = KafkaListener(
-            self.log, node_id=machine.node_id, room=self.grpc.room, clock=machine.clock, **shared
+            self.log,
+            node_id=machine.node_id,
+            budget=self.grpc.budget,
+            clock=machine.clock,
+            **shared,
         )
         self.monitor = Monitor(
             machine.node,

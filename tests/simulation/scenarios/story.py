@@ -14,7 +14,7 @@ from tests.support.virtual_loop import VirtualLoop
 
 # Timeouts for a single attempt, and for a client that retries.
 ATTEMPT_S = 5.0
-PATIENCE_S = 30.0
+WAIT_MAX_S = 30.0
 # No checkpoints, so a restarted node must apply all entries again.
 CHECKPOINT_INTERVAL_S = 10_000.0
 FULL_LEFT = 1000
@@ -141,7 +141,7 @@ class Story:
         begun = loop.time()
         offsets: list[int] = []
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_MAX_S):
                 for _ in range(command.number(0)):
                     offsets.append(await self._produce_one(self._next_record(options.get("of", 0))))
         except TimeoutError:
@@ -150,7 +150,7 @@ class Story:
         except OutcomeUnknown:
             self._say(command, f"outcome unknown, after {len(offsets)}")
             return
-        is_late = loop.time() - begun > options.get("within", PATIENCE_S)
+        is_late = loop.time() - begun > options.get("within", WAIT_MAX_S)
         self._say(command, f"offsets [{offsets[0]}, {offsets[-1] + 1}){', late' * is_late}")
 
     async def _produce_one(self, record: bytes) -> int:
@@ -247,7 +247,7 @@ class Story:
             ends = {state.applied_index for state in states if state.role != "forming"}
             return len(ends) == 1 and self._cluster.leader() is not None
 
-        if not await self._cluster.wait_until(equal, f"line {command.line}: settle", PATIENCE_S):
+        if not await self._cluster.wait_until(equal, f"line {command.line}: settle", WAIT_MAX_S):
             self._say(command, "never")
 
     def _members(self, leader: Machine | None) -> list[str]:

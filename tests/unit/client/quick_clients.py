@@ -11,7 +11,7 @@ from distlog.client import Client, Producer
 from tests.support.fake_cluster import FakeCluster
 
 PAUSE_S = 0.001
-ANSWER_TIMEOUT_S = 0.05
+RESPONSE_TIMEOUT_S = 0.05
 PATIENT_S = 20.0
 
 
@@ -25,7 +25,7 @@ async def open_producer(
     client: Client, *, delivery_timeout_s: float = PATIENT_S, **options: Any
 ) -> Producer:
     return await client.open_producer(
-        delivery_timeout_s=delivery_timeout_s, answer_timeout_s=ANSWER_TIMEOUT_S, **options
+        delivery_timeout_s=delivery_timeout_s, answer_timeout_s=RESPONSE_TIMEOUT_S, **options
     )
 
 

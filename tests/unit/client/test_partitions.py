@@ -26,7 +26,7 @@ from distlog.errors import (
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run
-from tests.unit.client.quick_clients import ANSWER_TIMEOUT_S, client_of, numbered
+from tests.unit.client.quick_clients import RESPONSE_TIMEOUT_S, client_of, numbered
 
 PARTITION_COUNT = 3
 FAULTS = st.lists(st.sampled_from(list(Fault)), max_size=25).filter(
@@ -61,7 +61,7 @@ def test_partitions_are_exact_under_any_faults(
             await client.create_topic("orders", partition_count=PARTITION_COUNT)
             cluster.set_faults(faults)
             opened = await client.open_producer(
-                "orders", answer_timeout_s=ANSWER_TIMEOUT_S, batch_record_count=batch_record_count
+                "orders", answer_timeout_s=RESPONSE_TIMEOUT_S, batch_record_count=batch_record_count
             )
             async with opened as producer:
                 futures = [

@@ -447,7 +447,7 @@ def test_handshake_may_arrive_before_tls_starts(loop: Callable[..., None], tmp_p
     network = secured(pki.credentials(pki.node("n1")))
     client = pki.credentials(pki.node("n2")).peer_context(is_dialling=True)
 
-    class Answer(asyncio.Protocol):
+    class Response(asyncio.Protocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             cast(asyncio.Transport, transport).write(b"hello")
 
@@ -477,7 +477,7 @@ def test_handshake_may_arrive_before_tls_starts(loop: Callable[..., None], tmp_p
                 self._protocol.data_received(data)
 
         early = TlsNetwork(Early(), network._context, SystemClock(), peer_name=NODE_NAME)
-        server = await early.listen(Answer, LOOPBACK, 0)
+        server = await early.listen(Response, LOOPBACK, 0)
         port = server.sockets[0].getsockname()[1]  # type: ignore[attr-defined]
         async with asyncio.timeout(10):
             reader, writer = await asyncio.open_connection(LOOPBACK, port, ssl=client)

@@ -44,7 +44,7 @@ RPC_KEY_SIZE = 16
 # How long agents remember a member that has left.
 TOMBSTONE_TIMEOUT = "30m"
 
-# Time limit from the start of the process to its first answer, which usually takes 15 ms.
+# Time limit from the start of the process to its first response, which usually takes 15 ms.
 READY_TIMEOUT_S = 10.0
 READY_INTERVAL_S = 0.02
 # How many times to try the first start.

@@ -3,7 +3,7 @@
 The agent handles the requests of one connection one after the other.  A slow command, such as a join of an absent member, delays those
 behind it.  Open a second connection for quick answers in the meantime.
 
-A request that has timed out stays registered until its answer arrives, so that a late answer is not taken for that of another request.
+A request that has timed out stays registered until its response arrives, so that a late response is not taken for that of another request.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from distlog.cluster.discovery.serf.values import (
 )
 from distlog.cluster.discovery.serf.wire import (
     OUT_OF_STEP,
-    Answer,
     MalformedResponse,
+    Response,
     ResponseDecoder,
     encode_request,
 )
@@ -84,7 +84,7 @@ class SerfClient(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._decoder = ResponseDecoder(self._expects_body)
         self._last_seq = 0
-        # Requests without an answer, by Seq.
+        # Requests without a response, by Seq.
         self._requests: dict[int, _Request] = {}
         # Streams by Seq; None for those whose request has timed out.
         self._streams: dict[int, SerfStream | None] = {}
@@ -168,7 +168,7 @@ class SerfClient(asyncio.Protocol):
         timeout_s: float = TIMEOUT_S,
         stream: SerfStream | None = None,
     ) -> Any:
-        """Send a request; return the body of the answer, or None."""
+        """Send a request; return the body of the response, or None."""
         if self._failure is not None:
             raise self._failure
         assert self._transport is not None
@@ -196,7 +196,7 @@ class SerfClient(asyncio.Protocol):
             return True
         raise MalformedResponse("to an unknown request")
 
-    def _answered(self, response: Answer) -> None:
+    def _answered(self, response: Response) -> None:
         request = self._requests.pop(response.seq, None)
         if request is None:
             self._stream_answered(response)
@@ -214,7 +214,7 @@ class SerfClient(asyncio.Protocol):
         if not request.answered.done():
             request.answered.set_result(response.body)
 
-    def _stream_answered(self, response: Answer) -> None:
+    def _stream_answered(self, response: Response) -> None:
         stream = self._streams[response.seq]
         if stream is not None:
             stream.put(event_of(response.body))

@@ -224,14 +224,14 @@ class SerfDiscovery(DiscoveryBase):
                 self._check_soon.clear()
                 await _set_within(self._check_soon, self._settings.retry_s)
 
-    async def _follow(self, looking: SerfClient, running: SerfClient) -> None:
+    async def _follow(self, polling: SerfClient, running: SerfClient) -> None:
         """Poll the members and send requests until a connection fails."""
-        self._agent_name = (await looking.stats()).get("agent", {}).get("name", "")
+        self._agent_name = (await polling.stats()).get("agent", {}).get("name", "")
         self._joined_at = None
-        events = await looking.stream(EVENTS)
+        events = await polling.stream(EVENTS)
         async with RecoverableTaskGroup() as group:
             group.create_task(self._listen(events))
-            group.create_task(self._poll(looking))
+            group.create_task(self._poll(polling))
             group.create_task(self._run_errands(running))
 
     async def _listen(self, events: SerfStream) -> None:
@@ -297,7 +297,7 @@ class SerfDiscovery(DiscoveryBase):
     async def _clean_up(self, client: SerfClient) -> None:
         """Mark the nodes to forget, and the old names of restarted nodes, as left.
 
-        Never with `prune`: if the agent sees the member as alive, it waits for six seconds, and answers nobody in that time.
+        Never with Serf's Prune: if the agent sees the member as alive, it waits for six seconds, and answers nobody in that time.
         """
         for node_id in sorted(self._to_forget):
             for name in self._found.failed_names.get(node_id, []):

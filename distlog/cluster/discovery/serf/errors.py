@@ -56,7 +56,7 @@ class AgentNotAuthenticated(DistlogError):
 
 @dataclass(eq=False)
 class AgentAnswerInvalid(DistlogError):
-    """The answer does not come from a Serf agent.  The connection is closed."""
+    """The response does not come from a Serf agent.  The connection is closed."""
 
     reason = "AGENT_ANSWER_INVALID"
     text = "{address} answered {problem}, which is not from a Serf agent: check that this is its RPC address, not its gossip address"

@@ -1,4 +1,4 @@
-"""The answers of an agent as values.  Each `*_of` raises MalformedResponse for an invalid answer."""
+"""The responses of an agent as values.  Each `*_of` raises MalformedResponse for an invalid answer."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
     request   {"Command": text, "Seq": number} and, for most commands, a body, which is another map
     answer    {"Seq": number, "Error": text} and, for some commands, a body
-    record    of a stream: an answer without an error and with a body, under the Seq of the request that opened the stream
+    record    of a stream: a response without an error and with a body, under the Seq of the request that opened the stream
 
 Both directions are msgpack maps without frames on a TCP connection.  A reader that mistakes a body for a header can never recover.  So
 the decoder asks after every header whether a body follows, and an impossible answer ends the connection.
@@ -17,7 +17,7 @@ from typing import Any
 import msgpack
 
 # Size limit of a map in bytes, and limit of the elements of an array or map in it.  A gossip of two thousand members fits.
-ANSWER_SIZE_MAX = 1 << 20
+RESPONSE_SIZE_MAX = 1 << 20
 ELEMENT_COUNT_MAX = 10_000
 # Size limit of a request in bytes.  The agent itself accepts 512 for tags and for an event.
 REQUEST_SIZE_MAX = 64 << 10
@@ -26,12 +26,12 @@ OUT_OF_STEP = frozenset({"Authentication required", "Handshake required", "Unsup
 
 
 class MalformedResponse(ValueError):
-    """The answer is invalid.  The rest of the connection is unreadable."""
+    """The response is invalid.  The rest of the connection is unreadable."""
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """An answer or a record.  `error` is empty if there is none."""
+class Response:
+    """A response or a record.  `error` is empty if there is none."""
 
     seq: int
     error: str
@@ -61,11 +61,11 @@ class ResponseDecoder:
         self._unpacker = msgpack.Unpacker(
             raw=True,
             strict_map_key=True,
-            max_buffer_size=2 * ANSWER_SIZE_MAX,
+            max_buffer_size=2 * RESPONSE_SIZE_MAX,
             max_array_len=ELEMENT_COUNT_MAX,
             max_map_len=ELEMENT_COUNT_MAX,
-            max_str_len=ANSWER_SIZE_MAX,
-            max_bin_len=ANSWER_SIZE_MAX,
+            max_str_len=RESPONSE_SIZE_MAX,
+            max_bin_len=RESPONSE_SIZE_MAX,
             max_ext_len=0,
         )
         self._received_size = 0
@@ -74,13 +74,13 @@ class ResponseDecoder:
         # The header whose body comes next.
         self._header: tuple[int, str] | None = None
 
-    def receive(self, data: bytes) -> Iterator[Answer]:
-        """Yield the answers that `data` completes.  Raises MalformedResponse; then the connection is unreadable."""
+    def receive(self, data: bytes) -> Iterator[Response]:
+        """Yield the responses that `data` completes.  Raises MalformedResponse; then the connection is unreadable."""
         self._received_size += len(data)
         try:
             self._unpacker.feed(data)
         except msgpack.BufferFull:
-            raise MalformedResponse(f"an answer of more than {ANSWER_SIZE_MAX} bytes") from None
+            raise MalformedResponse(f"an answer of more than {RESPONSE_SIZE_MAX} bytes") from None
         while (item := self._next()) is not None:
             response = self._completed(item)
             if response is not None:
@@ -91,8 +91,10 @@ class ResponseDecoder:
         try:
             item = self._unpacker.unpack()
         except msgpack.OutOfData:
-            if self._received_size - self._end > ANSWER_SIZE_MAX:
-                raise MalformedResponse(f"an answer of more than {ANSWER_SIZE_MAX} bytes") from None
+            if self._received_size - self._end > RESPONSE_SIZE_MAX:
+                raise MalformedResponse(
+                    f"an answer of more than {RESPONSE_SIZE_MAX} bytes"
+                ) from None
             return None
         except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
             raise MalformedResponse(f"bytes that are not msgpack ({error})") from None
@@ -101,10 +103,10 @@ class ResponseDecoder:
             raise MalformedResponse(f"a {type(item).__name__} instead of a map")
         return item
 
-    def _completed(self, item: Mapping[bytes, Any]) -> Answer | None:
+    def _completed(self, item: Mapping[bytes, Any]) -> Response | None:
         if self._header is not None:
             header, self._header = self._header, None
-            return Answer(*header, item)
+            return Response(*header, item)
         seq, raw_error = item.get(b"Seq"), item.get(b"Error")
         if not isinstance(seq, int) or isinstance(seq, bool) or not isinstance(raw_error, bytes):
             raise MalformedResponse("a map without Seq and Error instead of a header")
@@ -112,7 +114,7 @@ class ResponseDecoder:
         if self._expects_body(seq, error):
             self._header = (seq, error)
             return None
-        return Answer(seq, error, None)
+        return Response(seq, error, None)
 
 
 def text_of(raw: object) -> str:

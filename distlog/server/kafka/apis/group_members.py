@@ -168,7 +168,7 @@ async def _wait(
     finally:
         context.group_waits.discard(scope)
     if access is not None:
-        access.check_answer()
+        access.check_response()
     return result
 
 

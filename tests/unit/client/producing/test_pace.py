@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from distlog.client.producing.window import PACE_MIN, AdaptiveLimit
+from distlog.client.producing.window import LIMIT_MIN, AdaptiveLimit
 
 MIB = 1 << 20
 
@@ -17,7 +17,7 @@ MIB = 1 << 20
         # An idle cluster gets the producer's whole memory budget, and a busy one gets the minimum.
         (100 * MIB, 32 * MIB, 32 * MIB),
         (10 * MIB, 4 * MIB, 11 * MIB),
-        (MIB // 10, PACE_MIN, PACE_MIN),
+        (MIB // 10, LIMIT_MIN, LIMIT_MIN),
     ],
 )
 def test_window_follows_cluster_rate(rate: int, least: int, most: int) -> None:

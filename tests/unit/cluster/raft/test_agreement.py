@@ -14,7 +14,7 @@ from distlog.errors import StorageFull
 
 def agreement(name: str, expect: int = 3, proposal: FormationProposal = NOTHING) -> Agreement:
     made = Agreement(name, f"{name}-1", expect, proposal, lambda _proposal: None)
-    made.looked_around()
+    made.discovery_finished()
     return made
 
 
@@ -105,10 +105,10 @@ def test_no_agreement_before_probing_peers() -> None:
     node = Agreement("a", "a-1", 2, NOTHING, lambda _proposal: None)
     tell("b", node, those("ab"))
     assert node.proposal == those("ab")
-    assert node.looked_around()
+    assert node.discovery_finished()
     tell("b", node, those("ab"))
     assert node.proposal == those("ab", agreed=True)
-    assert not node.looked_around()
+    assert not node.discovery_finished()
 
 
 def test_found_cluster_prevents_agreement() -> None:
@@ -203,7 +203,7 @@ class Nodes:
                 process.stored = proposal
 
         process.run = Agreement(name, process.directory_id, self.expect, process.stored, write)
-        process.run.looked_around()
+        process.run.discovery_finished()
 
     def crash(self, name: str, *, wipe: bool) -> None:
         process = self.processes[name]

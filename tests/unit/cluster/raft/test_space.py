@@ -164,13 +164,13 @@ def test_reserve_limits_admitted_entries() -> None:
     assert space.admissible([payload] * 5) == 3
     space.taken(10, payload)
     space.taken(11, payload)
-    assert (space.promised, space.room()) == (2 * cost, cost)
+    assert (space.unapplied_cost, space.room()) == (2 * cost, cost)
     assert space.admissible([payload] * 5) == 1
     assert space.is_crowded
     space.truncated(11)
     assert space.admissible([payload] * 5) == 2
     space.applied(10)
-    assert (space.promised, space.is_crowded) == (0, False)
+    assert (space.unapplied_cost, space.is_crowded) == (0, False)
 
 
 def test_oversized_entry_is_admitted_alone() -> None:

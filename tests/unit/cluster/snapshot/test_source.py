@@ -10,8 +10,7 @@ import pytest
 
 from distlog.cluster.snapshot import messages
 from distlog.cluster.snapshot.messages import (
-    ANSWER_TIMEOUT_S,
-    Answer,
+    RESPONSE_TIMEOUT_S,
     CheckpointPart,
     CheckpointRequest,
     FileRefusal,
@@ -20,6 +19,7 @@ from distlog.cluster.snapshot.messages import (
     Reason,
     Request,
     Requests,
+    Response,
     Segments,
     SegmentsRequest,
     TransferFailed,
@@ -54,7 +54,7 @@ class Answering:
         self.disk = SimulatedDisk()
         self.mark = filled(self.disk, TOPIC, 40)
         self.disk.open("checkpoint", create=True).write_at(0, [bytes(range(256)) * 4000])
-        self.sent: list[tuple[str, Answer]] = []
+        self.sent: list[tuple[str, Response]] = []
         self._arrived = asyncio.Event()
         self.wanted: list[int] = []
         self.waiting: dict[str, int] = {}
@@ -84,7 +84,7 @@ class Answering:
     def _failed(self, error: BaseException) -> None:
         raise error
 
-    async def answer(self, request: Request) -> Answer:
+    async def answer(self, request: Request) -> Response:
         self.source.receive("n2", request)
         await self.until(1)
         return self.sent.pop()[1]
@@ -222,7 +222,7 @@ def test_requester_learns_of_every_failure() -> None:
         begin = asyncio.get_running_loop().time()
         with pytest.raises(TransferFailed, match="no answer within"):
             await ask("n2")
-        assert asyncio.get_running_loop().time() - begin == pytest.approx(ANSWER_TIMEOUT_S)
+        assert asyncio.get_running_loop().time() - begin == pytest.approx(RESPONSE_TIMEOUT_S)
         for answer in (
             lambda: requests.receive("n2", FileRefusal(3, Reason.GONE, "it was trimmed")),
             lambda: requests.receive("n2", Segments(4, [], True)),

@@ -9,7 +9,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from distlog.cluster.transport.connection import ANSWER, HEADER, encode_frame, encode_message
+from distlog.cluster.transport.connection import (
+    HEADER,
+    MISDIRECTED_RESPONSE,
+    encode_frame,
+    encode_message,
+)
 from distlog.cluster.transport.handshake import PROTOCOL_VERSION, Accepted, Greeting, Refused
 from distlog.cluster.transport.limits import CONTROL
 from tests.support.peer_nodes import World, limits, simulate
@@ -161,8 +166,8 @@ def test_other_protocol_version_is_refused() -> None:
 @pytest.mark.parametrize(
     ("garbage", "answer"),
     [
-        (b"GET / HTTP/1.1\r\nHost: n1\r\n\r\n", ANSWER),
-        (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x55" * 500, ANSWER),
+        (b"GET / HTTP/1.1\r\nHost: n1\r\n\r\n", MISDIRECTED_RESPONSE),
+        (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"\x55" * 500, MISDIRECTED_RESPONSE),
         (b"\x00" * 100, b""),
         (b"\xff" * 100, b""),
         (HEADER.pack(1 << 20, 0, CONTROL, 0), b""),

@@ -11,7 +11,7 @@ import pytest
 
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import Unreachable
-from distlog.node.membership.joining import ANSWER_TIMEOUT_S, SEARCH_DELAY_MAX_S, NodeFinder
+from distlog.node.membership.joining import RESPONSE_TIMEOUT_S, SEARCH_DELAY_MAX_S, NodeFinder
 from tests.support.replica_nodes import on_virtual_time
 from tests.support.virtual_loop import VirtualLoop
 
@@ -69,7 +69,7 @@ def met(
             Random(1),
             judge=judge,
             is_finished=lambda: len(peers.connected_ids) > 5,
-            looked_around=lambda found: looked.append([each.node_id for each in found]),
+            discovery_finished=lambda found: looked.append([each.node_id for each in found]),
         )
 
     meetings = [made()]
@@ -92,16 +92,16 @@ def test_queries_all_and_dials_all_but_itself() -> None:
 
 
 def test_silent_address_delays_no_other() -> None:
-    peers, _, _ = met({"h2": None, "h3": node("n3")}, seconds=ANSWER_TIMEOUT_S / 2)
+    peers, _, _ = met({"h2": None, "h3": node("n3")}, seconds=RESPONSE_TIMEOUT_S / 2)
     assert peers.located == {"n3": ("n3", 8401)}
 
 
 def test_complete_round_reports_found_nodes() -> None:
     looked: list[list[str]] = []
     answers = {"a": node("n1"), "b": node("n2", "f00"), "c": None, "d": node("later")}
-    met(answers, seconds=ANSWER_TIMEOUT_S - 0.1, looked=looked)
+    met(answers, seconds=RESPONSE_TIMEOUT_S - 0.1, looked=looked)
     assert not looked, "one has not answered yet"
-    met(answers, seconds=ANSWER_TIMEOUT_S + 0.1, looked=looked)
+    met(answers, seconds=RESPONSE_TIMEOUT_S + 0.1, looked=looked)
     assert looked == [["n2"]]
 
 

@@ -36,7 +36,7 @@ class Served:
     limits: ServerLimits
     tail_count: int = 0
     unread_size: int = 0
-    room: WriteBudget = field(default_factory=lambda: WriteBudget(1 << 20, 1 << 20))
+    budget: WriteBudget = field(default_factory=lambda: WriteBudget(1 << 20, 1 << 20))
     answered: dict[str, CallStats] = field(default_factory=dict)
 
 
@@ -84,7 +84,7 @@ class Monitored:
             *(str(livez(self.monitor).status), str(answer.status)),
             *("yes" if is_serving else "no" for is_serving in services),
         )
-        self.seen.setdefault(self.monitor.standing().state, set()).add(told)
+        self.seen.setdefault(self.monitor.readiness().state, set()).add(told)
         return _words(answer)
 
     def livez(self) -> tuple[int, str]:

@@ -11,10 +11,10 @@ import pytest
 from distlog.base.histogram import Histogram
 from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.node.monitoring.collector import (
-    GROUP_LOOK_COUNT,
+    GROUP_REFRESH_COUNT,
     LAG_COUNT_MAX,
-    LOOK_COUNT,
     OTHERS,
+    REFRESH_COUNT,
     TOPIC_COUNT_MAX,
     GroupTotals,
     MetricSamples,
@@ -175,24 +175,24 @@ class Kept:
         self.partitions = [self]
         self.start_offset, self.next_offset = 0, 2
         self._number = number
-        self._looked_at = looked_at
+        self._checked_machine = looked_at
 
     @property
     def size(self) -> int:
-        self._looked_at.append(self._number)
+        self._checked_machine.append(self._number)
         return 10
 
 
 def test_many_topics_are_scanned_over_scrapes() -> None:
     looked_at: list[int] = []
-    count = TOPIC_COUNT_MAX + 2 * LOOK_COUNT + 1
+    count = TOPIC_COUNT_MAX + 2 * REFRESH_COUNT + 1
     topics: Any = [Kept(number, looked_at) for number in range(count)]
     shown = TopicTotals()
     for scrape in range(1, 5):
         looked_at.clear()
         samples = MetricSamples()
         shown.put(samples, topics)
-        assert len(looked_at) <= TOPIC_COUNT_MAX + LOOK_COUNT
+        assert len(looked_at) <= TOPIC_COUNT_MAX + REFRESH_COUNT
         sizes = {labels[0]: value for labels, value in samples.values["distlog_topic_size_bytes"]}
         assert sizes.get(OTHERS) == (None if scrape < 3 else 10 * (count - TOPIC_COUNT_MAX))
         assert len(sizes) == TOPIC_COUNT_MAX + (scrape >= 3)
@@ -221,17 +221,17 @@ def test_lost_follower_shows_lag_and_disconnect() -> None:
 def test_groups_are_scanned_and_top_lags_labelled() -> None:
     async def body() -> None:
         fake = FakeReplicatedLog()
-        fake.append(*[b"x"] * (2 * GROUP_LOOK_COUNT))
-        for number in range(GROUP_LOOK_COUNT + 1):
+        fake.append(*[b"x"] * (2 * GROUP_REFRESH_COUNT))
+        for number in range(GROUP_REFRESH_COUNT + 1):
             await fake.groups.commit(f"g{number}", [NewOffset("default", 0, number)])
         survey, samples = GroupTotals(), MetricSamples()
         survey.put(samples, fake.groups)
         assert "distlog_groups" not in samples.values
         survey.put(samples, fake.groups)
         lags = {name: lag for (name,), lag in samples.values["distlog_group_lag_records"]}
-        greatest = 2 * GROUP_LOOK_COUNT
+        greatest = 2 * GROUP_REFRESH_COUNT
         assert lags == {f"g{number}": greatest - number for number in range(LAG_COUNT_MAX)}
         states = {state: count for (state,), count in samples.values["distlog_groups"]}
-        assert states["Empty"] == sum(states.values()) == GROUP_LOOK_COUNT + 1
+        assert states["Empty"] == sum(states.values()) == GROUP_REFRESH_COUNT + 1
 
     asyncio.run(body())

@@ -58,7 +58,7 @@ def test_exhausted_budget_blocks_only_large_writes() -> None:
         assert (await small).offset == 3
         assert await answers(first) == [(0, 1), (1, 1), (2, 1)]
         assert await answers(second) == [(4, 1)]
-        assert server.listener.room.size == 0
+        assert server.listener.budget.size == 0
 
     serve(body, ServerLimits(record_size_max=4 * MIB, writes_size_max=12 * MIB))
 
@@ -74,18 +74,18 @@ def test_idle_stream_returns_its_budget(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(stream_budget, "READ_TIME_MAX_S", 0)
 
     async def run() -> None:
-        room = WriteBudget(MIB, MIB)
+        budget = WriteBudget(MIB, MIB)
         async with asyncio.timeout(20):
-            readers = [asyncio.create_task(StreamBudget(room).read(Silent())) for _ in range(5)]
+            readers = [asyncio.create_task(StreamBudget(budget).read(Silent())) for _ in range(5)]
             granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             await asyncio.sleep(0)
-            assert not room.large.ask(MIB, lambda: granted.set_result(None))
+            assert not budget.large.ask(MIB, lambda: granted.set_result(None))
             await granted
             for reader in readers:
                 reader.cancel()
             await asyncio.wait(readers)
-            room.large.release(MIB)
-            assert room.size == 0
+            budget.large.release(MIB)
+            assert budget.size == 0
 
     asyncio.run(run())
 
@@ -99,8 +99,8 @@ class Eager:
 
 def test_stream_over_share_awaits_own_responses() -> None:
     async def run() -> None:
-        room = WriteBudget(MIB, 7 * MIB)
-        early, late = StreamBudget(room), StreamBudget(room)
+        budget = WriteBudget(MIB, 7 * MIB)
+        early, late = StreamBudget(budget), StreamBudget(budget)
         async with asyncio.timeout(20):
             for _ in range(5):
                 await early.read(Eager())
@@ -112,6 +112,6 @@ def test_stream_over_share_awaits_own_responses() -> None:
             await reading
             early.close()
             late.close()
-        assert (room.size, room.holder_count) == (0, 0)
+        assert (budget.size, budget.holder_count) == (0, 0)
 
     asyncio.run(run())

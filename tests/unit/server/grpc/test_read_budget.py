@@ -36,38 +36,46 @@ async def steps() -> None:
 
 def test_readers_of_a_connection_wait_for_each_other() -> None:
     async def body() -> None:
-        unread = ReadBudget(LIMITS)
-        with unread.reader("a") as first, unread.reader("a") as second:
+        read_budget = ReadBudget(LIMITS)
+        with read_budget.reader("a") as first, read_budget.reader("a") as second:
             await first.room_for(70)
             waiting = asyncio.create_task(second.room_for(40))
             await steps()
             assert not waiting.done()
             first.release()
             await waiting
-            assert unread.size == 40
-        assert unread.size == 0
+            assert read_budget.size == 40
+        assert read_budget.size == 0
 
     run(body)
 
 
 def test_freed_budget_wakes_all_waiting_readers() -> None:
     async def body() -> None:
-        unread = ReadBudget(LIMITS)
-        with unread.reader("a") as first, unread.reader("a") as second, unread.reader("a") as third:
+        read_budget = ReadBudget(LIMITS)
+        with (
+            read_budget.reader("a") as first,
+            read_budget.reader("a") as second,
+            read_budget.reader("a") as third,
+        ):
             await first.room_for(90)
             waiting = [asyncio.create_task(each.room_for(40)) for each in (second, third)]
             await steps()
             first.release()
             await asyncio.gather(*waiting)
-            assert unread.size == 80
+            assert read_budget.size == 80
 
     run(body)
 
 
 def test_returning_reader_queues_behind_waiters() -> None:
     async def body() -> None:
-        unread = ReadBudget(LIMITS)
-        with unread.reader("a") as fast, unread.reader("a") as second, unread.reader("a") as third:
+        read_budget = ReadBudget(LIMITS)
+        with (
+            read_budget.reader("a") as fast,
+            read_budget.reader("a") as second,
+            read_budget.reader("a") as third,
+        ):
             await fast.room_for(100)
             waiting = [asyncio.create_task(each.room_for(100)) for each in (second, third)]
             await steps()
@@ -89,20 +97,28 @@ def test_returning_reader_queues_behind_waiters() -> None:
 
 def test_idle_connection_always_gets_budget() -> None:
     async def body() -> None:
-        unread = ReadBudget(LIMITS)
-        with unread.reader("a") as a, unread.reader("b") as b, unread.reader("c") as c:
+        read_budget = ReadBudget(LIMITS)
+        with (
+            read_budget.reader("a") as a,
+            read_budget.reader("b") as b,
+            read_budget.reader("c") as c,
+        ):
             await a.room_for(500)
             await b.room_for(100)
             await c.room_for(100)
-            assert unread.size == 700
+            assert read_budget.size == 700
 
     run(body)
 
 
 def test_second_reader_waits_at_total_limit() -> None:
     async def body() -> None:
-        unread = ReadBudget(LIMITS)
-        with unread.reader("a") as a, unread.reader("b") as b, unread.reader("b") as second:
+        read_budget = ReadBudget(LIMITS)
+        with (
+            read_budget.reader("a") as a,
+            read_budget.reader("b") as b,
+            read_budget.reader("b") as second,
+        ):
             await a.room_for(100)
             await b.room_for(10)
             waiting = asyncio.create_task(second.room_for(60))
@@ -116,14 +132,14 @@ def test_second_reader_waits_at_total_limit() -> None:
 
 def test_read_larger_than_budget_is_not_held() -> None:
     async def body() -> None:
-        unread = ReadBudget(LIMITS)
-        with unread.reader("a") as first, unread.reader("a") as second:
+        read_budget = ReadBudget(LIMITS)
+        with read_budget.reader("a") as first, read_budget.reader("a") as second:
             await first.room_for(50)
             await second.room_for(50)
             assert not second.has_read(51)
-            assert unread.size == 50
+            assert read_budget.size == 50
             assert first.has_read(60)
-            assert unread.size == 60
+            assert read_budget.size == 60
 
     run(body)
 
@@ -131,8 +147,8 @@ def test_read_larger_than_budget_is_not_held() -> None:
 def test_wait_timeout_names_its_cause() -> None:
     async def body() -> None:
         limits = ServerLimits(connection_unread_size_max=100, unread_timeout_s=0)
-        unread = ReadBudget(limits)
-        with unread.reader("a") as first, unread.reader("a") as second:
+        read_budget = ReadBudget(limits)
+        with read_budget.reader("a") as first, read_budget.reader("a") as second:
             await first.room_for(100)
             with pytest.raises(Overloaded, match="have not read"):
                 await second.room_for(1)

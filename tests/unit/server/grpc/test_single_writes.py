@@ -17,7 +17,7 @@ LIMITS = ServerLimits(record_size_max=8 * MIB, writes_size_max=8 * MIB)
 @pytest.mark.parametrize("tells_size", [True, False])
 def test_only_large_record_waits_for_budget(tells_size: bool) -> None:
     async def body(server: Serving) -> None:
-        fake, room = server.fake, server.listener.room
+        fake, budget = server.fake, server.listener.budget
         fake.holding = True
         large = log_pb2.ProduceRequest(record=bytes(8 * MIB))
         metadata = size_metadata(8 * MIB) if tells_size else ()
@@ -26,14 +26,14 @@ def test_only_large_record_waits_for_budget(tells_size: bool) -> None:
         ]
         for count in 1, 3, 5:
             await fake.until(lambda count=count: len(fake.proposed) == count)  # type: ignore[misc]
-            assert 8 * MIB < room.size < 9 * MIB
+            assert 8 * MIB < budget.size < 9 * MIB
             small = log_pb2.ProduceRequest(record=b"small")
             answer = asyncio.ensure_future(server.log.Produce(small, metadata=size_metadata(5)))
             await fake.until(lambda count=count: len(fake.proposed) == count + 1)  # type: ignore[misc]
             fake.release()
             await answer
         assert sorted([(await call).offset for call in calls]) == [0, 2, 4]
-        assert room.size == 0
+        assert budget.size == 0
 
     serve(body, LIMITS)
 

@@ -58,7 +58,7 @@ def test_request_may_exceed_shared_buffer() -> None:
         assert [await base_offset(client) for _ in values] == [0, 1, 2]
         stored = [each.frames[8:] for each in server.fake.topics["default"].batches]
         assert stored == [kafka_batch([value]) for value in values]
-        assert server.listener.room.size == 0
+        assert server.listener.budget.size == 0
 
     serve(body)
 
@@ -173,7 +173,7 @@ def test_invalid_request_closes_and_is_logged(
         client.writer.write(data)
         assert await client.is_closed()
         assert server.listener.stats.refusals == {"malformed": 1}
-        assert server.listener.room.size == 0
+        assert server.listener.budget.size == 0
 
     with caplog.at_level(logging.WARNING):
         serve(body)
@@ -243,16 +243,16 @@ def test_only_large_requests_wait_for_memory() -> None:
         first, second, third = [await server.connect() for _ in range(3)]
         await first.call(Key.API_VERSIONS, 3, SOFTWARE)
         first.writer.write(large[:200_000])
-        await until(lambda: server.listener.room.size)
+        await until(lambda: server.listener.budget.size)
         second.writer.write(large)
-        await until(lambda: server.listener.room.large.is_full)
+        await until(lambda: server.listener.budget.large.is_full)
         await third.call(Key.API_VERSIONS, 3, SOFTWARE)
         assert len(server.fake.proposed) == 0
         first.writer.write(large[200_000:])
         assert [await base_offset(first), await base_offset(second)] == [0, 1]
-        await until(lambda: not server.listener.room.size)
+        await until(lambda: not server.listener.budget.size)
 
-    serve(body, room=WriteBudget(1_000_000, 1_000_000))
+    serve(body, budget=WriteBudget(1_000_000, 1_000_000))
 
 
 def test_closed_connection_frees_its_memory() -> None:
@@ -260,13 +260,13 @@ def test_closed_connection_frees_its_memory() -> None:
         large = request(Key.PRODUCE, 9, produce(b"x" * 600_000))
         first, second = await server.connect(), await server.connect()
         first.writer.write(large[:200_000])
-        await until(lambda: server.listener.room.size)
+        await until(lambda: server.listener.budget.size)
         second.writer.write(large)
-        await until(lambda: server.listener.room.large.is_full)
+        await until(lambda: server.listener.budget.large.is_full)
         first.writer.close()
         assert await base_offset(second) == 0
 
-    serve(body, room=WriteBudget(1_000_000, 1_000_000))
+    serve(body, budget=WriteBudget(1_000_000, 1_000_000))
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -283,9 +283,9 @@ def test_tiny_memory_budget_starves_no_request(seed: int) -> None:
     async def body(server: Serving) -> None:
         clients = [await server.connect() for _ in sizes]
         await asyncio.gather(*map(write, clients, sizes))
-        assert server.listener.room.size == 0
+        assert server.listener.budget.size == 0
 
-    serve(body, room=WriteBudget(100_000, 300_000))
+    serve(body, budget=WriteBudget(100_000, 300_000))
 
 
 @pytest.mark.parametrize("order", ["pc", "cp", "pcp", "cpc"])
@@ -300,11 +300,11 @@ def test_pipelined_commits_leave_no_holder_of_room(order: str) -> None:
         client = await server.connect()
         client.writer.write(b"".join(request(*requests[each]) for each in order))
         await server.fake.until(lambda: len(server.fake.held) == order.count("p"))
-        assert server.listener.room.holder_count == 1
+        assert server.listener.budget.holder_count == 1
         server.fake.release()
         for each in order:
             await client.receive(*requests[each][:2])
-        assert server.listener.room.holder_count == 0
+        assert server.listener.budget.holder_count == 0
 
     serve(body)
 

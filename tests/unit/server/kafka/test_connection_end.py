@@ -70,7 +70,7 @@ def run(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[..., None]:
             server.fake.holding = True
             await body(server, client)
             await until(lambda: not server.listener.connection_count)
-            assert (server.listener.room.size, server.listener.room.holder_count) == (0, 0)
+            assert (server.listener.budget.size, server.listener.budget.holder_count) == (0, 0)
 
     return lambda body, **settings: uvloop.run(main(body, **settings))
 
@@ -148,7 +148,7 @@ def test_requests_that_wait_for_room_are_stored(run: Any, end: Callable[[Client]
         await until(lambda: not server.listener.connection_count)
         assert stored(server) == BATCHES
 
-    run(body, limits=KafkaLimits(), room=WriteBudget(1, 1))
+    run(body, limits=KafkaLimits(), budget=WriteBudget(1, 1))
 
 
 def test_unsendable_response_stops_no_later_request(run: Any) -> None:

@@ -23,7 +23,7 @@ class Gossip:
         self.own: dict[str, str] = {}
         self.others: list[dict[str, Any]] = []
         self.forced: list[str] = []
-        self.look_count = 0
+        self.guess_count = 0
 
     def add(self, node_id: str, run: int, status: str) -> None:
         tags = tags_of(TaggedNode(description_of(node_id), run))
@@ -36,7 +36,7 @@ class Gossip:
             case "stats":
                 return header(seq) + packed({"agent": {"name": "own"}})
             case "members":
-                self.look_count += 1
+                self.guess_count += 1
                 own = {**member("own", 1), "Tags": self.own}
                 return header(seq) + packed({"Members": [own, *self.others]})
             case "tags":
@@ -82,7 +82,7 @@ def test_polling_is_rate_limited() -> None:
         await n1.start()
         await until(lambda: len(gossip.forced) >= 5, "it is tried again")
         took_s = asyncio.get_running_loop().time() - began
-        assert gossip.look_count <= 2 + took_s / 0.05
+        assert gossip.guess_count <= 2 + took_s / 0.05
         assert set(gossip.forced) == {"n2.1"}
         assert n1.members()["n2"].status is Liveness.ALIVE
         await n1.close()
@@ -107,9 +107,9 @@ def test_pending_removal_waits_for_next_agent() -> None:
 def test_connection_loss_does_not_block_close() -> None:
     async def story(agent: FakeAgent, gossip: Gossip, _: SerfDiscovery) -> None:
         for turns in range(20):
-            n1, looks = discovery_at(agent), gossip.look_count
+            n1, looks = discovery_at(agent), gossip.guess_count
             await n1.start()
-            await until(lambda looks=looks: gossip.look_count > looks, "it looks")  # type: ignore[misc]
+            await until(lambda looks=looks: gossip.guess_count > looks, "it looks")  # type: ignore[misc]
             agent.hang_up()
             # Close at any point between the loss and its detection.
             for _ in range(turns):

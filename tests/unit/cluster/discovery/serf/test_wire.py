@@ -18,11 +18,11 @@ from distlog.cluster.discovery.serf.values import (
     stats_of,
 )
 from distlog.cluster.discovery.serf.wire import (
-    ANSWER_SIZE_MAX,
     ELEMENT_COUNT_MAX,
     REQUEST_SIZE_MAX,
-    Answer,
+    RESPONSE_SIZE_MAX,
     MalformedResponse,
+    Response,
     ResponseDecoder,
     encode_request,
 )
@@ -61,7 +61,7 @@ def test_partial_response_yields_nothing() -> None:
     reading = decoder()
     assert list(reading.receive(header(2))) == []
     assert list(reading.receive(packed({"a": 1})[:-1])) == []
-    assert list(reading.receive(packed({"a": 1})[-1:])) == [Answer(2, "", {b"a": 1})]
+    assert list(reading.receive(packed({"a": 1})[-1:])) == [Response(2, "", {b"a": 1})]
 
 
 NESTED = b"\x91" * 100_000
@@ -107,7 +107,7 @@ def test_invalid_input_is_refused_cheaply(data: bytes, step: int) -> None:
     finally:
         tracemalloc.stop()
     # The worst case is a list of empty maps: 64 bytes of memory for each input byte.
-    assert peak < 80 * (ANSWER_SIZE_MAX + step)
+    assert peak < 80 * (RESPONSE_SIZE_MAX + step)
 
 
 def test_list_length_limit_is_exact() -> None:
