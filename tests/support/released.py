@@ -67,7 +67,11 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
             if self not in sys.meta_path:
                 sys.meta_path.append(self)
             definition = re.compile(rf"^(class|def) {name}\b", re.MULTILINE)
-            paths = [path for path, source in self.sources.items() if definition.search(source)]
+            paths = [
+                path
+                for path, source in self.sources.items()
+                if f" {name}" in source and definition.search(source)
+            ]
             # The client has a `Node` of its own.
             (path,) = [path for path in paths if "/client/" not in path]
             module = path.removeprefix(f"{PACKAGE}/").removesuffix(".py").replace("/", ".")
@@ -104,12 +108,11 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
     @cached_property
     def sources(self) -> dict[str, str]:
         with tarfile.open(self._archive) as archive:
-            files = {
-                each.name: archive.extractfile(each)
+            return {
+                each.name: file.read().decode()
                 for each in archive
-                if each.name.endswith(".py")
+                if each.name.endswith(".py") and (file := archive.extractfile(each))
             }
-            return {name: file.read().decode() for name, file in files.items() if file}
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -132,7 +135,11 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
     def is_package(self, fullname: str) -> bool:
         folder = fullname.replace(".", "/").replace(self._package, PACKAGE, 1)
         tests = folder.removeprefix(f"{PACKAGE}/")
-        return any(name.startswith((f"{folder}/", f"{tests}/")) for name in self.sources)
+        return folder in self._folders or tests in self._folders
+
+    @cached_property
+    def _folders(self) -> set[str]:
+        return {folder.as_posix() for name in self.sources for folder in Path(name).parents}
 
     def get_source(self, fullname: str) -> str:
         return self.sources.get(self._path(fullname), "")
@@ -140,7 +147,7 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
     def get_code(self, fullname: str) -> Any:
         path = self._path(fullname)
         tree = _Renamed(self._package).visit(ast.parse(self.get_source(fullname), path))
-        return compile(ast.fix_missing_locations(tree), path, "exec", dont_inherit=True)
+        return compile(tree, path, "exec", dont_inherit=True)
 
 
 class _Renamed(ast.NodeTransformer):
@@ -148,6 +155,10 @@ class _Renamed(ast.NodeTransformer):
 
     def __init__(self, package: str) -> None:
         self._package = package
+
+    def visit(self, node: ast.AST) -> Any:
+        # Expressions contain no imports, and they are most of the tree.
+        return node if isinstance(node, ast.expr) else super().visit(node)
 
     def visit_Import(self, node: ast.Import) -> ast.Import:
         assert not any(each.name.startswith(PACKAGE) for each in node.names), ast.unparse(node)
