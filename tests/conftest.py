@@ -13,7 +13,6 @@ import signal
 import tempfile
 from collections.abc import Generator
 
-import hypothesis
 import pytest
 
 from tests.support import counted, overdue, sample
@@ -22,10 +21,6 @@ from tests.support.crash_tally import CrashTally
 # Real and simulated clusters take most of the time of a run.
 LONG = ("tests/system/", "tests/simulation/")
 
-# No deadline: a test machine may stall.  A failing example prints the line that repeats it.
-hypothesis.settings.register_profile("distlog", deadline=None, print_blob=True)
-hypothesis.settings.load_profile("distlog")
-
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("distlog")
@@ -33,46 +28,46 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--seeds",
         type=int,
         default=None,
-        help="seeds for each simulated test (default: the test's own)",
+        help="run this many seeds of each test that takes `seed`",
     )
     group.addoption(
-        "--all-seeds",
+        "--full-counts",
         action="store_true",
-        help="run all seeds of each seeded test, not a quarter of them",
+        help="run all seeds and Hypothesis examples instead of a quarter of them",
     )
     group.addoption("--first-seed", type=int, default=0, help="the first seed (default: 0)")
     group.addoption(
         "--rounds",
         type=int,
         default=6,
-        help="rounds of kill -9 in the process tests (default: 6)",
+        help="rounds of kill -9 in the system tests (default: 6)",
     )
     group.addoption(
         "--missed-mib",
         type=int,
         default=120,
-        help="MiB that a node with a small disk falls behind in the process tests (default: 120)",
+        help="MiB by which the node with a small disk lags in the system tests (default: 120)",
     )
     group.addoption(
         "--inputs",
         type=int,
         default=0,
-        help="inputs for each fuzzed parser (default: as many as fit into a test run)",
+        help="inputs for each fuzzed parser (default: a small sample)",
     )
     group.addoption(
         "--rewrite",
         action="store_true",
-        help="write what is seen into the scenario files; then read the difference",
+        help="replace the expected output in scenario files with the actual output; review the diff",
     )
     group.addoption(
         "--full-limits",
         action="store_true",
-        help="flood the simulated cluster with requests as long as the ports allow (minutes)",
+        help="flood the simulated cluster with the longest allowed requests (takes minutes)",
     )
     group.addoption(
         "--full-matrix",
         action="store_true",
-        help="the complete product of the crash matrix (minutes) instead of what fits into a test run",
+        help="run the whole crash matrix instead of a sample (takes minutes)",
     )
 
 
@@ -80,10 +75,12 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell's background jobs ignore SIGINT, and so would the commands that the tests interrupt.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    sample.configure_hypothesis(config)
     config.pluginmanager.register(counted)
     config.pluginmanager.register(overdue)
+    config.addinivalue_line("markers", "slow: a unit test that `make test-fast` leaves out")
     config.addinivalue_line(
-        "markers", "seeds(count): how many seeds a test that takes `seed` runs by default (20)"
+        "markers", "seeds(count): the test's full number of seeds (default: 20)"
     )
 
 
@@ -95,7 +92,7 @@ def pytest_report_header() -> str:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Hide the modules and test items from the garbage collector, which would scan them again and again."""
+    """Hide modules and test items from the garbage collector.  Otherwise every full collection scans them."""
     gc.disable()
     try:
         return (yield)
@@ -106,7 +103,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Run a test that takes `seed` once for each seed; a test that parametrizes it itself is left alone."""
+    """Run a test that takes `seed` once for each seed, unless the test parametrizes `seed` itself."""
     marks = list(metafunc.definition.iter_markers("parametrize"))
     if "seed" not in metafunc.fixturenames or any("seed" in names_of(mark) for mark in marks):
         return
@@ -129,7 +126,7 @@ def names_of(mark: pytest.Mark) -> list[str]:
 
 @pytest.fixture
 def rounds(request: pytest.FixtureRequest) -> int:
-    """How many rounds of kill -9 a process test runs: `--rounds`."""
+    """How many rounds of kill -9 a system test runs: `--rounds`."""
     return int(request.config.getoption("--rounds"))
 
 

@@ -1,17 +1,39 @@
-"""The sample of seeds that a test runs: a quarter in `make test`, all of them in `make simulate`."""
+"""The sample of seeds and examples that a test runs: a quarter in `make test`, all with `--full-counts`."""
 
 from __future__ import annotations
 
+import hypothesis
 import pytest
 
-SAMPLE_DIVISOR = 4
-SAMPLE_COUNT_MIN = 2
+DIVISOR = 4
+SEED_COUNT_MIN = 2
+EXAMPLE_COUNT_MIN = 10
+# The count of a property test that sets none.
+EXAMPLE_COUNT = 100
+
+
+def sampled(full_count: int, count_min: int) -> int:
+    return min(full_count, max(count_min, full_count // DIVISOR))
 
 
 def seeds(config: pytest.Config, full_count: int) -> range:
-    """Return the seeds of a test that has `full_count` of them, as the command line selects."""
-    count = full_count
-    if not config.getoption("--all-seeds"):
-        count = min(full_count, max(SAMPLE_COUNT_MIN, full_count // SAMPLE_DIVISOR))
+    """Return the seeds to run for a test that has `full_count` of them."""
+    count = full_count if config.getoption("--full-counts") else sampled(full_count, SEED_COUNT_MIN)
     first = config.getoption("--first-seed")
     return range(first, first + (config.getoption("--seeds") or count))
+
+
+def examples(full_count: int) -> int:
+    """Return `max_examples` for a property test that has `full_count` examples."""
+    is_full = hypothesis.settings().max_examples >= EXAMPLE_COUNT
+    return full_count if is_full else sampled(full_count, EXAMPLE_COUNT_MIN)
+
+
+def configure_hypothesis(config: pytest.Config) -> None:
+    """Set the defaults of property tests.  They have no deadline, because a test machine may stall."""
+    is_full = config.getoption("--full-counts")
+    count = EXAMPLE_COUNT if is_full else sampled(EXAMPLE_COUNT, EXAMPLE_COUNT_MIN)
+    hypothesis.settings.register_profile(
+        "distlog", max_examples=count, deadline=None, print_blob=True
+    )
+    hypothesis.settings.load_profile("distlog")

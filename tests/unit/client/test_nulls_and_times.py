@@ -22,6 +22,7 @@ from distlog.records.kafka import check_batch
 from distlog.records.kafka.packing import TIME_MAX_MS
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
+from tests.support.sample import examples
 from tests.unit.client.quick_clients import client_of
 
 THEN = 1_600_000_000_000
@@ -155,7 +156,7 @@ FIELD = st.none() | st.binary(max_size=70)
 HEADERS = st.lists(st.tuples(st.sampled_from(["", "h", "ä"]), FIELD), max_size=2)
 
 
-@settings(max_examples=20, derandomize=True)
+@settings(max_examples=examples(20), derandomize=True)
 @given(
     st.lists(
         st.tuples(FIELD, st.binary(max_size=3), HEADERS, st.integers(0, TIME_MAX_MS)),

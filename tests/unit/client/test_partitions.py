@@ -26,6 +26,7 @@ from distlog.errors import (
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run
+from tests.support.sample import examples
 from tests.unit.client.quick_clients import RESPONSE_TIMEOUT_S, client_of, numbered
 
 PARTITION_COUNT = 3
@@ -47,7 +48,7 @@ async def read(consumer: Consumer, count: int) -> list[Record]:
 # --- Writing ---
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(30))
 @given(
     faults=FAULTS,
     keys=st.lists(st.none() | st.sampled_from([b"a", b"b", b"c", b""]), min_size=1, max_size=60),

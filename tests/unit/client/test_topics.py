@@ -13,6 +13,7 @@ from distlog.errors import NoLeader, OffsetOutOfRange, OutcomeUnknown, TopicExis
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import TIMESTAMP_MS, FakeCluster
 from tests.support.running import run
+from tests.support.sample import examples
 
 # Faults that end an attempt by themselves; the others apply only to producers.
 ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT_UP)]
@@ -80,7 +81,7 @@ def test_server_errors_are_raised_unchanged() -> None:
     run(scenario())
 
 
-@settings(max_examples=20)
+@settings(max_examples=examples(20))
 @given(faults=FAULTS)
 def test_configure_and_trim_survive_any_faults(
     faults: list[Fault],
@@ -96,7 +97,7 @@ def test_configure_and_trim_survive_any_faults(
     run(scenario())
 
 
-@settings(max_examples=20)
+@settings(max_examples=examples(20))
 @given(faults=FAULTS)
 def test_delete_survives_faults_and_hits_one_topic(
     faults: list[Fault],
@@ -132,7 +133,7 @@ def test_retried_delete_spares_recreated_topic() -> None:
     run(scenario())
 
 
-@settings(max_examples=20)
+@settings(max_examples=examples(20))
 @given(faults=FAULTS)
 def test_create_reports_success_or_unknown_outcome(
     faults: list[Fault],

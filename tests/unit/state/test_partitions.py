@@ -42,6 +42,7 @@ from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import append, comparable
 from tests.support.kafka_batches import kafka_batch
+from tests.support.sample import examples
 from tests.support.states import Replica, files, logs_on_disk
 
 SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
@@ -246,7 +247,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(STEPS, st.integers(0, 1 << 32))
 def test_crashed_node_has_identical_partitions(
     steps: list[tuple[str, int, int]], seed: int

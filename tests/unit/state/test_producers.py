@@ -23,6 +23,7 @@ from distlog.state.producers import (
     ProducerTable,
     row_size,
 )
+from tests.support.sample import examples
 
 TOPIC, OTHER_TOPIC = 1, 9
 LIMITS = ProducerLimits()
@@ -381,7 +382,7 @@ class ExactlyOnce(RuleBasedStateMachine):
             assert sequences == list(range(len(sequences)))
 
 
-ExactlyOnce.TestCase.settings = settings(max_examples=60, stateful_step_count=40)
+ExactlyOnce.TestCase.settings = settings(max_examples=examples(60), stateful_step_count=40)
 TestExactlyOnce = ExactlyOnce.TestCase
 
 

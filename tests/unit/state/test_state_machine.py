@@ -51,6 +51,7 @@ from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import append, blocks, comparable
 from tests.support.kafka_batches import kafka_batch
+from tests.support.sample import examples
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.states import NO_OP, TOPICS, Replica, files, logs_on_disk
 
@@ -547,7 +548,7 @@ def applied(entries: Entries) -> Replica:
     return replica
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(ENTRIES)
 def test_same_entries_give_same_bytes(entries: Entries) -> None:
     some, other = applied(entries), applied(entries)
@@ -555,7 +556,7 @@ def test_same_entries_give_same_bytes(entries: Entries) -> None:
     assert files(some) == files(other)
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(ENTRIES)
 def test_encoding_does_not_change_effect(entries: Entries) -> None:
     encoded = Replica()
@@ -567,7 +568,7 @@ def test_encoding_does_not_change_effect(entries: Entries) -> None:
         assert comparable(direct.apply(index, 1, entry)) == comparable(results)
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(ENTRIES, st.sets(st.integers(0, 9), max_size=3), st.sets(st.integers(0, 9)), st.integers())
 def test_restart_does_not_change_state(
     entries: Entries, checkpoints: set[int], restarts: set[int], seed: int

@@ -12,6 +12,7 @@ from distlog.records.block import Block
 from distlog.storage import read_plan
 from distlog.storage.log import FoundRecord, Log, SegmentLimits
 from tests.support.kafka_batches import kafka_batch
+from tests.support.sample import examples
 from tests.support.simulated_disk import SimulatedDisk
 
 # A few batches in each segment.
@@ -48,7 +49,7 @@ def found_in(log: Log) -> FoundRecord:
     ),
     trimmed=st.integers(0, 30),
 )
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 def test_result_matches_list_maximum(last_count: int, batches: Batches, trimmed: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(read_plan, "LAST_COUNT", last_count)

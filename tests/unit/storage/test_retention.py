@@ -14,6 +14,7 @@ from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import TABLE, segment_path
+from tests.support.sample import examples
 from tests.support.simulated_disk import SimulatedDisk
 
 # Each segment holds three records of 100 stored bytes.
@@ -97,7 +98,7 @@ def test_empty_log_is_not_trimmed(place: tuple[Disk, str]) -> None:
     before_ms=st.none() | st.integers(-1, 200),
     trimmed=st.integers(0, 40),
 )
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 def test_retention_matches_naive_model(
     records: list[tuple[int, int]], size: int, before_ms: int | None, trimmed: int
 ) -> None:
@@ -127,7 +128,7 @@ def test_retention_matches_naive_model(
     slack_ms=st.integers(0, 20),
     trimmed=st.integers(0, 40),
 )
-@settings(max_examples=50)
+@settings(max_examples=examples(50))
 def test_slack_delays_trim_but_keeps_it_exact(
     steps: list[int], before_ms: int, slack_ms: int, trimmed: int
 ) -> None:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
+from tests.support.sample import examples
 from tests.support.simulated_disk import SimulatedDisk
 
 SMALL = SegmentLimits(store_size_max=1 << 20, row_count_max=3)
@@ -25,7 +26,7 @@ def reference(terms: Sequence[int], start: int, term: int) -> tuple[int, int]:
     start=st.integers(0, 90),
     term=st.integers(0, 40),
 )
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 def test_search_matches_list_model(batches: list[tuple[int, int]], start: int, term: int) -> None:
     log = Log.create(SimulatedDisk(), "/log", SMALL)
     terms: list[int] = []

@@ -17,6 +17,7 @@ from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.segment_files import STORE, TABLE, segment_path
 from tests.support.kafka_batches import kafka_batch
+from tests.support.sample import examples
 from tests.support.simulated_disk import SimulatedDisk
 
 # Each segment holds three one-record batches.
@@ -60,7 +61,7 @@ def test_every_exact_and_in_between_time_is_found(place: tuple[Disk, str]) -> No
     start=st.integers(0, 40),
     timestamp_ms=st.integers(-3, 125),
 )
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 def test_search_matches_list_model(steps: list[int], start: int, timestamp_ms: int) -> None:
     timestamps = [sum(steps[: number + 1]) for number in range(len(steps))]
     log = log_of(SimulatedDisk(), PATH, timestamps)
@@ -191,7 +192,7 @@ def fill(log: Log, appends: list[Appended]) -> list[int]:
     wanted=st.lists(st.integers(9_000, 100_000), min_size=1, max_size=8),
     reopened=st.booleans(),
 )
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 def test_search_handles_any_producer_timestamps(
     appends: list[Appended], start: int, wanted: list[int], reopened: bool
 ) -> None:
@@ -314,7 +315,7 @@ def test_damaged_segment_hides_only_its_times() -> None:
     bases=st.sets(st.integers(0, 12).map(lambda number: number * 3)),
     timestamp_ms=st.integers(-3, 125),
 )
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 def test_search_with_damage_is_right_or_fails(
     steps: list[int], bases: set[int], timestamp_ms: int
 ) -> None:

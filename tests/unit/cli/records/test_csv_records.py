@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from distlog.cli.records.csv_records import SAMPLE_COUNT, CsvReader
 from distlog.errors import InvalidRequest
+from tests.support.sample import examples
 
 told: list[str] = []
 
@@ -156,7 +157,7 @@ def test_rows_wait_for_pause_or_full_sample() -> None:
 CELL = st.text('ab1 ,;|\t"\r\n', max_size=5)
 
 
-@settings(max_examples=60, derandomize=True)
+@settings(max_examples=examples(60), derandomize=True)
 @given(st.lists(st.tuples(CELL, CELL), max_size=5), st.sampled_from(",;\t|"))
 def test_output_of_a_csv_writer_is_read_exactly(
     rows: list[tuple[str, str]], separator: str
@@ -168,7 +169,7 @@ def test_output_of_a_csv_writer_is_read_exactly(
     assert [list(row.values()) for row in found] == numbered
 
 
-@settings(max_examples=300, derandomize=True)
+@settings(max_examples=examples(300), derandomize=True)
 @given(
     st.text('a1 ,;|"\r\n\n\0', max_size=30),
     st.sampled_from([None, ",", " ", "\0"]),

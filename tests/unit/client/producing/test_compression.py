@@ -18,6 +18,7 @@ from distlog.records.kafka import check_batch
 from distlog.records.kafka.packing import PACKERS, stamped
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
+from tests.support.sample import examples
 from tests.unit.client.quick_clients import client_of, numbered
 
 SAMPLE = [b'{"customer": %d, "total": 99.50}' % number for number in range(200)]
@@ -33,7 +34,7 @@ RECORDS = st.lists(
 )
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(30))
 @given(records=RECORDS, codec=st.sampled_from(list(PACKERS)))
 def test_compressed_block_has_same_records(records: list[NewRecord], codec: str) -> None:
     block = Block.from_records(*stored_form(records * 20))

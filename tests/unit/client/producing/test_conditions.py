@@ -13,13 +13,14 @@ from distlog.errors import InvalidRequest, OffsetMismatch, UpgradeNeeded
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
+from tests.support.sample import examples
 from tests.unit.client.quick_clients import client_of
 
 # Faults that end an attempt by themselves; the others need a deadline.
 ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT_UP)]
 
 
-@settings(max_examples=15)
+@settings(max_examples=examples(15))
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
 def test_concurrent_updates_are_not_lost(faults: list[Fault]) -> None:
     async def add(client: Client, times: int) -> None:

@@ -25,6 +25,7 @@ from distlog.errors import (
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run
+from tests.support.sample import examples
 from tests.unit.client.quick_clients import client_of, numbered, open_producer, produce_all
 
 # --- Exactly once, in order ---
@@ -35,7 +36,7 @@ FAULTS = st.lists(st.sampled_from(list(Fault)), max_size=25).filter(
 )
 
 
-@settings(max_examples=40)
+@settings(max_examples=examples(40))
 @given(
     faults=FAULTS,
     values=st.lists(st.binary(max_size=3), min_size=1, max_size=60),

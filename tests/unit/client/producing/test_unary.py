@@ -24,6 +24,7 @@ from distlog.errors import (
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run
+from tests.support.sample import examples
 
 # Faults that end an attempt by themselves; the others need a deadline.
 ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT_UP)]
@@ -33,7 +34,7 @@ def client_of(cluster: FakeCluster, timeout_s: float = 20.0) -> Client:
     return Client(cluster.addresses, retry_pause_s=0.001, timeout_s=timeout_s)
 
 
-@settings(max_examples=15)
+@settings(max_examples=examples(15))
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
 def test_records_are_exact_under_any_faults(
     faults: list[Fault],

@@ -30,6 +30,7 @@ from distlog.cluster.discovery.view import Liveness, NodeDescription, Sighting
 from distlog.cluster.transport.limits import PeerLimits
 from distlog.errors import InvalidRequest
 from tests.support.discovery_worlds import GossipWorld, description_of, on_virtual_time
+from tests.support.sample import examples
 
 DAY_S = 86_400.0
 
@@ -116,7 +117,7 @@ def test_invalid_message_changes_nothing(payload: bytes) -> None:
     assert mine.sightings(0.0) == before
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(st.binary(max_size=300), st.integers(0, 400), st.integers(0, 255))
 def test_random_bytes_are_accepted_or_refused(noise: bytes, at: int, value: int) -> None:
     mutated = bytearray(rows(row("n2"), row("n3"), wants_answer=True))
@@ -172,7 +173,7 @@ SOME_ROWS = st.builds(
 )
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(st.lists(SOME_ROWS, max_size=12), st.randoms(use_true_random=False))
 def test_rows_converge_despite_loss_and_reordering(told: list[GossipRow], random: Random) -> None:
     """Any table that has received each row at least once has the same state."""
@@ -186,7 +187,7 @@ def test_rows_converge_despite_loss_and_reordering(told: list[GossipRow], random
     assert mixed.sightings(0.0) == in_order.sightings(0.0)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(st.lists(st.lists(SOME_ROWS, max_size=6), min_size=2, max_size=4), st.integers(0, 1 << 32))
 def test_exchanging_tables_converge_despite_loss(told: list[list[GossipRow]], seed: int) -> None:
     """Many pushes and replies are lost or duplicated.  Then one round runs without faults."""

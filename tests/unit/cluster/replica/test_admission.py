@@ -37,6 +37,7 @@ from distlog.state.producers import WINDOW_SEQUENCE_COUNT
 from distlog.state.results import AppendResult, ProducerOpened, Result, TopicCreated
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import append
+from tests.support.sample import examples
 from tests.support.states import Replica, topic_id
 
 
@@ -435,5 +436,5 @@ class Retries(RuleBasedStateMachine):
         assert self.leader.admission.in_flight_count == len(self.leader.in_flight)
 
 
-Retries.TestCase.settings = settings(max_examples=40, stateful_step_count=30)
+Retries.TestCase.settings = settings(max_examples=examples(40), stateful_step_count=30)
 TestRetries = Retries.TestCase

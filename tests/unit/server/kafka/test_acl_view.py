@@ -19,6 +19,7 @@ from distlog.server.kafka.acl_view import (
     AclView,
     Pattern,
 )
+from tests.support.sample import examples
 
 ALL_OF_IT = AclFilter(AclResource.ANY, None, Pattern.ANY, None, None, AclOperation.ANY, 1)
 
@@ -199,7 +200,7 @@ def powers(policy: Policy, subject: str) -> set[tuple[str, str]]:
     }
 
 
-@settings(max_examples=25)
+@settings(max_examples=examples(25))
 @given(st.lists(RULES, max_size=4))
 def test_policy_round_trips_through_acls(rules: list[Permission]) -> None:
     view = AclView(Policy(rules))

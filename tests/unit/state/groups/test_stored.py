@@ -29,6 +29,7 @@ from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup
 from distlog.state.results import GroupStored, OffsetsCommitted, OffsetsDeleted
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import group_commands
+from tests.support.sample import examples
 from tests.support.states import Replica
 from tests.unit.state.groups.commands import commit, group, member, refusal, replica
 
@@ -158,7 +159,7 @@ def test_every_limit_error_names_its_limit() -> None:
     assert table.check_commit("workers", "", -1, [CommittedOffset(1, 1, 6)]) is None
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(
     st.lists(st.tuples(group_commands() | st.just(RaiseLevel(4)), st.integers(0, 9)), max_size=25),
     st.randoms(use_true_random=False),
