@@ -62,6 +62,7 @@ PLANTED = [
 ]
 
 ALLOWED = [
+    (checks.imported_tests, "tests/unit/test_a.py", "from tests.support.stories import led"),
     (checks.loop_methods, "distlog/base/runtime.py", "import time\nloop.create_server(f)"),
     (checks.words, "distlog/records/block.py", "# /proc/self, homes/work/x, the network/work/load"),
     (checks.sleeps, "tests/server/test_calls.py", "async def f():\n    await asyncio.sleep(0)"),
