@@ -164,8 +164,9 @@ class Life:
         yield OpenProducer(0)
         yield records(orders())
         yield records(orders())
-        log = opened.machine.topics()
-        yield TrimTopic(orders(), next(t for t in log if t.name == "orders").log.next_offset - 1)
+        topic = opened.machine.topic_by_name("orders")
+        assert topic is not None
+        yield TrimTopic(orders(), topic.partitions[0].log.next_offset - 1)
         yield records(1)
         yield records(orders())
         yield DeleteTopic(orders())
