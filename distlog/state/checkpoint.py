@@ -45,16 +45,16 @@ FIRST_VERSION = 3
 # magic, version, zero, durable_sequence, body_size, body_crc32c; then the CRC32C of these.
 HEADER = struct.Struct("<8sIIQQI")
 HEADER_CRC = struct.Struct("<I")
-# now_ms, zero, topic_count, producer_count, and the configuration's target, which is zero in version 3
+# now_ms, zero, partition_count, producer_count, and the configuration's target, which is zero in version 3
 BODY_HEAD = struct.Struct("<qIIII")
 # raft_index, term, payload size; then the payload.
 ENTRY_HEAD = struct.Struct("<QQQ")
 # The raft index of the configuration's entry.
 CONFIGURATION_HEAD = struct.Struct("<Q")
 STRING_SIZE = struct.Struct("<H")
-# topic_id; limits: store_size_max, row_count_max; mark: start_offset, next_offset, last_timestamp_ms, segment_base_offset,
+# partition_id; limits: store_size_max, row_count_max; mark: start_offset, next_offset, last_timestamp_ms, segment_base_offset,
 # store_position; then the name, then the retention.
-TOPIC = struct.Struct("<QQQQQqQQ")
+PARTITION = struct.Struct("<QQQQQqQQ")
 # size, age_ms
 RETENTION = struct.Struct("<QQ")
 LEVEL = struct.Struct("<I")
@@ -226,7 +226,7 @@ def _encode_string(text: str) -> bytes:
 
 def _encode_partition(partition: PartitionImage) -> bytes:
     limits, mark, retention = partition.limits, partition.mark, partition.retention
-    head = TOPIC.pack(
+    head = PARTITION.pack(
         partition.partition_id,
         limits.store_size_max,
         limits.row_count_max,
@@ -343,7 +343,7 @@ class _Reader:
         return replace(found, target=target)
 
     def partition(self) -> PartitionImage:
-        partition_id, store_size_max, row_count_max, *mark = self.unpack(TOPIC)
+        partition_id, store_size_max, row_count_max, *mark = self.unpack(PARTITION)
         name = split_log_name(self.string())
         retention = Retention(*self.unpack(RETENTION))
         limits = SegmentLimits(store_size_max, row_count_max)

@@ -36,7 +36,7 @@ EPOCH_MAX = (1 << 15) - 1
 
 # A row: {producer_id, last_used_ms, epoch, ROW_MARK, log_id, next sequence}; then the batches, the newest last.
 ROW_START = struct.Struct("<QqIIQQ")
-# Marks a Kafka row.  A native producer's row (producers.py) has its topic count in this field, which is never this high.
+# Marks a Kafka row.  A native producer's row (producers.py) has its partition count in this field, which is never this high.
 ROW_MARK = (1 << 32) - 1
 # A batch: {first sequence, record count, first offset}.  An unused slot has a record count of 0.
 BATCH = struct.Struct("<IIQ")

@@ -132,7 +132,7 @@ DEFAULT_LIMITS = SegmentLimits(store_size_max=64 << 20, row_count_max=1 << 20)
 # Partitions of all topics.
 PARTITION_COUNT_MAX = 10_000
 # Ids fit in 63 bits: an entry assigns fewer than 2^15 of them, and the first is its raft index.
-TOPIC_ID_SHIFT = 48
+PARTITION_ID_SHIFT = 48
 TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 RECORD_SIZE_MAX = 32 << 20
 # A Kafka batch may hold one record of RECORD_SIZE_MAX plus its header.  Nodes enforce their own lower limits earlier.
@@ -272,8 +272,7 @@ class StateMachine:
         return self._topics.partitions.get(partition_id)
 
     def partition_by_name(self, name: TopicPartition) -> Partition | None:
-        topic = self._topics.by_name.get(name.topic)
-        return None if topic is None else topic.partition_at(name.partition)
+        return self._topics.partitions_by_name.get(name)
 
     # --- Check -----------------------------------------------------------------------------------
 
@@ -623,7 +622,7 @@ class StateMachine:
         first = self._created_count
         self._created_count += count
         return [
-            self.last_applied_index + (number << TOPIC_ID_SHIFT)
+            self.last_applied_index + (number << PARTITION_ID_SHIFT)
             for number in range(first, first + count)
         ]
 

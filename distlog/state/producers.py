@@ -52,7 +52,7 @@ class ProducerLimits:
     # Windows of all producers together; most have one.
     window_count_max: int = 200_000
     # Partitions that one producer may write to in one epoch.
-    topic_count_max: int = 1_000
+    partition_count_max: int = 1_000
     # An idle producer expires after this much replicated time: 7 days.
     idle_ms_max: int = 7 * 24 * 3600 * 1000
 
@@ -64,7 +64,7 @@ class ProducerTable:
     """All producers, the least recently used first.  `partitions` has the ids of those that exist."""
 
     def __init__(self, partitions: Container[int], limits: ProducerLimits = LIMITS) -> None:
-        assert limits.topic_count_max <= limits.window_count_max, "one producer must fit"
+        assert limits.partition_count_max <= limits.window_count_max, "one producer must fit"
         self._partitions = partitions
         self._limits = limits
         # producer_id -> row.  Invariant: the order is that of last use; a use takes the row out and puts it at the end.
@@ -133,12 +133,12 @@ class ProducerTable:
             return OutOfSequence(
                 stamp.producer_id, applied if expected is None else expected, sequence
             )
-        if not position and partition_count >= self._limits.topic_count_max:
+        if not position and partition_count >= self._limits.partition_count_max:
             return self._check_partition_count(row, partition_count)
         return None
 
     def _check_partition_count(self, row: bytes, partition_count: int) -> DistlogError | None:
-        limit = self._limits.topic_count_max
+        limit = self._limits.partition_count_max
         if sum(each in self._partitions for each in _partition_ids(row, partition_count)) < limit:
             return None
         return Overloaded(queue="partitions of one producer", limit=limit)

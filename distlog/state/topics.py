@@ -85,10 +85,11 @@ class Topics:
         self._path = path
         # All logs share one cache, so that many topics do not exhaust the file descriptors.
         self._cache = SegmentCache.within(disk.open_max())
-        # All three are in the order of creation.
+        # All four are in the order of creation.
         self.by_id: dict[int, Topic] = {}
         self.by_name: dict[str, Topic] = {}
         self.partitions: dict[int, Partition] = {}
+        self.partitions_by_name: dict[TopicPartition, Partition] = {}
         # Partition id -> raft index of the log's last change.  Invariant: every log not here is durable up to its mark.
         self._dirty: dict[int, int] = {}
         # Ids of the partitions that have grown or were deleted since `take_changed`.
@@ -211,7 +212,7 @@ class Topics:
         """Delete a topic with all its partitions; the files stay until `checkpointed`."""
         del self.by_id[topic.topic_id], self.by_name[topic.name]
         for partition in topic.partitions:
-            del self.partitions[partition.partition_id]
+            del self.partitions[partition.partition_id], self.partitions_by_name[partition.name]
             self._dirty.pop(partition.partition_id, None)
             self._changed_ids.add(partition.partition_id)
             self._deleted.append((raft_index, partition))
@@ -231,7 +232,8 @@ class Topics:
 
     def _add_partition(self, topic: Topic, partition_id: int, log: Log) -> Partition:
         name = TopicPartition(topic.name, topic.partition_count)
-        partition = self.partitions[partition_id] = Partition(partition_id, topic, name, log)
+        partition = Partition(partition_id, topic, name, log)
+        self.partitions[partition_id] = self.partitions_by_name[name] = partition
         topic.partitions.append(partition)
         return partition
 

@@ -3,7 +3,7 @@
     FORMAT       the format version; others are refused
     LOCK         held by the process that uses the directory
     node.json    node id, random directory id, and, once the cluster is formed, its id and voters
-    groups/0/    one Raft group: journal/, checkpoint, topics/TOPIC_ID/
+    groups/0/    one Raft group: journal/, checkpoint, topics/PARTITION_ID/
 
 The directory id is drawn when node.json is first written, and never changes.  A node that comes back with another id has lost its
 votes and entries.  FORMAT is written first, and node.json before the node votes or acknowledges.  So an interrupted first start differs

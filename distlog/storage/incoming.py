@@ -1,7 +1,7 @@
 """Segments that are being copied from a peer, beside the node's own logs: `groups/0/incoming/`.
 
-    parts/TOPIC_ID/BASE.{log,idx,batch}    being copied: the whole table, and the beginning of the other files
-    topics/TOPIC_ID/BASE.{log,idx,batch}   complete, synced, and checked against their own table
+    parts/PARTITION_ID/BASE.{log,idx,batch}    being copied: the whole table, and the beginning of the other files
+    topics/PARTITION_ID/BASE.{log,idx,batch}   complete, synced, and checked against their own table
     switch                                 the checkpoint for which the segments above replace the node's own (cluster/snapshot/install.py)
 
 Staged segments do not belong to a certain copy.  Segments with the same base offset have the same bytes on all nodes at all times, so a

@@ -45,7 +45,7 @@ from distlog.state.commands import (
 )
 from distlog.state.groups.stored import OUTSIDE, CommittedOffset, StoredGroup, StoredMember
 from distlog.state.kafka_producers import new_producer_id
-from distlog.state.machine import FIRST_INDEX, TOPIC_ID_SHIFT
+from distlog.state.machine import FIRST_INDEX, PARTITION_ID_SHIFT
 from distlog.state.results import ProducerOpened, TopicCreated
 from distlog.state.settings import SettingsChange
 from distlog.storage.retention import Retention
@@ -124,8 +124,8 @@ class Writer:
         (created,) = self.commit(CreateTopic(name, SMALL, RETENTION, 2))
         self.commit(AddPartitions(created.topic_id, count))
         added_at = self.node.journal.last_index
-        ids = [created.topic_id, created.topic_id + (1 << TOPIC_ID_SHIFT)]
-        ids += [added_at + (number << TOPIC_ID_SHIFT) for number in range(count - 2)]
+        ids = [created.topic_id, created.topic_id + (1 << PARTITION_ID_SHIFT)]
+        ids += [added_at + (number << PARTITION_ID_SHIFT) for number in range(count - 2)]
         for partition, topic_id in enumerate(ids):
             self.topics[log_name(name, partition)] = {
                 "topic_id": topic_id,

@@ -35,7 +35,7 @@ from distlog.state.configuration import (
     Configuration,
     decode_configuration_entry,
 )
-from distlog.state.machine import PARTITION_COUNT_MAX, TOPIC_ID_SHIFT
+from distlog.state.machine import PARTITION_COUNT_MAX, PARTITION_ID_SHIFT
 from distlog.storage.invariants import Fault, Invariant, unreadable
 from distlog.storage.journal.format import Operation, OperationKind, decode_vote, file_path
 from distlog.storage.journal.journal import JournalEntry
@@ -86,7 +86,7 @@ class JournalSurvey:
         """
         for raft_index, commands in self.created.items():
             # As the state machine assigns them.
-            ids = itertools.count(raft_index, 1 << TOPIC_ID_SHIFT)
+            ids = itertools.count(raft_index, 1 << PARTITION_ID_SHIFT)
             for command in commands if raft_index > after else ():
                 if isinstance(command, CreateTopic):
                     topic_id = next(ids)

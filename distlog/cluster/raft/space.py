@@ -38,20 +38,20 @@ COMMAND_SIZE = 64
 COPIES = 3
 
 
-def entry_cost(payload: bytes, topic_count: int) -> int:
-    """Return the most disk space in bytes that an entry can take in the journal and the logs, if `topic_count` partitions exist."""
+def entry_cost(payload: bytes, partition_count: int) -> int:
+    """Return the most disk space in bytes that an entry can take in the journal and the logs, if `partition_count` partitions exist."""
     command_count = 0
     if len(payload) >= ENTRY_HEADER.size:
         # The count is zero for a configuration entry, which only the journal stores.
         command_count = ENTRY_HEADER.unpack_from(payload)[4]
-    return commands_cost(len(payload), command_count, topic_count)
+    return commands_cost(len(payload), command_count, partition_count)
 
 
-def commands_cost(size: int, command_count: int, topic_count: int) -> int:
+def commands_cost(size: int, command_count: int, partition_count: int) -> int:
     """Return the maximum cost of an entry with `size` bytes and `command_count` commands."""
     # A header may claim more commands than fit in the payload.  Applying the entry detects that corruption.
     command_count = min(command_count, size // COMMAND_HEADER.size)
-    most = topic_count + ENTRY_CREATED_COUNT_MAX + ENTRY_SPLIT_COUNT_MAX
+    most = partition_count + ENTRY_CREATED_COUNT_MAX + ENTRY_SPLIT_COUNT_MAX
     touched = min(command_count, most, ENTRY_TOPIC_COUNT_MAX)
     return COPIES * size + COMMAND_SIZE * command_count + TOPIC_SIZE * touched + ENTRY_SIZE
 

@@ -599,7 +599,7 @@ class Admission(Generic[Pending]):
 
 
 class _Window(Generic[Pending]):
-    """The proposals that one producer has in flight for one topic."""
+    """The proposals that one producer has in flight for one partition."""
 
     __slots__ = ("next_sequence", "proposals")
 

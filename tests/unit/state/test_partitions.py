@@ -33,8 +33,8 @@ from distlog.state.commands import (
 )
 from distlog.state.machine import (
     KAFKA_BATCH_SIZE_MAX,
+    PARTITION_ID_SHIFT,
     RECORD_SIZE_MAX,
-    TOPIC_ID_SHIFT,
 )
 from distlog.state.results import PartitionsAdded, TopicCreated
 from distlog.storage.log_mark import MARK_NAME
@@ -46,7 +46,7 @@ from tests.support.sample import examples
 from tests.support.states import Replica, files, logs_on_disk
 
 SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
-SHIFT = 1 << TOPIC_ID_SHIFT
+SHIFT = 1 << PARTITION_ID_SHIFT
 
 
 def create(name: str = "orders", count: int = 3) -> CreateTopic:

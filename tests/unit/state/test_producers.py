@@ -192,7 +192,7 @@ def test_expired_producers_are_evicted_gradually() -> None:
 
 def test_too_many_topics_is_overloaded() -> None:
     topics = set(range(1, 6))
-    producers = ProducerTable(topics, ProducerLimits(topic_count_max=3))
+    producers = ProducerTable(topics, ProducerLimits(partition_count_max=3))
     producer = opened(producers)
     for partition_id in (1, 2, 3):
         assert write(producers, ProducerStamp(producer, 0, 0), 0, partition_id) is None
@@ -206,7 +206,7 @@ def test_too_many_topics_is_overloaded() -> None:
 
 def test_total_window_count_is_bounded() -> None:
     producers = ProducerTable(
-        set(range(1, 10)), ProducerLimits(window_count_max=4, topic_count_max=3)
+        set(range(1, 10)), ProducerLimits(window_count_max=4, partition_count_max=3)
     )
     for producer_id in (5, 6):
         opened(producers, producer_id)
@@ -219,7 +219,7 @@ def test_total_window_count_is_bounded() -> None:
 
 
 def test_new_epoch_frees_old_windows() -> None:
-    producers = ProducerTable({1, 2, 3}, ProducerLimits(window_count_max=3, topic_count_max=3))
+    producers = ProducerTable({1, 2, 3}, ProducerLimits(window_count_max=3, partition_count_max=3))
     for producer_id in (5, 6):
         opened(producers, producer_id)
     for partition_id in (1, 2):
@@ -231,7 +231,7 @@ def test_new_epoch_frees_old_windows() -> None:
 
 
 def test_restored_table_knows_window_count() -> None:
-    limits = ProducerLimits(window_count_max=2, topic_count_max=2)
+    limits = ProducerLimits(window_count_max=2, partition_count_max=2)
     producers = table(limits)
     for producer_id in (5, 6):
         opened(producers, producer_id)
@@ -286,7 +286,7 @@ def test_capture_is_isolated_from_table() -> None:
     st.integers(0, 60),
 )
 def test_restored_table_behaves_like_original(uses: list[tuple[int, int]], cut: int) -> None:
-    limits = ProducerLimits(producer_count_max=3, window_count_max=4, topic_count_max=2)
+    limits = ProducerLimits(producer_count_max=3, window_count_max=4, partition_count_max=2)
     producers = table(limits)
     for number, (producer_id, partition_id) in enumerate(uses):
         if number == cut:

@@ -13,6 +13,7 @@ from distlog.errors import (
     RecordTooLarge,
 )
 from distlog.state.commands import ProducerStamp
+from tests.support.partitions import partition_named
 
 NOT_READY = NoLeader("the new leader is not ready yet", 0.2)
 GAP = OutOfSequence(7, 0, 10)
@@ -23,7 +24,7 @@ def stamp(sequence: int, epoch: int = 0) -> ProducerStamp:
 
 
 def told(refused: RefusedBatches, sequence: int, error: DistlogError) -> type[DistlogError]:
-    return type(refused.answer(stamp(sequence), "orders", error))
+    return type(refused.answer(stamp(sequence), partition_named("orders"), error))
 
 
 def test_later_batches_share_retriable_error() -> None:
@@ -35,8 +36,10 @@ def test_later_batches_share_retriable_error() -> None:
 
 def test_later_error_equals_first() -> None:
     refused = RefusedBatches()
-    refused.answer(stamp(0), "orders", Overloaded("bytes", 5))
-    assert str(refused.answer(stamp(10), "orders", GAP)) == str(Overloaded("bytes", 5))
+    refused.answer(stamp(0), partition_named("orders"), Overloaded("bytes", 5))
+    assert str(refused.answer(stamp(10), partition_named("orders"), GAP)) == str(
+        Overloaded("bytes", 5)
+    )
 
 
 def test_abandoned_first_batch_reports_gap() -> None:
@@ -48,7 +51,7 @@ def test_abandoned_first_batch_reports_gap() -> None:
 def test_gap_is_reported_once_batch_has_arrived() -> None:
     refused = RefusedBatches()
     told(refused, 0, NOT_READY)
-    refused.accepted(stamp(0), "orders")
+    refused.accepted(stamp(0), partition_named("orders"))
     assert told(refused, 20, GAP) is OutOfSequence
 
 
@@ -67,14 +70,14 @@ def test_fatal_error_is_passed_on() -> None:
 def test_other_logs_and_epochs_are_unaffected() -> None:
     refused = RefusedBatches()
     told(refused, 0, NOT_READY)
-    assert refused.answer(stamp(10), "payments", GAP) is GAP
-    assert refused.answer(stamp(10, epoch=1), "orders", GAP) is GAP
+    assert refused.answer(stamp(10), partition_named("payments"), GAP) is GAP
+    assert refused.answer(stamp(10, epoch=1), partition_named("orders"), GAP) is GAP
 
 
 def test_memory_for_vanished_clients_is_bounded() -> None:
     refused = RefusedBatches()
     for number in range(REFUSED_COUNT_MAX + 5):
-        refused.answer(stamp(0), f"log-{number}", NOT_READY)
+        refused.answer(stamp(0), partition_named(f"log-{number}"), NOT_READY)
     assert len(refused) == REFUSED_COUNT_MAX
-    assert refused.answer(stamp(10), "log-4", GAP) is GAP
-    assert refused.answer(stamp(10), "log-5", GAP) is not GAP
+    assert refused.answer(stamp(10), partition_named("log-4"), GAP) is GAP
+    assert refused.answer(stamp(10), partition_named("log-5"), GAP) is not GAP
