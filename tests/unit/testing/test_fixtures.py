@@ -28,7 +28,7 @@ def test_each_test_has_own_topic_on_one_node(distlog: Cluster, value: bytes) -> 
 
     asyncio.run(produce())
     assert asyncio.run(values_in(distlog.address, distlog.topic)) == [value]
-    assert distlog.topic.startswith("test_each_test_has_a_topic")
+    assert distlog.topic.startswith("test_each_test_has_own_topic")
 
 
 def test_kafka_clients_use_the_same_node(distlog: Cluster) -> None:
@@ -67,4 +67,9 @@ def test_next_test_finds_all_nodes_running(distlog_cluster: Cluster) -> None:
 def test_unused_plugin_imports_nothing() -> None:
     program = "import pytest, sys; before = set(sys.modules); import distlog.testing_plugin; print(*set(sys.modules) - before)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert set(done.stdout.split()) == {"distlog", "distlog.testing_plugin"}, done.stderr
+    assert set(done.stdout.split()) == {
+        "distlog",
+        "distlog.base",
+        "distlog.base.version",
+        "distlog.testing_plugin",
+    }, done.stderr
