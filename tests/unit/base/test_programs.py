@@ -76,7 +76,7 @@ def test_terminal_interrupt_does_not_reach_program(tmp_path: Path) -> None:
 
 PARENT = """
 import asyncio, os, sys
-from distlog.programs import SystemPrograms
+from distlog.base.programs import SystemPrograms
 
 async def main():
     script = f"echo $$ >{sys.argv[2]}; exec sleep 1000"
