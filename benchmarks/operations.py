@@ -211,7 +211,9 @@ def copy(bench: Bench) -> list[Figure]:
         # The checkpoints and the write-back of the load must not count as part of the copy.
         await asyncio.sleep(bench.size(0, 2))
         await asyncio.to_thread(cluster.settle)
-        return await _catch_up_s(cluster, client, NAMES[-1]) - start_s
+        total_s = await _catch_up_s(cluster, client, NAMES[-1])
+        # On a busy machine, starts can differ by more than a small copy takes.  The total is then an upper bound.
+        return total_s - start_s if total_s > start_s else total_s
 
     with running_cluster(bench.directory, settings=settings) as cluster:
         seconds = cluster.call(measure)
