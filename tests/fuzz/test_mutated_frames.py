@@ -95,7 +95,7 @@ class Judge:
                 connection.greet(Greeting(1, 1, self._own))
                 connection.accept()
             elif isinstance(event, Frame):
-                if event.replica:
+                if event.group:
                     return legal, True
                 try:
                     if event.channel == Channel.GOSSIP:

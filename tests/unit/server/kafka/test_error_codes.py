@@ -55,7 +55,6 @@ def test_leader_errors_refresh_metadata(error: DistlogError) -> None:
         errors.Overloaded("q", 1),
         errors.OutcomeUnknown("c"),
         errors.StorageFull("p"),
-        # UN errors.UpgradeNeeded("f", "n2"),
     ],
 )
 def test_transient_errors_are_retriable(error: DistlogError) -> None:
