@@ -22,6 +22,7 @@ class Load:
         """`pause_s` is the time between an acknowledgement and the next record.  It keeps long scenarios cheap."""
         self._cluster, self._pause_s = cluster, pause_s
         self._stopping = False
+        self._burst_end_s = 0.0
         self.acknowledged: list[bytes] = []
         self.refused: list[Exception] = []
         self.unknown: list[bytes] = []
@@ -55,9 +56,15 @@ class Load:
                 self.acknowledged.append(record)
                 number += 1
                 self.gap_s = max(self.gap_s, loop.time() - last)
-                if self._pause_s:
+                if self._pause_s and loop.time() >= self._burst_end_s:
                     await asyncio.sleep(self._pause_s)
                 last = loop.time()
+
+    async def burst(self, duration_s: float) -> None:
+        """Write without pauses for a while, so that the scenario's next step meets writes in flight."""
+        self._burst_end_s = self._cluster.loop.time() + duration_s
+        # Let the current pause end.
+        await asyncio.sleep(2 * self._pause_s)
 
     async def stop(self, task: asyncio.Future[None]) -> None:
         self._stopping = True

@@ -34,8 +34,8 @@ FIVE = ("n1", "n2", "n3", "n4", "n5")
 OS, FSYNC = Durability.OS, Durability.FSYNC
 # Durability OS on all nodes; on the first and third; on all but the first.
 DURABILITIES = ((OS,), (OS, FSYNC), (FSYNC, OS, OS))
-# Schedules in which power cuts lose acknowledged entries.
-CUT_SEEDS = range(20)
+# The number of schedules in which power cuts may lose acknowledged entries.
+CUT_SEED_COUNT = 20
 # Failures that no run may have, and those that losing unsynced acknowledged entries may cause.
 NEVER = (
     "one leader per term",
@@ -86,15 +86,15 @@ def harm(run: Run) -> list[str]:
     ]
 
 
-@pytest.mark.parametrize("seed", CUT_SEEDS)
+@pytest.mark.seeds(CUT_SEED_COUNT)
 def test_power_cuts_keep_one_leader_and_equal_logs(seed: int) -> None:
     assert harm(cut(seed)) == []
 
 
 def test_checks_detect_losses_from_power_cuts() -> None:
-    failures = [failure for seed in CUT_SEEDS for failure in cut(seed).failures]
-    assert any(LOST in failure for failure in failures)
-    assert any("state machine safety" in failure for failure in failures)
+    for violation in (LOST, "state machine safety"):
+        failures = (failure for seed in range(CUT_SEED_COUNT) for failure in cut(seed).failures)
+        assert any(violation in failure for failure in failures), violation
 
 
 # --- Scenarios ------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from tests.support.stories import block, led, log_of, records_of, simulated
 def test_grows_to_five_and_shrinks_under_load() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await led(cluster)
-        load = Load(cluster)
+        load = Load(cluster, pause_s=0.005)
         working = asyncio.ensure_future(load.run())
         for name in ("n2", "n3", "n4", "n5"):
             await join(cluster, name)

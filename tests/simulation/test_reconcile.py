@@ -46,14 +46,16 @@ def other_than_leader(cluster: SimulatedCluster) -> Machine:
 def test_dead_node_is_replaced_by_joiner(options: dict[str, Any]) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
-        load = Load(cluster)
+        load = Load(cluster, pause_s=0.05)
         working = asyncio.ensure_future(load.run())
         dead = other_than_leader(cluster)
         await asyncio.sleep(5.0)
+        await load.burst(0.5)
         dead.crash()
         cluster.unused.add(dead.name)
         # Wait until all nodes know that it has failed.
         await asyncio.sleep(8.0)
+        await load.burst(2.0)
         await start(cluster, "n4")
         left = sorted({"n1", "n2", "n3", "n4"} - {dead.name})
         assert await cluster.wait_until(lambda: "n4" in voters(cluster), "n4 votes")
@@ -170,9 +172,10 @@ def test_minority_acknowledges_and_removes_nothing() -> None:
 def test_leave_under_load_loses_no_write(leads: bool) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
-        load = Load(cluster)
+        load = Load(cluster, pause_s=0.05)
         working = asyncio.ensure_future(load.run())
         await asyncio.sleep(2.0)
+        await load.burst(1.0)
         leaving = cluster.leader() if leads else other_than_leader(cluster)
         assert leaving is not None
         assert leaving.node is not None
@@ -218,9 +221,10 @@ async def a_leader_dies(
 def test_leave_result_is_true_despite_crashes(delay_ms: float, is_back_in_time: bool) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, "n1", "n2", "n3")
-        load = Load(cluster)
+        load = Load(cluster, pause_s=0.05)
         working = asyncio.ensure_future(load.run())
         await asyncio.sleep(2.0)
+        await load.burst(0.5)
         away_s, timeout_s = (3.0, 20.0) if is_back_in_time else (6.0, 5.0)
         leaving, asked = await a_leader_dies(cluster, delay_ms, away_s, timeout_s)
         assert leaving.node is not None

@@ -10,6 +10,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 
 KIND_WIDTH = 58
+# A sample takes every fifth case.  Five divides no field or row size, so the sample reaches every field.
+SAMPLE_STEP = 5
 
 
 class CrashTally:
@@ -18,6 +20,8 @@ class CrashTally:
     def __init__(self, *, full: bool) -> None:
         # Run the complete matrix instead of the sample for `make test`.
         self.full = full
+        # The distance between the cases of a sampled sweep.
+        self.step = 1 if full else SAMPLE_STEP
         self._counts: Counter[tuple[str, str]] = Counter()
 
     def count(self, target: str, kind: str, cases: int = 1) -> None:
@@ -31,6 +35,10 @@ class CrashTally:
         """Fail if a kind has too few cases."""
         found = self.cases(target, kind)
         assert found >= floor, f"{target}: only {found} cases of {kind!r}, not {floor}"
+
+    def require_sampled(self, target: str, kind: str, floor: int) -> None:
+        """Like `require`, for a sweep that takes every `step`-th case.  `floor` is for the whole sweep."""
+        self.require(target, kind, floor // self.step)
 
     def content(self) -> list[tuple[str, str, int]]:
         """Return all counts, for `add` in another process."""

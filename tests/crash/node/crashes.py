@@ -28,11 +28,13 @@ class Life(Protocol):
         """Open the crashed disk, and check it against everything acknowledged so far."""
 
 
-def cut_everywhere(life: Life, seed: int, *, count: int, full: bool, singles_every: int = 1) -> int:
+def cut_everywhere(
+    life: Life, seed: int, *, count: int, full: bool, singles_every: int = 1, step: int = 1
+) -> int:
     """Run the workload and check the disk after every possible power cut; return the number of cases.
 
     `count` is the number of random subsets of unsynced changes.  Each single change is tried at every `singles_every`-th operation.
-    Keeping none and keeping all are tried at every operation.
+    Keeping none and keeping all are tried at every `step`-th operation.
     """
     random = Random(seed)
     cases = operations = 0
@@ -42,6 +44,8 @@ def cut_everywhere(life: Life, seed: int, *, count: int, full: bool, singles_eve
         if operation in READING:
             return
         operations += 1
+        if operations % step:
+            return
         singles = full or operations % singles_every == 0
         for survivor in power_cuts(life.disk, random, count=count, full=full, singles=singles):
             life.check(survivor)

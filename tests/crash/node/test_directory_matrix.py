@@ -37,7 +37,7 @@ def test_survives_kill_then_power_cut(
 def test_survives_second_crash_during_recovery(tally: CrashTally) -> None:
     kind = "second crash at every operation of the start"
     for seed in range(3) if tally.full else range(1):
-        step = 1 if tally.full else 41
+        step = 1 if tally.full else 123
         tally.count("data directory", kind, crash_twice(Life(), seed, two_cuts, step=step))
     tally.require("data directory", kind, 300)
 

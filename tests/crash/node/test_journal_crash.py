@@ -381,7 +381,7 @@ def test_journal_matches_list_model(machine: type[JournalMachine], tally: CrashT
     run_state_machine_as_test(
         machine,
         settings=settings(
-            max_examples=2_000 if tally.full else 200,
+            max_examples=2_000 if tally.full else 50,
             stateful_step_count=50,
             derandomize=not tally.full,
             database=None,
@@ -389,4 +389,4 @@ def test_journal_matches_list_model(machine: type[JournalMachine], tally: CrashT
     )
     kind = f"steps of a state machine against a list, durability {machine.durability.value}"
     tally.count("journal", kind, JournalMachine.steps - steps_before)
-    tally.require("journal", kind, 3_000)
+    tally.require("journal", kind, 3_000 if tally.full else 750)

@@ -43,7 +43,7 @@ def test_kill_leaves_old_or_new_state(tally: CrashTally) -> None:
 def test_survives_second_crash_during_recovery(tally: CrashTally) -> None:
     kind = "second crash at every operation of the start after a switch"
     for seed in range(3) if tally.full else range(1):
-        step = 1 if tally.full else 61
+        step = 1 if tally.full else 183
         tally.count("switch", kind, crash_twice(SwitchLife(), seed, two_cuts, step=step))
     tally.require("switch", kind, 300)
 
@@ -53,6 +53,8 @@ def two_cuts(disk: SimulatedDisk, random: Random) -> tuple[SimulatedDisk, Simula
 
 
 def cut_some(begin: Callable[[], SwitchLife]) -> None:
+    """Search for a planted fault: first at every seventh operation, which usually finds it sooner."""
+    cut_everywhere(begin(), 0, count=1, full=False, singles_every=6, step=7)
     for seed in range(4):
         cut_switch(begin(), seed, full=False)
 

@@ -131,8 +131,8 @@ def test_every_significant_bit_flip_is_detected(tally: CrashTally) -> None:
             size = small.data_size(path)
             assert not any(data[size:]), "what is reserved is zeros"
             for position in range(size):
-                # Try every bit of a closed log.  In the others, vary the flipped bit from byte to byte.
-                for bit in range(8) if tally.full or small.is_closed else (position % 8,):
+                # The sample flips one bit of every byte, and varies it from byte to byte.
+                for bit in range(8) if tally.full else (position % 8,):
                     disk = flipped(small.disk, path, position, bit)
                     check_flip(small, path, position, Outcome(small, disk, path))
                     tally.count("log", kind)
@@ -144,7 +144,7 @@ def test_every_significant_bit_flip_is_detected(tally: CrashTally) -> None:
                 # Damaged unwritten rows are reported as cut off.  Other preallocated bytes are not checked.
                 assert bool(outcome.notes) == (path.endswith(TABLE) and position < 64 * 1024)
                 tally.count("log", nothing)
-    tally.require("log", kind, 6_000)
+    tally.require("log", kind, 6_000 if tally.full else 1_400)
     tally.require("log", nothing, 100)
 
 
@@ -174,11 +174,11 @@ def test_truncation_at_any_byte_is_detected(tally: CrashTally) -> None:
     kind = "every file cut at every byte"
     for small in small_logs(full=tally.full):
         for path in files_of(small.disk, PATH):
-            for size in range(small.data_size(path)):
+            for size in range(0, small.data_size(path), tally.step):
                 disk = cut(small.disk, path, size)
                 check_cut(small, path, size, Outcome(small, disk, path))
                 tally.count("log", kind)
-    tally.require("log", kind, 1_400)
+    tally.require_sampled("log", kind, 1_400)
 
 
 def test_tear_at_any_byte_is_detected(tally: CrashTally) -> None:
@@ -191,7 +191,7 @@ def test_tear_at_any_byte_is_detected(tally: CrashTally) -> None:
         for path in files_of(small.disk, PATH):
             size = small.data_size(path)
             for before in (empty, earlier):
-                for position in range(size):
+                for position in range(0, size, tally.step):
                     disk = torn(small.disk, path, position, before[path])
                     same = content(disk, path) == content(small.disk, path)
                     outcome = Outcome(small, disk, path)
@@ -200,7 +200,7 @@ def test_tear_at_any_byte_is_detected(tally: CrashTally) -> None:
                     else:
                         check_cut(small, path, position, outcome)
                     tally.count("log", kind)
-    tally.require("log", kind, 2_800)
+    tally.require_sampled("log", kind, 2_800)
 
 
 def check_cut(small: Small, path: str, size: int, outcome: Outcome) -> None:

@@ -11,6 +11,7 @@ import pytest
 from distlog.errors import DataDirectoryUnusable, DiskFailed
 from distlog.records.block import Block
 from distlog.storage.log import Log, LogMark, SegmentLimits
+from tests.support.crash_tally import CrashTally
 from tests.support.simulated_disk import Hook, SimulatedDisk
 
 LIMITS = SegmentLimits(store_size_max=9_000, row_count_max=40)
@@ -123,7 +124,7 @@ def test_kill_at_any_operation_loses_nothing(seed: int) -> None:
 
 
 @pytest.mark.seeds(2)
-def test_power_cut_during_recovery_is_harmless(seed: int) -> None:
+def test_power_cut_during_recovery_is_harmless(seed: int, tally: CrashTally) -> None:
     life = Life()
     random = Random(2000 + seed)
     log = Log.create(life.disk, PATH, LIMITS)
@@ -136,7 +137,7 @@ def test_power_cut_during_recovery_is_harmless(seed: int) -> None:
         check_recovered(survivor.crash(random), life)
         check_at_checkpoint(survivor.crash(random), life)
 
-    for _ in range(4):
+    for _ in range(4 if tally.full else 1):
         survivor = life.disk.crash(random)
         survivor.hook = cut_again
         check_recovered(survivor, life)

@@ -300,11 +300,11 @@ def test_log_matches_list_model(tally: CrashTally) -> None:
     run_state_machine_as_test(
         LogIsAList,
         settings=settings(
-            max_examples=2_000 if tally.full else 300,
+            max_examples=2_000 if tally.full else 75,
             stateful_step_count=50,
             derandomize=not tally.full,
             database=None,
         ),
     )
     tally.count("log", "steps of a state machine against a list", LogIsAList.steps)
-    tally.require("log", "steps of a state machine against a list", 10_000)
+    tally.require("log", "steps of a state machine against a list", 10_000 if tally.full else 2_500)
