@@ -1,11 +1,11 @@
-"""Start nodes quickly by forking them from a process that has already imported everything.
+"""Start nodes and commands quickly by forking them from a process that has already imported everything.
 
 A new interpreter spends most of a node's start on imports.  The fork server imports a node's modules, starts no thread, and forks for
 every node.  Each fork runs its command line with the given variables, directory, umask and output.  Tests can kill, pause and inspect
 it like any process, but /proc shows the fork server's command line and variables.
 
 This module has both ends: `PreparedNodes` for the tests and, run with -m, the fork server.  Each request is a JSON packet, with the new
-node's output as an attached file descriptor.  The response is a number.
+process's stdout, stderr and perhaps stdin as attached file descriptors.  The response is a number.
 """
 
 from __future__ import annotations
@@ -80,9 +80,9 @@ class PreparedNodes:
             )
 
     def start(
-        self, arguments: Sequence[str], output: int, variables: dict[str, str]
+        self, arguments: Sequence[str], streams: Sequence[int], variables: dict[str, str]
     ) -> PreparedNode:
-        """Run `distlog ARGUMENTS`, which writes to the file descriptor `output`."""
+        """Run `distlog ARGUMENTS`.  `streams` are the file descriptors for stdout, stderr and, optionally, stdin."""
         umask = os.umask(0o077)
         os.umask(umask)
         request = {
@@ -91,7 +91,7 @@ class PreparedNodes:
             "directory": os.getcwd(),
             "umask": umask,
         }
-        return PreparedNode(self, self.ask(request, [output]))
+        return PreparedNode(self, self.ask(request, streams))
 
     def ask(self, request: dict[str, Any], descriptors: Sequence[int] = ()) -> int:
         """Send a request; return the response, a process id or an exit status."""
@@ -113,14 +113,14 @@ def start(
     node_id: str, arguments: Sequence[str], output: int, variables: dict[str, str]
 ) -> PreparedNode:
     """Run the node `distlog ARGUMENTS`, which writes to the file descriptor `output`."""
-    return prepared_nodes(node_id).start(arguments, output, variables)
+    return prepared_nodes(node_id).start(arguments, [output, output], variables)
 
 
 def serve(connection: socket.socket) -> None:
     """Fork for each request until the socket closes."""
     running: set[int] = set()
     while True:
-        packet, descriptors, _flags, _sender = socket.recv_fds(connection, PACKET_SIZE_MAX, 1)
+        packet, descriptors, _flags, _sender = socket.recv_fds(connection, PACKET_SIZE_MAX, 3)
         if not packet:
             break
         request = json.loads(packet)
@@ -132,22 +132,23 @@ def serve(connection: socket.socket) -> None:
             answer = os.fork()
             if not answer:
                 connection.close()
-                run(request, descriptors[0])
+                run(request, descriptors)
             running.add(answer)
-            os.close(descriptors[0])
+            for descriptor in descriptors:
+                os.close(descriptor)
         connection.send(str(answer).encode())
     # This is safe for exited children too: they are not reaped yet, so their pids cannot have been reused.
     for pid in running:
         os.kill(pid, signal.SIGKILL)
 
 
-def run(request: dict[str, Any], output: int) -> None:
+def run(request: dict[str, Any], streams: Sequence[int]) -> None:
     """Run the requested command in this process until it exits."""
     from distlog.cli.main import main
 
-    os.dup2(output, 1)
-    os.dup2(output, 2)
-    os.close(output)
+    for descriptor, standard in zip(streams, (1, 2, 0), strict=False):
+        os.dup2(descriptor, standard)
+        os.close(descriptor)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.chdir(request["directory"])
     os.umask(request["umask"])
@@ -158,12 +159,12 @@ def run(request: dict[str, Any], output: int) -> None:
 
 
 def import_all() -> None:
-    """Import the modules that a node imports."""
+    """Import the modules of a node and of the client."""
     from distlog.cli.main import prepare_libraries
 
     # Some libraries read variables on import.
     prepare_libraries()
-    for name in ("distlog.cli.serve", "distlog.node.serve"):
+    for name in ("distlog.cli.serve", "distlog.node.serve", "distlog.client.client"):
         importlib.import_module(name)
 
 

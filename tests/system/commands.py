@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
+from tests.support.prepared import prepared_nodes
 from tests.support.process_cluster import DISTLOG, TIMEOUT_S, environment
 
 
@@ -32,6 +34,13 @@ def without_waiting(errors: str) -> str:
     """Return a command's stderr without the waiting notice."""
     lines = errors.splitlines(keepends=True)
     return "".join(line for line in lines if not line.startswith("distlog: waiting "))
+
+
+def finished(status: int, output: bytes, errors: bytes) -> Finished:
+    """Return the result of a command.  Fails if it printed a traceback."""
+    text = errors.decode("utf-8", "replace")
+    assert "Traceback" not in text, text
+    return Finished(status, output, without_waiting(text))
 
 
 class Command:
@@ -63,9 +72,7 @@ class Command:
         async with asyncio.timeout(timeout_s):
             output, errors = await self._process.communicate(given)
         assert self._process.returncode is not None
-        text = errors.decode("utf-8", "replace")
-        assert "Traceback" not in text, text
-        return Finished(self._process.returncode, output, without_waiting(text))
+        return finished(self._process.returncode, output, errors)
 
 
 @asynccontextmanager
@@ -95,6 +102,43 @@ async def run(
     variables: dict[str, str] | None = None,
     timeout_s: float = 2 * TIMEOUT_S,
 ) -> Finished:
-    """Run `distlog ARGUMENTS` until it exits."""
+    """Run `distlog ARGUMENTS` until it exits.  It starts from the fork server, which saves the time of its imports."""
+    loop = asyncio.get_running_loop()
+    stdin, stdout, stderr = os.pipe(), os.pipe(), os.pipe()
+    theirs = stdout[1], stderr[1], stdin[0]
+    process = prepared_nodes("command").start(arguments, theirs, environment() | (variables or {}))
+    for descriptor in theirs:
+        os.close(descriptor)
+    try:
+        writer, _ = await loop.connect_write_pipe(asyncio.Protocol, os.fdopen(stdin[1], "wb"))
+        writer.write(given or b"")
+        writer.write_eof()
+        async with asyncio.timeout(timeout_s):
+            output, errors = await asyncio.gather(read_all(stdout[0]), read_all(stderr[0]))
+        return finished(process.wait(timeout_s), output, errors)
+    finally:
+        process.kill()
+        process.wait(TIMEOUT_S)
+
+
+async def read_all(descriptor: int) -> bytes:
+    """Read a pipe to its end, and close it."""
+    reader = asyncio.StreamReader()
+    transport, _ = await asyncio.get_running_loop().connect_read_pipe(
+        lambda: asyncio.StreamReaderProtocol(reader), os.fdopen(descriptor, "rb")
+    )
+    try:
+        return await reader.read()
+    finally:
+        transport.close()
+
+
+async def run_in_new_interpreter(
+    *arguments: str,
+    given: bytes | None = None,
+    variables: dict[str, str] | None = None,
+    timeout_s: float = 2 * TIMEOUT_S,
+) -> Finished:
+    """Like `run`, but the command starts as it does for a user, with all its imports."""
     async with running(*arguments, variables=variables) as command:
         return await command.finish(given, timeout_s)
