@@ -24,6 +24,7 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.client.tls import tls_credentials
+from distlog.records.block import split_frames
 from tests.support.prepared import PreparedNode
 from tests.support.prepared import start as start_prepared
 
@@ -475,6 +476,22 @@ class ProcessCluster:
                     call.cancel()
                     break
         return records
+
+    async def read_long_log(self, node_id: str, high_watermark: int) -> list[tuple[int, bytes]]:
+        """Like `read_log`, but in whole batches, which is much faster for thousands of records."""
+        records: list[tuple[int, bytes]] = []
+        if not high_watermark:
+            return records
+        async with self.channel(node_id) as channel:
+            call = log_pb2_grpc.LogStub(channel).ConsumeBatch(
+                log_pb2.ConsumeBatchRequest(), timeout=TIMEOUT_S
+            )
+            async for batch in call:
+                records += enumerate(split_frames(batch.frames), batch.base_offset)
+                if len(records) >= high_watermark:
+                    call.cancel()
+                    break
+        return records[:high_watermark]
 
 
 CALL = {"timeout": CALL_TIMEOUT_S}

@@ -53,7 +53,7 @@ async def same_records(cluster: ProcessCluster, writers: Writers, *node_ids: str
     count = len(writers.acknowledged)
     await cluster.reach(count, *node_ids)
     for node_id in node_ids:
-        records = {value: offset for offset, value in await cluster.read_log(node_id, count)}
+        records = {value: offset for offset, value in await cluster.read_long_log(node_id, count)}
         assert records == writers.acknowledged
 
 

@@ -11,7 +11,7 @@ async def check_over_grpc(cluster: ProcessCluster, history: History, high_waterm
     """Read the whole log from every node, and fail on any violated guarantee."""
     await cluster.reach(high_watermark)
     logs = [
-        NodeLog(f"{node.node_id} (gRPC)", await cluster.read_log(node.node_id, high_watermark))
+        NodeLog(f"{node.node_id} (gRPC)", await cluster.read_long_log(node.node_id, high_watermark))
         for node in cluster.running
     ]
     problems = problems_of_run(history, logs)

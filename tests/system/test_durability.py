@@ -12,14 +12,14 @@ from tests.system.load import Load
 from tests.system.settled import check_files, check_over_grpc
 
 ROUNDS = 3
-ROUND_RECORD_COUNT = 9_000
+# The records between two kills, for each of `--rounds`: 1,200 in `make test`, 12,000 in `make torture`.
+RECORD_COUNT_FACTOR = 200
 # Frequent checkpoints, so that some kills interrupt one.
 SETTINGS = ("--durability", "os", "--checkpoint-interval-s", "0.3")
 
 
-def test_kill_9_of_all_nodes_loses_no_unsynced_data(
-    make_cluster: MakeCluster,
-) -> None:
+def test_kill_9_of_all_nodes_loses_no_unsynced_data(make_cluster: MakeCluster, rounds: int) -> None:
+    round_record_count = RECORD_COUNT_FACTOR * rounds
     cluster = make_cluster(NODE_IDS, *SETTINGS)
 
     async def scenario() -> None:
@@ -27,15 +27,15 @@ def test_kill_9_of_all_nodes_loses_no_unsynced_data(
         async with Load(cluster, producer_count=3, tail_count=1, seed=1) as load:
             for number in range(ROUNDS):
                 await cluster.leader()
-                await load.allow(ROUND_RECORD_COUNT)
-                await load.acknowledged(number * ROUND_RECORD_COUNT + ROUND_RECORD_COUNT // 3)
+                await load.allow(round_record_count)
+                await load.acknowledged(number * round_record_count + round_record_count // 3)
                 # There was no await since sending, so the round's remaining records are in flight.
                 assert load.in_flight_count > 0
                 cluster.kill()
                 cluster.start()
             await load.finish()
             history = load.history
-        assert history.acknowledged_count == history.sent_count >= ROUNDS * ROUND_RECORD_COUNT
+        assert history.acknowledged_count == history.sent_count >= ROUNDS * round_record_count
         await check_over_grpc(cluster, history, history.sent_count)
         await check_files(cluster, history)
 

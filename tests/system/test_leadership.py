@@ -15,7 +15,7 @@ async def check_log(cluster: ProcessCluster, writers: Writers) -> None:
     count = len(writers.acknowledged)
     await cluster.reach(count)
     for node in cluster.running:
-        log = dict(await cluster.read_log(node.node_id, count))
+        log = dict(await cluster.read_long_log(node.node_id, count))
         assert {value: offset for offset, value in log.items()} == writers.acknowledged
 
 

@@ -138,7 +138,7 @@ def test_type_checkers_accept_every_program(tmp_path: Path) -> None:
         "--strict",
         "--follow-imports=silent",
         "--cache-dir",
-        str(tmp_path / "cache"),
+        os.devnull,
         ".",
     ]
     finished = subprocess.run(

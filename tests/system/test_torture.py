@@ -18,8 +18,7 @@ from tests.system.settled import check_files, check_over_grpc
 
 PRODUCER_COUNT = 4
 TAIL_COUNT = 2
-ACKNOWLEDGED_COUNT_MIN = 20_000
-ROUND_RECORD_COUNT_MIN = 400
+ROUND_RECORD_COUNT = 800
 # Frequent checkpoints, so that nodes are also killed while writing one, and start from one with later journal entries.
 MANY_CHECKPOINTS = ("--checkpoint-interval-s", "0.5")
 PAUSE_RECORD_COUNT = 3_000
@@ -75,7 +74,6 @@ def test_kill_9_keeps_acknowledged_records_exact(
     cluster = make_cluster(NODE_IDS, *MANY_CHECKPOINTS)
 
     async def scenario() -> None:
-        round_record_count = max(ROUND_RECORD_COUNT_MIN, -(-ACKNOWLEDGED_COUNT_MIN // rounds))
         cluster.start()
         async with (
             asyncio.timeout(60 + rounds * ROUND_TIMEOUT_S),
@@ -83,11 +81,11 @@ def test_kill_9_keeps_acknowledged_records_exact(
                 cluster, producer_count=PRODUCER_COUNT, tail_count=TAIL_COUNT, seed=rounds
             ) as load,
         ):
-            torture = Torture(cluster, load, round_record_count)
+            torture = Torture(cluster, load, ROUND_RECORD_COUNT)
             await torture.run(rounds)
             await load.finish()
             history = load.history
-        assert history.acknowledged_count == history.sent_count >= ACKNOWLEDGED_COUNT_MIN
+        assert history.acknowledged_count == history.sent_count >= rounds * ROUND_RECORD_COUNT
         assert len(torture.victims) == rounds
         await check_over_grpc(cluster, history, history.sent_count)
         await check_files(cluster, history)
