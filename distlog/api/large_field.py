@@ -34,19 +34,7 @@ def split(data: bytes, number: int) -> tuple[bytes, memoryview]:
     position = kept = 0
     while position < len(data):
         start = position
-        tag, position = _read_varint(data, position)
-        wire_type = tag & 7
-        if wire_type == SIZED:
-            size, position = _read_varint(data, position)
-            end = position + size
-        elif wire_type == VARINT:
-            end = _read_varint(data, position)[1]
-        elif wire_type in (FIXED64, FIXED32):
-            end = position + (8 if wire_type == FIXED64 else 4)
-        else:
-            raise DecodeError("unknown wire type")
-        if end > len(data):
-            raise DecodeError("it ends within a field")
+        tag, position, end = read_field(data, position)
         if tag == number << 3 | SIZED:
             # If there are several, the last one counts.
             found = view[position:end]
@@ -55,6 +43,24 @@ def split(data: bytes, number: int) -> tuple[bytes, memoryview]:
         position = end
     rest.append(view[kept:])
     return b"".join(rest), found
+
+
+def read_field(data: bytes, position: int) -> tuple[int, int, int]:
+    """Return the tag of the field at `position`, and the start and the end of its content.  Raises DecodeError."""
+    tag, position = _read_varint(data, position)
+    wire_type = tag & 7
+    if wire_type == SIZED:
+        size, position = _read_varint(data, position)
+        end = position + size
+    elif wire_type == VARINT:
+        end = _read_varint(data, position)[1]
+    elif wire_type in (FIXED64, FIXED32):
+        end = position + (8 if wire_type == FIXED64 else 4)
+    else:
+        raise DecodeError("unknown wire type")
+    if end > len(data):
+        raise DecodeError("it ends within a field")
+    return tag, position, end
 
 
 def _varint(value: int) -> bytes:

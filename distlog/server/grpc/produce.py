@@ -53,6 +53,8 @@ from distlog.server.grpc.blocks import (
 )
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.requests import (
+    FIELD_COUNT_MAX,
+    check_field_count,
     check_partition_count,
     not_a_message,
     parse,
@@ -404,10 +406,12 @@ def stamp_of(
 def parse_request(data: bytes) -> tuple[log_pb2.ProduceBatchRequest, memoryview]:
     """Return a request without its block, and the block as it came.  Raises InvalidRequest."""
     try:
+        if len(data) > 2 * FIELD_COUNT_MAX:
+            check_field_count(log_pb2.ProduceBatchRequest.DESCRIPTOR, data)
         rest, encoded = large_field.split(data, BLOCK_FIELD)
+        return log_pb2.ProduceBatchRequest.FromString(rest), encoded
     except DecodeError:
         raise not_a_message(log_pb2.ProduceBatchRequest) from None
-    return parse(log_pb2.ProduceBatchRequest, rest), encoded
 
 
 # --- Room for large records ----------------------------------------------------------------------

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, Protocol
 
+from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import DecodeError, Message
 
+from distlog.api.large_field import SIZED, read_field
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import (
@@ -20,6 +22,8 @@ from distlog.server.common.gate import DEFAULT_TOPIC
 from distlog.state.groups.limits import SESSIONS
 
 TOPIC_NAME_LENGTH_MAX = 249
+# A field takes two bytes or more.  The largest message could have six million, which would hold up the event loop for many seconds.
+FIELD_COUNT_MAX = 32_768
 
 
 class NamesPartition(Protocol):
@@ -32,11 +36,35 @@ class NamesPartition(Protocol):
 
 
 def parse(message_class: type[Message], data: bytes) -> Any:
-    """Return the message that `data` encodes.  Raises InvalidRequest if it encodes none."""
+    """Return the message that `data` encodes.  Raises InvalidRequest if it encodes none, or has too many fields."""
     try:
+        if len(data) > 2 * FIELD_COUNT_MAX:
+            check_field_count(message_class.DESCRIPTOR, data)
         return message_class.FromString(data)
     except DecodeError:
         raise not_a_message(message_class) from None
+
+
+def check_field_count(descriptor: Descriptor, data: bytes) -> None:
+    """Raise InvalidRequest for a serialized request with too many fields and list elements, those of its records included.
+
+    Raises DecodeError if `data` is no message.
+    """
+    records = descriptor.fields_by_name.get("records")
+    records_tag = None if records is None else records.number << 3 | SIZED
+    position = record_end = 0
+    for _ in range(FIELD_COUNT_MAX):
+        if position == len(data):
+            return
+        is_in_record = position < record_end
+        tag, start, position = read_field(data, position)
+        if is_in_record and position > record_end:
+            raise DecodeError("a record ends within a field")
+        if tag == records_tag and not is_in_record:
+            position, record_end = start, position
+    if position < len(data):
+        problem = f"has more than {FIELD_COUNT_MAX} fields, headers and other list elements: send fewer at a time"
+        raise InvalidRequest("request", problem)
 
 
 def not_a_message(message_class: type[Message]) -> InvalidRequest:
