@@ -168,7 +168,7 @@ class Client:
             if not user:
                 user, password, is_trusted = login_in_environment()
                 insecure_passwords |= is_trusted
-        self._on_retry = on_retry or Waiting(hint).failed
+        self._on_retry = on_retry or Waiting(hint, is_embedded=carrier is not None).failed
         self._routing = Routing(
             address_texts(addresses),
             retry_pause_s=retry_pause_s,

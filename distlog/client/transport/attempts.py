@@ -175,7 +175,7 @@ class RetryPauses:
 
     def next_pause_s(self, error: DistlogError) -> float:
         """Return the pause after a failed attempt; `error` is its failure."""
-        if self._on_retry is not None:
+        if self._on_retry is not None and isinstance(error, READ_ELSEWHERE):
             self._on_retry(error)
         # 2**5 already exceeds PAUSE_FACTOR_MAX, so larger exponents are never needed.
         pause_s = self._first_s * min(PAUSE_FACTOR_MAX, 1 << min(self._failure_count, 5))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from distlog.errors import DistlogError, NoLeader
+from distlog.errors import DistlogError, NoLeader, OutcomeUnknown, Unreachable
 
 logger = logging.getLogger("distlog.client.waiting")
 
@@ -22,15 +22,19 @@ SERIES_GAP_S = 8.0
 class Waiting:
     """Logs one warning for each series of failures that can be retried."""
 
-    def __init__(self, hint: str = "") -> None:
-        """hint: another possible cause, appended to the warning."""
+    def __init__(self, hint: str = "", *, is_embedded: bool = False) -> None:
+        """hint: another possible cause, appended to the warning.  is_embedded: the node runs in the client's event loop."""
         self._hint = hint
+        # A program that blocks the event loop stops such a node too, so waiting calls time out although nothing is wrong.
+        self._ignored = (OutcomeUnknown, Unreachable) if is_embedded else ()
         # The first and the last failure of the current series, on the loop's clock.
         self._began_at = self._failed_at = float("-inf")
         self._is_said = False
 
     def failed(self, error: DistlogError) -> None:
         """Note a failure that can be retried, and log the warning if it is due."""
+        if isinstance(error, self._ignored):
+            return
         now = asyncio.get_running_loop().time()
         if now - self._failed_at > SERIES_GAP_S:
             self._began_at, self._is_said = now, False

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
+import distlog
 from distlog.client import Client
 from distlog.client.transport import waiting
-from distlog.errors import NoLeader, Unreachable
+from distlog.errors import NoLeader, OutcomeUnknown, TopicNotFound, Unreachable
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
 
@@ -60,5 +62,29 @@ def test_wait_callback_replaces_logging(
                     await client.produce(b"x")
         assert told
         assert caplog.messages == []
+
+    run(scenario())
+
+
+def test_final_errors_are_not_logged(caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster, Client(cluster.addresses) as client:
+            with pytest.raises(TopicNotFound):
+                await client.describe_topic("missing")
+        assert caplog.messages == []
+
+    run(scenario())
+
+
+def test_embedded_log_ignores_only_timeouts(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scenario() -> None:
+        async with distlog.open(tmp_path, durability="os") as client:
+            pauses = client._routing.retry_pauses()
+            pauses.next_pause_s(OutcomeUnknown("the node did not answer in time"))
+            assert "calls fail" not in caplog.text
+            pauses.next_pause_s(NoLeader("it is starting", 0))
+            assert "calls wait for a leader" in caplog.text
 
     run(scenario())
