@@ -28,7 +28,14 @@ from distlog.api.status import CODES, status_of
 from distlog.base.histogram import DURATIONS_S, Histogram
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.replica.replicated_log import STOP_RETRY_DELAY_S
-from distlog.errors import DistlogError, InternalError, NoLeader, Overloaded, ShuttingDown
+from distlog.errors import (
+    DistlogError,
+    InternalError,
+    NoLeader,
+    OutcomeUnknown,
+    Overloaded,
+    ShuttingDown,
+)
 from distlog.security.operations import On, Operation
 from distlog.server.common.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S, expire_now
 from distlog.server.common.gate import CANCELLED, DONE, Access, Gate
@@ -58,6 +65,7 @@ ANSWERED_IN_BYTES = ("ConsumeBatch",)
 READS = (Operation.READ_RECORDS, Operation.DESCRIBE_TOPIC, Operation.DESCRIBE_CLUSTER)
 # A node that is asked to leave waits this long for the end of an election.
 LEAVE_WAIT_S = 10.0
+NO_RESULT = (CANCELLED, OutcomeUnknown.reason)
 
 # handler(request, context).  A handler that reads a stream of requests gets an Access instead of a request, and checks each one with it.
 Handler = Callable[[Any, Any], Awaitable[Any]]
@@ -111,6 +119,8 @@ class Calls:
         self._drained = asyncio.Event()
         # How many calls were refused, by the reason of the error.
         self.refused: Counter[str] = Counter()
+        # An allowed Leave call has ended without a result, so this node may have been removed.  It then never catches up again.
+        self._may_have_left = False
 
     async def drain(self, timeout_s: float) -> None:
         """Refuse new calls from now on, and return when the running ones have ended, or after `timeout_s`.
@@ -219,6 +229,7 @@ class Calls:
                     self._drained.set()
                 if access is not None:
                     access.ended(outcome)
+                    self._may_have_left |= name == LEAVE and outcome in NO_RESULT
             return await self._refuse(context, refusal)
 
         return guarded
@@ -235,6 +246,8 @@ class Calls:
                     await self._catch_up()
                     break
                 except NoLeader:
+                    if method == LEAVE and self._may_have_left:
+                        break
                     # Clients repeat all other calls at another node.
                     if method != LEAVE or self.stopping or self._now() >= gives_up_at_s:
                         raise

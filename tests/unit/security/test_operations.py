@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.errors import InvalidRequest, NoLeader, NotAuthorized
+from distlog.errors import InvalidRequest, NoLeader, NotAuthorized, OutcomeUnknown
 from distlog.security.authorizer import Authorizer
 from distlog.security.operations import On, Operation
 from distlog.security.policy import Action, Permission, Policy
@@ -201,6 +201,22 @@ def test_node_that_cannot_catch_up_changes_nothing(monkeypatch: pytest.MonkeyPat
             response = await node.send(call)
             assert isinstance(response, NoLeader) or retriable & set(codes_in(response)), call
             assert (node.state(), node.fake.policy.current) == before, call
+
+    serve(body)
+
+
+def test_leave_with_unknown_outcome_can_be_repeated_without_a_leader() -> None:
+    async def body(node: Node) -> None:
+        (leave,) = (call for call in CALLS if call.method == "Leave")
+        await node.reset(EVERYTHING)
+        node.fake.failure = OutcomeUnknown("this node may have been removed")
+        assert isinstance(await node.send(leave), OutcomeUnknown)
+        node.fake.policy.unknown = NoLeader("nobody connects to a removed node", 0.1)
+        await node.reset(())
+        assert is_denied(await node.send(leave))
+        await node.reset(EVERYTHING)
+        assert isinstance(await node.send(leave), log_pb2.LeaveResponse)
+        assert node.fake.has_left
 
     serve(body)
 
