@@ -322,6 +322,14 @@ class GroupSession:
             # If the program continues after the error, the reader tries again.
             self._read_next(share)
             raise
+        first_offset = batch.wanted.start if isinstance(batch, Batch) else share.reader.next_offset
+        if share.position is None and first_offset:
+            # No warning: this is the usual start of a new group in a topic with retention.
+            logger.info(
+                "the group has no offset in this partition, so it starts at the earliest record; earlier ones were removed group=%r "
+                "topic=%s partition=%d start_offset=%d",
+                *(self.group, *share.partition, first_offset),
+            )
         if isinstance(batch, Batch):
             share.position, share.fingerprint = batch.wanted.start, _fingerprint(batch)
             batch = replace(batch, topic=share.partition.topic)

@@ -216,6 +216,23 @@ def test_failing_callback_ends_loop(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
+def test_new_group_logs_that_it_starts_behind_trimmed_records(
+    distlog: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def body(client: Client, topic: str) -> None:
+        for value in (b"a", b"b", b"c"):
+            await client.produce(value, topic=topic, partition=0)
+        await client.trim_topic(topic, start_offset=2)
+        async with client.consume(topic, group="late", end="latest") as records:
+            assert [each.value async for each in records] == [b"c"]
+
+    with caplog.at_level("INFO", group_session.logger.name):
+        tried(distlog, body)
+    (line,) = (each for each in caplog.records if "has no offset" in each.getMessage())
+    assert line.levelname == "INFO"
+    assert line.getMessage().endswith("partition=0 start_offset=2")
+
+
 def test_trimmed_records_are_skipped_with_warning(
     distlog: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
