@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.fuzz.parsers.files import file_parsers
+from tests.fuzz.parsers.input_files import input_file_parsers
 from tests.fuzz.parsers.kafka import kafka_parsers
 from tests.fuzz.parsers.network import client_parsers, finding_parsers, peer_parsers
 from tests.fuzz.parsers.parser import Parser
@@ -26,6 +27,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
             *kafka_parsers(),
             *finding_parsers(),
             *file_parsers(),
+            *input_file_parsers(),
             *setting_parsers(directory),
             *argument_parsers(),
             *security_parsers(directory),
