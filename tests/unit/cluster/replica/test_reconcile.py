@@ -95,7 +95,7 @@ def asks(name: str, **others: Any) -> dict[str, PendingJoin]:
 
 
 def test_join_request_adds_learner() -> None:
-    made = cluster_view(cluster_of("abc"), asking=asks("d"))
+    made = cluster_view(cluster_of("abc"), pending_joins=asks("d"))
     assert action(made) == (Change.ADD_LEARNER, "d")
     done = plan(made, ReplacementPolicy()).action
     assert done is not None
@@ -136,22 +136,22 @@ def test_configured_node_is_not_a_stranger() -> None:
 def test_removed_identity_never_returns() -> None:
     configuration = cluster_of("abcd").without("d")
     assert (
-        action(cluster_view(configuration, asking=asks("d"), view={"d": seen("d", ALIVE)})) is None
+        action(cluster_view(configuration, pending_joins=asks("d"), view={"d": seen("d", ALIVE)})) is None
     )
-    again = cluster_view(configuration, asking=asks("d", directory="new"))
+    again = cluster_view(configuration, pending_joins=asks("d", directory="new"))
     assert action(again) == (Change.ADD_LEARNER, "d")
 
 
 def test_address_conflict_is_left_to_operator() -> None:
-    asking = asks("d", at=place("b"))
-    assert action(cluster_view(cluster_of("abc"), asking=asking)) is None
-    assert action(cluster_view(cluster_of("abc"), "b", asking=asking)) == (Change.ADD_LEARNER, "d")
+    pending_joins = asks("d", at=place("b"))
+    assert action(cluster_view(cluster_of("abc"), pending_joins=pending_joins)) is None
+    assert action(cluster_view(cluster_of("abc"), "b", pending_joins=pending_joins)) == (Change.ADD_LEARNER, "d")
 
 
 def test_member_count_is_limited_to_32() -> None:
     full = cluster_of("abc", "defghijklmnopqrstuvwxyzABCDEF")
     assert len(full.members) == 32
-    assert action(cluster_view(full, asking=asks("Z"))) is None
+    assert action(cluster_view(full, pending_joins=asks("Z"))) is None
 
 
 def test_caught_up_learner_is_promoted() -> None:
@@ -307,6 +307,6 @@ def test_failed_learner_stays() -> None:
 
 
 def test_next_change_is_only_reported_during_one() -> None:
-    made = cluster_view(cluster_of("abc"), asking=asks("d"), held_up="the change under way")
+    made = cluster_view(cluster_of("abc"), pending_joins=asks("d"), held_up="the change under way")
     assert action(made) is None
     assert intention(made, "d").change is Change.ADD_LEARNER

@@ -192,7 +192,7 @@ class Life:
 
     def _view(self, leader: str) -> ClusterView:
         configuration, up = self.configuration, self.up
-        asking = {
+        pending_joins = {
             name: PendingJoin(machine.directory_id, Addresses(f"{name}:1", f"{name}:2"))
             for name, machine in self.machines.items()
             if machine.answers(self.now) and configuration.directory_of(name) is None
@@ -209,7 +209,7 @@ class Life:
                 for each in configuration.members
                 if each != leader
             },
-            asking=asking,
+            pending_joins=pending_joins,
             view=DiscoverySnapshot(
                 {name: each.seen for name, each in self.machines.items() if each.seen},
                 0.0,

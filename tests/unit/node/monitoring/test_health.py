@@ -145,7 +145,7 @@ async def starting(cluster: NodeCluster, nodes: dict[str, Monitored]) -> None:
     again.place.node._tell = noted  # type: ignore[method-assign]
     await begun
     progress = [f"not ready: starting: {number} of 3 partitions are opened" for number in range(3)]
-    assert [each for each in shown if "topics" in each] == progress
+    assert [each for each in shown if "partitions" in each] == progress
     assert "starting" not in again.readyz()[1]
     again.place.disk_delay_s = 0.001
     await cluster.loop.until(lambda: again.readyz()[0] == 200)
