@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from distlog.client import Client, Consumer
+from distlog.client.transport.streams import BatchStream
 from distlog.errors import AnswerInvalid, OffsetOutOfRange, TopicNotFound, Unreachable
 from tests.support.fake_cluster import TIMESTAMP_MS, FakeCluster
 from tests.support.running import run
@@ -174,19 +175,22 @@ def test_gives_up_when_all_nodes_stall() -> None:
     run(scenario())
 
 
-def test_slow_reader_is_not_a_stalled_node() -> None:
+def test_slow_reader_is_not_a_stalled_node(monkeypatch) -> None:
+    cuts, cut = [], BatchStream._cut
+    monkeypatch.setattr(BatchStream, "_cut", lambda stream: cuts.append(cut(stream)))
+
     async def scenario() -> None:
         async with FakeCluster() as cluster, client_of(cluster) as client:
             cluster.fill(numbered(3))
             async with client.consume(end=3, record_timeout_s=0.01) as consumer:
                 assert await next_of(consumer) == b"0"
-                # A busy machine may have needed more than one call for the first record.
-                call_count = sum(node.calls.count("ConsumeBatch") for node in cluster.nodes)
+                # On a busy machine a record can really be late, so only the time between two reads counts.
+                cuts.clear()
                 # Longer than the node may be silent.
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(asyncio.Event().wait(), 0.05)
+                assert cuts == []
                 assert await next_of(consumer) == b"1"
-            assert call_count == sum(node.calls.count("ConsumeBatch") for node in cluster.nodes)
 
     run(scenario())
 
