@@ -89,7 +89,7 @@ METADATA_PER_OFFSET = 256
 METADATA_TOGETHER_MAX = 1 << 20
 # No member id is this long.  Longer ones are cut, because errors repeat them.
 MEMBER_ID_LENGTH_MAX = 300
-# All session timeouts restart after a gap between ticks of at least STALL_S and at least STALL_TICK_COUNT tick intervals.
+# A gap between ticks of at least STALL_S and at least STALL_TICK_COUNT tick intervals is a stall, which extends all sessions.
 STALL_S, STALL_TICK_COUNT = 0.5, 3
 # The deadline heap keeps stale items.  It is rebuilt when it has more than this many items beyond two per running group.
 DUE_SPARE_MAX = 10_000
@@ -695,9 +695,11 @@ class GroupCoordinator:
         self._lead()
         now = self._now
         if now - self._ticked_s >= self._stall_s:
-            # This node was stalled, so it could not receive heartbeats.
+            # This node was stalled, so it could not receive heartbeats.  A part of each gap counts, so that sessions end even if every
+            # tick is late.
+            stall_s = now - self._ticked_s - self._stall_s / STALL_TICK_COUNT
             for each in self._running.values():
-                each.group.restart_sessions(now)
+                each.group.extend_sessions(stall_s, now)
         self._ticked_s = now
         for _ in range(min(LOADED_AT_ONCE_COUNT, len(self._unloaded))):
             name = self._unloaded.popleft()

@@ -2,8 +2,8 @@
 
     EMPTY -> PREPARING (everybody joins again) -> COMPLETING (the group's leader assigns) -> STABLE
 
-This module does not read the assignment.  Members get it only after a majority has stored it: the caller stores the result of
-`take_to_store`, and then calls `stored` or `not_stored`.
+This module reads the topics of a subscription, but not the assignment.  Members get that only after a majority has stored it: the caller
+stores the result of `take_to_store`, and then calls `stored` or `not_stored`.
 
 Every response goes through the callback that came with its request.  After each call, the caller reads `deadline_s`, and calls `tick` then.
 """
@@ -11,10 +11,11 @@ Every response goes through the callback that came with its request.  After each
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 
+from distlog.state.groups.consumer_protocol import PROTOCOL_TYPE, decode_subscription
 from distlog.state.groups.limits import SESSIONS, STORED, SessionLimits, StoredLimits
 from distlog.state.groups.stored import StoredGroup, StoredMember
 
@@ -120,10 +121,6 @@ class ClassicMember:
     # When the session ends, unless the member waits for a response.
     expires_s: float = 0.0
 
-    @property
-    def is_waiting(self) -> bool:
-        return self.join_reply is not None or self.sync_reply is not None
-
     def metadata(self, protocol: str) -> bytes:
         return next((data for name, data in self.protocols if name == protocol), b"")
 
@@ -205,7 +202,7 @@ class ClassicGroup:
         if member is None:
             member = self._new_member(request)
         elif request.instance_id and request.member_id != member.member_id:
-            if self._replace(member, request, now_s, reply):
+            if self._replace(member, request, reply):
                 return
         elif member.protocols == request.protocols and (
             self.state is GroupState.COMPLETING
@@ -316,24 +313,23 @@ class ClassicGroup:
     @property
     def deadline_s(self) -> float:
         """Return when to call `tick`."""
-        sessions = [member.expires_s for member in self.members.values() if not member.is_waiting]
+        sessions = [member.expires_s for member in self._not_waiting()]
         return min((self._rebalance_ends_s, *self._pending_ids.values(), *sessions))
 
-    def restart_sessions(self, now_s: float) -> None:
-        """Restart the sessions of all members, because this node could not receive anything for a while."""
+    def extend_sessions(self, stall_s: float, now_s: float) -> None:
+        """Give the members the time back in which this node could not receive anything."""
         for member in self.members.values():
-            member.expires_s = now_s + member.session_s
+            member.expires_s = min(member.expires_s + stall_s, now_s + member.session_s)
+        if self.members and not self._gathers_until_s and self._rebalance_ends_s < float("inf"):
+            timeout_s = max(member.rebalance_s for member in self.members.values())
+            self._rebalance_ends_s = min(self._rebalance_ends_s + stall_s, now_s + timeout_s)
 
     def tick(self, now_s: float) -> None:
         """Remove members whose session has ended, and complete a rebalance that has reached its time limit."""
         for member_id, end_s in tuple(self._pending_ids.items()):
             if end_s <= now_s:
                 del self._pending_ids[member_id]
-        dead = [
-            member
-            for member in self.members.values()
-            if not member.is_waiting and member.expires_s <= now_s
-        ]
+        dead = [member for member in self._not_waiting() if member.expires_s <= now_s]
         for member in dead:
             self._remove(member)
         if dead:
@@ -360,6 +356,7 @@ class ClassicGroup:
         for each in group.members:
             reply, response = self._replaced.pop(each.member_id, (None, None))
             if reply is not None and response is not None:
+                self._alive(self.members[each.member_id], now_s)
                 reply(response)
         if self.state is not GroupState.COMPLETING or group.generation < self.generation:
             return
@@ -374,6 +371,8 @@ class ClassicGroup:
     def not_stored(self, group: StoredGroup, now_s: float) -> None:
         """Continue after storing has failed: the members try again."""
         for member in group.members:
+            if member.member_id in self._replaced:
+                self._alive(self.members[member.member_id], now_s)
             self._end_replacement(member.member_id, GroupProblem.COORDINATOR_NOT_AVAILABLE)
         if group.generation < self.generation or self.state is GroupState.PREPARING:
             # The next generation will be stored instead.
@@ -461,10 +460,8 @@ class ClassicGroup:
             self._statics[member.instance_id] = member
         return member
 
-    def _replace(
-        self, member: ClassicMember, request: JoinRequest, now_s: float, reply: JoinReply
-    ) -> bool:
-        """Give a static member that came back a new id.  Return True if nothing else has changed; then the response waits until it is
+    def _replace(self, member: ClassicMember, request: JoinRequest, reply: JoinReply) -> bool:
+        """Give a static member that came back a new id.  Return True if it needs no rebalance; then the response waits until the id is
         stored."""
         is_leader = member.member_id == self.leader_id
         old_id = member.member_id
@@ -479,15 +476,16 @@ class ClassicGroup:
         self.members = {each.member_id: each for each in self.members.values()}
         if is_leader:
             self.leader_id = member.member_id
-        is_same = self.state is GroupState.STABLE and member.metadata(self.protocol) == next(
-            (data for name, data in request.protocols if name == self.protocol), None
-        )
-        if not is_same:
-            return False
-        member.protocols = request.protocols
+        topics, member.protocols = self._topics_of(member), request.protocols
         member.client_id, member.client_host = request.client_id, request.client_host
+        # Only the topics count.  The rest of a subscription, such as the generation and the owned partitions, changes at every restart.
+        if (
+            self.state is not GroupState.STABLE
+            or _elect_protocol(list(self.members.values())) != self.protocol
+            or self._topics_of(member) != topics
+        ):
+            return False
         member.session_s, member.rebalance_s = request.session_s, request.rebalance_s
-        self._alive(member, now_s)
         response = self._joined(member)
         if is_leader:
             # It must not assign partitions, so older clients are told that another member leads.
@@ -506,6 +504,11 @@ class ClassicGroup:
         self._store()
         return True
 
+    def _topics_of(self, member: ClassicMember) -> set[str]:
+        """Return the topics that a consumer subscribes to; none in other kinds of groups."""
+        is_consumer = self.protocol_type == PROTOCOL_TYPE
+        return set(decode_subscription(member.metadata(self.protocol)) if is_consumer else ())
+
     @property
     def size(self) -> int:
         """The bytes of all subscriptions and assignments."""
@@ -513,6 +516,13 @@ class ClassicGroup:
 
     def _alive(self, member: ClassicMember, now_s: float) -> None:
         member.expires_s = now_s + member.session_s
+
+    def _not_waiting(self) -> Iterator[ClassicMember]:
+        """Yield the members whose sessions run.  A member cannot send heartbeats while it waits for a response."""
+        for member in self.members.values():
+            has_request = member.join_reply is not None or member.sync_reply is not None
+            if not has_request and member.member_id not in self._replaced:
+                yield member
 
     def _remove(self, member: ClassicMember) -> None:
         del self.members[member.member_id]
@@ -535,8 +545,7 @@ class ClassicGroup:
         if self.state is not GroupState.PREPARING:
             is_first = self.state is GroupState.EMPTY
             self.state = GroupState.PREPARING
-            for member in self.members.values():
-                _end_sync(member, GroupProblem.REBALANCE_IN_PROGRESS)
+            self._end_syncs(GroupProblem.REBALANCE_IN_PROGRESS, now_s)
             timeout_s = max((member.rebalance_s for member in self.members.values()), default=0.0)
             self._gathers_until_s = now_s + self.sessions.gather_s_max if is_first else 0.0
             self._rebalance_ends_s = now_s + timeout_s
@@ -570,11 +579,7 @@ class ClassicGroup:
         members = list(self.members.values())
         if self.leader_id not in {member.member_id for member in joined}:
             self.leader_id = joined[0].member_id
-        common = _common(members)
-        votes = Counter(
-            next(name for name, _ in member.protocols if name in common) for member in members
-        )
-        self.protocol = votes.most_common(1)[0][0]
+        self.protocol = _elect_protocol(members)
         self._rebalance_ends_s = now_s + max(member.rebalance_s for member in members)
         for member in joined:
             reply, member.join_reply = member.join_reply, None
@@ -607,10 +612,15 @@ class ClassicGroup:
     def _fail_sync(self, problem: GroupProblem, now_s: float) -> None:
         for member in self.members.values():
             member.assignment = b""
+        self._end_syncs(problem, now_s)
+        self._prepare(now_s)
+
+    def _end_syncs(self, problem: GroupProblem, now_s: float) -> None:
+        """Refuse the members that wait for their assignments, and renew their sessions."""
+        for member in self.members.values():
             if member.sync_reply is not None:
                 self._alive(member, now_s)
                 _end_sync(member, problem)
-        self._prepare(now_s)
 
     def _joined(self, member: ClassicMember) -> JoinResponse:
         is_leader = member.member_id == self.leader_id
@@ -639,6 +649,15 @@ def _size_of(protocols: Sequence[tuple[str, bytes]]) -> int:
 def _common(members: Sequence[ClassicMember]) -> set[str]:
     """Return the names of the protocols that all members support."""
     return set.intersection(*({name for name, _ in member.protocols} for member in members))
+
+
+def _elect_protocol(members: Sequence[ClassicMember]) -> str:
+    """Return the common protocol that most members prefer."""
+    common = _common(members)
+    votes = Counter(
+        next(name for name, _ in member.protocols if name in common) for member in members
+    )
+    return votes.most_common(1)[0][0]
 
 
 def _end_sync(member: ClassicMember, problem: GroupProblem) -> None:

@@ -298,10 +298,10 @@ class CooperativeGroup:
             ends += self._release_ends_s.values()
         self.deadline_s = min(ends, default=float("inf"))
 
-    def restart_sessions(self, now_s: float) -> None:
-        """Restart the sessions of all members, because this node could not receive anything for a while."""
+    def extend_sessions(self, stall_s: float, now_s: float) -> None:
+        """Give the members the time back in which this node could not receive anything."""
         for member in self.members.values():
-            member.expires_s = now_s + member.session_s
+            member.expires_s = min(member.expires_s + stall_s, now_s + member.session_s)
 
     def tick(self, now_s: float) -> None:
         """Remove members whose session has ended, and take partitions that were not released in time."""

@@ -35,7 +35,7 @@ class SessionLimits:
 
     session_s_min: float = 1.0
     session_s_max: float = 1800.0
-    # How long a member may take to join again, or to release a partition.
+    # How long a member of distlog's own may take to release a partition.  Kafka's members choose any time, as in Kafka.
     rebalance_s_max: float = 3600.0
     # The first rebalance of an empty group waits this long after each new member, and at most so long in all.
     gather_s: float = 0.3

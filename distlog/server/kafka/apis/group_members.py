@@ -58,7 +58,7 @@ async def join_group(
         request.client_id.decode(errors="replace")[:NAME_SIZE_MAX],
         "/" + request.caller.address.rpartition(":")[0],
         body.session_timeout_ms / 1000,
-        min(max(rebalance_ms / 1000, SESSIONS.session_s_min), SESSIONS.rebalance_s_max),
+        max(rebalance_ms / 1000, SESSIONS.session_s_min),
         body.protocol_type,
         tuple((each.name, each.metadata) for each in body.protocols),
         needs_id_first=request.version >= 4,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -409,5 +410,27 @@ def test_stop_releases_waiting_members() -> None:
         stopping = asyncio.ensure_future(server.listener.stop())
         assert (await other.receive(Key.JOIN_GROUP, 9)).error_code == Code.NOT_COORDINATOR
         await stopping
+
+    serve(body)
+
+
+def test_stalls_delay_the_end_of_a_session_but_do_not_prevent_it() -> None:
+    async def body(server: Serving) -> None:
+        await join_alone(await server.connect(), session_s=100)
+        groups = server.fake.stored_groups
+        groups.pass_time(1000)
+        assert groups.coordinator.describe("workers").state == "Stable"
+        for _ in range(1000):
+            groups.pass_time(0.6)
+        assert groups.coordinator.describe("workers").state == "Empty"
+
+    serve(body)
+
+
+def test_long_poll_interval_is_kept() -> None:
+    async def body(server: Serving) -> None:
+        await join_alone(await server.connect(), rebalance_timeout=timedelta(days=24))
+        (found,) = server.fake.stored_groups.coordinator.describe("workers").members
+        assert found.rebalance_ms == 24 * 86_400_000
 
     serve(body)

@@ -16,6 +16,7 @@ from distlog.state.groups.classic import (
     JoinResponse,
     SyncResponse,
 )
+from distlog.state.groups.consumer_protocol import encode_subscription
 from distlog.state.groups.limits import StoredLimits
 from distlog.state.groups.stored import StoredGroup
 
@@ -214,7 +215,7 @@ def test_refused_rebalance_is_not_half_stored() -> None:
     leader = Leader()
     (joined,) = leader.formed(1)
     leader.join(joined.member_id)
-    leader.replica.sync(joined.member_id, "", 2, {joined.member_id: b"share"}, 0.0, lambda _: None)
+    leader.group.sync(joined.member_id, "", 2, {joined.member_id: b"share"}, 0.0, lambda _: None)
     storing = leader.group.take_to_store()
     assert storing is not None
     # Another member joins meanwhile, and has no assignment yet.
@@ -262,3 +263,62 @@ def test_pending_id_expires_and_protocols_are_limited() -> None:
     ]
     group.tick(300.0)
     assert group.is_idle
+
+
+@pytest.mark.parametrize(
+    ("protocols", "generation"),
+    [
+        # Java appends the generation and the owned partitions, and lists the topics in any order.
+        ((("range", encode_subscription(["b", "a"]) + b"more"),), 1),
+        ((("range", encode_subscription(["a"])),), 2),
+        ((("sticky", b""), ("range", encode_subscription(["a", "b"]))), 2),
+    ],
+)
+def test_static_restart_rebalances_only_for_new_topics_or_protocol(
+    protocols: Any, generation: int
+) -> None:
+    leader = Leader()
+    responses = leader.join("", "one", protocols=(("range", encode_subscription(["a", "b"])),))
+    leader.wait(5)
+    leader.sync(responses[0])
+    (again,) = leader.join("", "one", protocols=protocols)
+    assert (again.problem, again.generation) == (GroupProblem.NONE, generation)
+
+
+def test_waiting_for_the_assignment_renews_the_session() -> None:
+    leader = Leader()
+    responses = leader.join(), leader.join()
+    leader.wait(1)
+    (follower,) = responses[1]
+    synced = leader.sync(follower)
+    # The leader of the group never assigns, and its session ends.
+    leader.wait(SESSION_S + 1)
+    assert synced == [SyncResponse(GroupProblem.REBALANCE_IN_PROGRESS)]
+    assert leader.join(follower.member_id)[0].problem is GroupProblem.NONE
+
+
+def test_static_member_stays_while_its_new_id_is_stored() -> None:
+    leader = Leader()
+    responses = leader.join(instance_id="one")
+    leader.wait(5)
+    leader.sync(responses[0])
+    request = JoinRequest(
+        "", "one", "c", "/::1", SESSION_S, REBALANCE_S, "consumer", (("range", b"jobs"),)
+    )
+    leader.group.join(request, leader.now, responses.append)
+    leader.now += 2 * SESSION_S
+    leader.group.tick(leader.now)
+    leader.settle()
+    assert responses[1].problem is GroupProblem.NONE
+    assert leader.group.deadline_s == leader.now + SESSION_S
+
+
+def test_stall_extends_a_rebalance() -> None:
+    leader = Leader()
+    (first,) = leader.formed(1)
+    leader.join()
+    leader.now += 2 * REBALANCE_S
+    leader.group.extend_sessions(2 * REBALANCE_S, leader.now)
+    leader.group.tick(leader.now)
+    (again,) = leader.join(first.member_id)
+    assert (again.problem, len(again.members)) == (GroupProblem.NONE, 2)
