@@ -23,7 +23,6 @@ from distlog.storage.read_plan import (
     FoundRecord,
     LatestSearch,
     ReadPlan,
-    TermSearch,
     TimeSearch,
     greatest_ahead_ms,
 )
@@ -345,15 +344,6 @@ class Log:
             # The search may have to read any number of batches, so a worker does it.
             segments[-1] = self._active.frozen()
         return LatestSearch(segments, self.start_offset)
-
-    def plan_term_search(self, term: int) -> TermSearch:
-        """Plan the search for the last term up to `term`, and for the offset where later terms begin."""
-        segments = [segment for segment in self._kept_segments() if segment.record_count]
-        if segments and segments[-1] is self._active:
-            if self._active.batch_of(self._active.base_offset).term <= term:
-                return TermSearch([self._active], term, self.start_offset, blocking=False)
-            segments.pop()
-        return TermSearch(segments, term, self.start_offset, blocking=len(segments) > 0)
 
     @property
     def size(self) -> int:

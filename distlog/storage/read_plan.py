@@ -3,7 +3,6 @@
     ReadPlan      whole batches from an offset on
     TimeSearch    the first record at or after a time
     LatestSearch  the record with the greatest time
-    TermSearch    where records of later terms begin
 
 Each holds the segments that it needs: their files stay until it has run or is forgotten.
 
@@ -18,7 +17,6 @@ CorruptBatch: the next best answer would skip records silently.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -358,69 +356,6 @@ class LatestSearch:
                 kept = records_in(batch, range(start, frame.next_offset), path)
                 times += [record.timestamp_ms for record in kept]
         return max(times)
-
-    def release(self) -> None:
-        """Release the segments without searching."""
-        for segment in self._segments[:1]:
-            segment.readers.discard(self)
-
-
-class TermSearch:
-    """The search for where later terms begin.
-
-    Terms never decrease, so this is a binary search: first over segments, then over offsets.
-    """
-
-    def __init__(
-        self,
-        segments: Sequence[AnySegment],
-        term: int,
-        start_offset: int,
-        *,
-        blocking: bool,
-    ) -> None:
-        """segments: those that hold records, from `start_offset` on.  All records after them are of a later term."""
-        # False if no sealed segment is read: run it on the log's thread then.
-        self.blocking = blocking
-        self._segments = segments
-        self._term = term
-        self._start_offset = start_offset
-        # Segments are removed from the front only, so holding the first one holds all.
-        for segment in segments[:1]:
-            segment.readers.add(self)
-
-    def run(self) -> tuple[int, int]:
-        """Return the last term that is not later than the given one, and the offset where later terms begin.
-
-        If the log keeps no record of such a term, these are the given term and the start offset.  Call it once, in a worker if
-        `blocking`.  Raises CorruptBatch if a segment on the way cannot be read.
-        """
-        try:
-            return self._find()
-        finally:
-            self.release()
-
-    def _find(self) -> tuple[int, int]:
-        number = bisect_right(
-            self._segments,
-            self._term,
-            key=lambda segment: segment.batch_of(segment.base_offset).term,
-        )
-        if number == 0:
-            return self._term, self._start_offset
-        segment = self._segments[number - 1]
-        found, low, high = self._term, segment.base_offset, segment.next_offset
-        # Invariant: records before `low` are not of a later term, and `found` is the term of the last of them.  Records from `high` on
-        # are of a later term.
-        while low < high:
-            row = segment.batch_of((low + high) // 2)
-            if row.term <= self._term:
-                found, low = row.term, row.next_offset
-            else:
-                high = row.base_offset
-        if low <= self._start_offset:
-            return self._term, self._start_offset
-        return found, low
 
     def release(self) -> None:
         """Release the segments without searching."""

@@ -275,14 +275,6 @@ class FakeReplicatedLog:
         found = self._partition(partition)
         return LogExtent(found.start_offset, found.high_watermark, found.topic_id)
 
-    async def epoch_end(self, partition: TopicPartition, leader_epoch: int) -> tuple[int, int]:
-        found = self._partition(partition)
-        kept = [batch for batch in found.batches if batch.next_offset > found.start_offset]
-        earlier = [batch for batch in kept if batch.term <= leader_epoch]
-        if not earlier:
-            return leader_epoch, found.start_offset
-        return earlier[-1].term, earlier[-1].next_offset
-
     def nodes(self) -> ClusterNodes:
         addresses = self.kafka_addresses
         leader = self.leader_id if self.has_leader else ""

@@ -470,14 +470,6 @@ class ReplicatedLog:
         found = self._partition(partition)
         return LogExtent(found.log.start_offset, found.log.next_offset, found.partition_id)
 
-    async def epoch_end(self, partition: TopicPartition, leader_epoch: int) -> tuple[int, int]:
-        """Return the last term up to `leader_epoch` that the log has records of, and the offset where later terms begin.
-
-        Raises TopicNotFound, CorruptBatch.
-        """
-        search = self._partition(partition).log.plan_term_search(leader_epoch)
-        return await self._run(search.run, search.blocking)
-
     def record_size_max(self, name: str) -> int:
         """Return the record size limit of a topic; 0 if the topic uses the node's limit, or does not exist."""
         if self._attached is None:

@@ -9,6 +9,7 @@ from distlog.errors import DistlogError
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import read_deadline
+from distlog.server.kafka.brokers import known_brokers
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import group_code_of
 from distlog.server.kafka.messages.offset_fetch import (
@@ -83,6 +84,11 @@ async def _committed(
             found = await context.log.groups.committed(group, None if wanted is None else allowed)
     except DistlogError as error:
         return GroupOffsets(group_code_of(error), topics, {})
+    # A later epoch was copied from another cluster.  Java's consumer would ignore all metadata until this cluster has reached it.
+    epoch = known_brokers(context).leader_epoch
+    for partition, offset in found.items():
+        if offset.leader_epoch > epoch:
+            found[partition] = offset._replace(leader_epoch=-1)
     if wanted is None:
         numbers_of: dict[str, list[int]] = {}
         for topic, number in found:

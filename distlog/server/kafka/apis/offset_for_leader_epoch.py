@@ -1,6 +1,7 @@
-"""OffsetForLeaderEpoch: finds where the records of a term end.
+"""OffsetForLeaderEpoch: consumers ask whether the log was truncated before their position.
 
-Logs hold only committed records, so no consumer has read a record that another term has replaced.
+Logs hold only committed records, so that never happens, and every epoch ends at the end of the log.  The real end of a term would rewind
+a consumer whose epoch is not ours: one whose offsets were copied from Kafka, or set by a tool that sends epoch 0.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from distlog.errors import DistlogError
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import RefusalConfirmer
+from distlog.server.kafka.brokers import known_brokers
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, code_of
 from distlog.server.kafka.leadership import leader_code
@@ -24,7 +26,6 @@ from distlog.server.kafka.permission import refusal_of
 from distlog.server.kafka.request import Api, Request
 
 UNKNOWN = -1
-EPOCH_MAX = (1 << 31) - 1
 
 
 async def offset_for_leader_epoch(
@@ -32,6 +33,7 @@ async def offset_for_leader_epoch(
 ) -> OffsetForLeaderEpochResponse:
     access = request.access()
     code_of_all = await leader_code(context)
+    current_epoch = known_brokers(context).leader_epoch
     refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
     topics = []
     async for topic in paced(body.topics):
@@ -44,14 +46,15 @@ async def offset_for_leader_epoch(
             try:
                 if not code:
                     log = TopicPartition(topic.topic, each.partition)
-                    epoch, end = await context.log.epoch_end(log, each.leader_epoch)
+                    end = context.log.extent(log).high_watermark
+                    epoch = min(each.leader_epoch, current_epoch)
             except DistlogError as error:
                 code = code_of(await refusals.confirmed(error))
             partitions.append(
                 EpochEndOffset(
                     error_code=request.note(code),
                     partition=each.partition,
-                    leader_epoch=min(epoch, EPOCH_MAX),
+                    leader_epoch=epoch,
                     end_offset=end,
                 )
             )

@@ -434,3 +434,17 @@ def test_long_poll_interval_is_kept() -> None:
         assert found.rebalance_ms == 24 * 86_400_000
 
     serve(body)
+
+
+@pytest.mark.parametrize(("epoch", "returned"), [(0, 0), (3, 3), (4, -1)])
+def test_epoch_beyond_the_term_is_not_returned(epoch: int, returned: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        values = committing({"default": {0: 0}}, OUTSIDE)
+        values["topics"][0]["partitions"][0]["committed_leader_epoch"] = epoch
+        await client.call(Key.OFFSET_COMMIT, 9, values)
+        values = {"group_id": "workers", "topics": None, "require_stable": False}
+        response = await client.call(Key.OFFSET_FETCH, 7, values)
+        assert response.topics[0].partitions[0].committed_leader_epoch == returned
+
+    serve(body)

@@ -159,11 +159,13 @@ def test_offset_for_leader_epoch(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         await client.produce("default", BATCH)
-        asked = [{"partition": 0, "leader_epoch": 5}, {"partition": 9, "leader_epoch": 5}]
+        asked = [{"partition": n, "leader_epoch": epoch} for n, epoch in ((0, 0), (0, 5), (9, 5))]
         values = {"replica_id": -1, "topics": [{"topic": "default", "partitions": asked}]}
         answer = await client.call(Key.OFFSET_FOR_LEADER_EPOCH, version, values)
-        good, missing = answer.topics[0].partitions
-        assert (good.error_code, good.leader_epoch, good.end_offset) == (Code.NONE, 1, 2)
+        early, late, missing = answer.topics[0].partitions
+        # The records are of term 1, and the cluster is in term 3.  No epoch rewinds a consumer.
+        assert (early.error_code, early.leader_epoch, early.end_offset) == (Code.NONE, 0, 2)
+        assert (late.error_code, late.leader_epoch, late.end_offset) == (Code.NONE, 3, 2)
         assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
 
     serve(body)
