@@ -37,6 +37,9 @@ def kafka_frames(
     records that they did not ask for.  Every node returns the same bytes.
     """
     if not stored.attributes & ATTRIBUTE_KAFKA:
+        # Conversion hardly changes the size, so it is not tried for records that are too large already.
+        if not at_least_one and len(stored.frames) > size_max:
+            return []
         batch = _converted(stored)
         return [batch] if at_least_one or len(batch) <= size_max else []
     pieces: list[bytes | memoryview] = []

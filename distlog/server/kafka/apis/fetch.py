@@ -46,6 +46,9 @@ ANY_REPLICA = b"\xff\xff\xff\xff"
 CONVERTED_SIZE_MAX = 64 << 10
 # The records in a response while clients leave too many responses unread.
 SMALL_FETCH_SIZE = 64 << 10
+# Only reading a batch shows whether it fits.  A request reads no further partitions after it has dropped this part of what it delivers,
+# and at least this size.  The client gets them with its next requests.
+DROPPED_PART_MAX, DROPPED_SIZE_MIN = 1 / 4, 64 << 10
 
 
 class PartitionRead:
@@ -128,12 +131,15 @@ async def _read(context: KafkaContext, wanted: Sequence[PartitionRead], size_max
     """Read more of every partition that has more, up to the limit; return the size of all records so far."""
     size = sum(each.size for each in wanted)
     refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
+    dropped_size = 0
     async for each in paced(wanted):
         if each.code:
             continue
         before = each.size
+        is_full = dropped_size > max(DROPPED_SIZE_MIN, size * DROPPED_PART_MAX)
         try:
-            await _read_one(context, each, size_max - size, is_first=not size)
+            size_left = 0 if is_full else size_max - size
+            dropped_size += await _read_one(context, each, size_left, is_first=not size)
         except DistlogError as error:
             each.code = code_of(await refusals.confirmed(error))
         size += each.size - before
@@ -141,39 +147,44 @@ async def _read(context: KafkaContext, wanted: Sequence[PartitionRead], size_max
 
 
 async def _read_one(
-    context: KafkaContext, wanted: PartitionRead, size_left: int, *, is_first: bool
-) -> None:
+    context: KafkaContext, wanted: PartitionRead, response_left: int, *, is_first: bool
+) -> int:
+    """Add the next batches of a partition to the response; return the size of those that were read and did not fit."""
     if not context.log.is_leader:
         wanted.code = Code.NOT_LEADER_OR_FOLLOWER
-        return
+        return 0
     extent = context.log.extent(wanted.log)
     start_offset, end = extent.start_offset, extent.high_watermark
     wanted.start_offset, wanted.high_watermark = start_offset, end
     if not start_offset <= wanted.offset <= end:
         raise OffsetOutOfRange(wanted.offset, start_offset, end)
     if wanted.offset == end:
-        return
-    size_left = min(size_left, wanted.size_max - wanted.size)
+        return 0
+    size_left = min(response_left, wanted.size_max - wanted.size)
     wanted.has_more = True
     if size_left <= 0 and not is_first:
-        return
+        return 0
     # The store adds less than an eighth to the smallest Kafka batch.
     size_max = max(size_left + size_left // 8, 1)
     batches = await context.log.read(
         wanted.log, wanted.offset, size_max=size_max, consistency=Consistency.LOCAL
     )
-    for batch in batches:
-        parts = await _frames_of(context, batch, wanted.offset, size_left, is_first=is_first)
+    for number, batch in enumerate(batches):
+        # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first one may exceed that.
+        may_exceed = not wanted.size and not batch.attributes & ATTRIBUTE_KAFKA
+        room = response_left if may_exceed else size_left
+        parts = await _frames_of(context, batch, wanted.offset, room, is_first=is_first)
         if not parts:
-            return
+            return sum(len(each.frames) for each in batches[number:])
         size = sum(map(len, parts))
         wanted.parts += parts
         wanted.size += size
         wanted.offset = end_of(parts)
         size_left, is_first = size_left - size, False
         if wanted.offset < batch.base_offset + batch.record_count:
-            return
+            return 0
     wanted.has_more = wanted.offset < end
+    return 0
 
 
 async def _frames_of(

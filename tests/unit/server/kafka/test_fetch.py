@@ -101,6 +101,32 @@ def test_grpc_records_are_fetched_too() -> None:
     serve(body)
 
 
+@pytest.mark.parametrize(
+    ("is_kafka", "max_bytes", "delivered_count", "read_count"),
+    [(False, 8 << 20, 20, 20), (False, 350_000, 3, 4), (True, 8 << 20, 1, 2)],
+)
+def test_fetch_reads_little_more_than_it_delivers(
+    is_kafka: bool, max_bytes: int, delivered_count: int, read_count: int
+) -> None:
+    """Each partition has one batch that exceeds the limit of a partition."""
+    values = [b"x" * 1000] * 100
+    block = Block.from_kafka(kafka_batch(values)) if is_kafka else Block.from_records(values)
+
+    async def body(server: Serving) -> None:
+        await server.fake.add_partitions("default", 20)
+        for partition in range(20):
+            server.fake.append_block(block, log_name("default", partition))
+        client = await server.connect()
+        wanted = {"default": dict.fromkeys(range(20), 0)}
+        fields = fetch_values(wanted, max_bytes=max_bytes, partition_max_bytes=100_000)
+        found = (await client.call(Key.FETCH, 12, fields)).responses[0].partitions
+        assert sum(bool(each.records) for each in found) == delivered_count
+        assert server.fake.asked["read"] == read_count
+        assert {(each.error_code, each.high_watermark) for each in found} == {(Code.NONE, 100)}
+
+    serve(body)
+
+
 def test_responses_shrink_while_much_is_unread() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
