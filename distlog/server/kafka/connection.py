@@ -103,9 +103,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # Guards `_begin_all` against calls from within.
         self._is_parsing = False
         self._is_reading = True
-        # Since when the client does not read its responses, and their size; None: it has read all of them.
+        # Since when the client has read nothing of its responses, and their size; None: it has read all of them.
         self._unread_since_s: float | None = None
         self._unread_size = 0
+        # The size of the transport's buffer when it was last checked.  If it shrinks, the client reads.
+        self._unsent_size = 0
         # The node reads no more, and closes the connection after it has responded to the complete requests in `_rest`, or at this time.
         self._is_ending = False
         self._ends_at_s = float("inf")
@@ -165,6 +167,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         self._drained()
+        # The time that the client needed to read counts neither as idle, nor for its next request.
+        self._active_at_s = self._loop.time()
+        if self._arriving_since_s is not None:
+            self._arriving_since_s = self._active_at_s
         self._resume()
 
     # --- Requests --------------------------------------------------------------------------------
@@ -420,6 +426,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._unread_since_s is not None:
             self._unread_size += size
             self._stats.unread_size += size
+            self._unsent_size = transport.get_write_buffer_size()
 
     def _drained(self) -> None:
         """The client has read all responses."""
@@ -502,7 +509,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             problem = f"its last requests took more than {limits.request_timeout_s:g} s"
             self._refuse("late", problem)
         elif self._unread_since_s is not None and self._transport is not None:
-            if now_s - self._unread_since_s >= limits.unread_timeout_s:
+            before, self._unsent_size = self._unsent_size, self._transport.get_write_buffer_size()
+            if self._unsent_size < before:
+                self._unread_since_s = now_s
+            elif now_s - self._unread_since_s >= limits.unread_timeout_s:
                 self._context.refused(caller, "unread", "the client does not read its responses")
                 self._transport.abort()
         elif since_s is not None and self._is_reading and now_s - since_s >= timeout_s:

@@ -33,7 +33,7 @@ class KafkaLimits:
     login_timeout_s: float = 30.0
     # Without a request.  The node closes the connection, and clients open another one when they need it.
     idle_timeout_s: float = 600.0
-    # A response that the client does not read.  The node closes the connection.
+    # Without progress in sending a response, because the client does not read.  The node closes the connection.
     unread_timeout_s: float = 30.0
     # The records in one response to a Fetch.  Its first batch may be larger.
     fetch_size_max: int = 8 * MIB

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import struct
 from dataclasses import replace
 from random import Random
@@ -350,6 +351,32 @@ def test_client_that_never_reads_is_disconnected() -> None:
         assert server.listener.stats.unread_size == 0
 
     serve(body, limits=replace(KafkaLimits(), unread_timeout_s=0))
+
+
+def test_slow_reader_stays_while_it_makes_progress() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        for _ in range(4):
+            await client.produce("default", kafka_batch([b"x" * 1_000_000]))
+        (connection,) = server.listener._connections.open
+        # Small buffers in the kernel, so that most of the response waits in the node.
+        for end, option in (
+            (connection._transport, socket.SO_SNDBUF),
+            (client.writer, socket.SO_RCVBUF),
+        ):
+            end.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, option, 1 << 16)
+        client.send(Key.FETCH, 12, fetch_values({"default": {0: 0}}, partition_max_bytes=8 << 20))
+        await until(lambda: server.listener.stats.unread_size)
+        now_s = asyncio.get_running_loop().time()
+        for _ in range(2):
+            await client.reader.readexactly(1_000_000)
+            now_s += server.listener.limits.unread_timeout_s + 1
+            connection.check_timeouts(now_s)
+            assert server.listener.stats.refusals == {}
+        connection.check_timeouts(now_s + server.listener.limits.unread_timeout_s + 1)
+        assert server.listener.stats.refusals == {"unread": 1}
+
+    serve(body)
 
 
 # --- Shutdown -------------------------------------------------------------------------------------
