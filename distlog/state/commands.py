@@ -63,6 +63,8 @@ COMMAND_COUNT_MAX = 1 << 16
 FIRST_LEVEL, HIGHEST_LEVEL = 1, 4
 # From this level on, offsets have a replicated lifetime, and a full table of consumer groups evicts idle ones.
 GROUP_LIFETIME_LEVEL = 4
+# From this level on, committed offsets can be negative.
+NEGATIVE_OFFSETS_LEVEL = 4
 
 APPEND, CREATE_TOPIC, TRIM_TOPIC, DELETE_TOPIC, OPEN_PRODUCER, CONFIGURE_TOPIC, CHANGE_POLICY = (
     range(1, 8)

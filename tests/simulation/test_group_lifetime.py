@@ -116,12 +116,17 @@ def test_groups_work_at_level_3_during_upgrade() -> None:
         assert await log.groups.commit("workers", OFFSETS) == [None]
         with pytest.raises(UpgradeNeeded, match="n3"):
             await log.groups.lifetime.set(0)
+        negative = [NewOffset("default", 0, -2)]
+        with pytest.raises(UpgradeNeeded, match="Negative"):
+            await log.groups.begin_commit("workers", negative, any_offset=True)[1]
         await asyncio.sleep(2 * SWEEP_S)
         assert (log.status().level, log.groups.lifetime.get()) == (3, 7 * DAY_MS)
         await upgrade(cluster, "n3")
         await asyncio.sleep(4 * SWEEP_S)
         assert (log.status().level, log.groups.lifetime.get()) == (4, 45 * DAY_MS)
         assert log.groups.names() == ["workers"]
+        await log.groups.begin_commit("workers", negative, any_offset=True)[1]
+        assert [each.offset for each in (await log.groups.committed("workers")).values()] == [-2]
 
     simulated(story, released=("n3",), version="0.2.0")
 

@@ -136,7 +136,12 @@ def group_commands() -> st.SearchStrategy[Command]:
     topic_ids = st.integers(1, 3) | U64
     partitions = st.integers(0, 2)
     offset = st.builds(
-        CommittedOffset, topic_ids, partitions, U64, generations, st.text(max_size=5)
+        CommittedOffset,
+        topic_ids,
+        partitions,
+        st.integers(-(1 << 63), (1 << 63) - 1),
+        generations,
+        st.text(max_size=5),
     )
     text = st.text(max_size=5)
     member = st.builds(StoredMember, members, text, text, text, U32, U32, st.binary(), st.binary())

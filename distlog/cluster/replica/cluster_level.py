@@ -20,6 +20,7 @@ from distlog.security.policy import Action, Permission, Rule
 from distlog.state.commands import (
     FIRST_LEVEL,
     GROUP_LIFETIME_LEVEL,
+    NEGATIVE_OFFSETS_LEVEL,
     AddPartitions,
     Append,
     ChangePolicy,
@@ -58,6 +59,7 @@ TOPIC_SETTINGS = Need(3, "Per-topic record limits and changes to segment limits"
 NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
 USERS = Need(3, "Users with passwords")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
+NEGATIVE_OFFSETS = Need(NEGATIVE_OFFSETS_LEVEL, "Negative committed offsets")
 
 
 def need_of(command: Command) -> Need:
@@ -84,6 +86,8 @@ def need_of(command: Command) -> Need:
             return PARTITIONS
         case AddPartitions():
             return PARTITIONS
+        case CommitOffsets(offsets=offsets) if any(each.offset < 0 for each in offsets):
+            return NEGATIVE_OFFSETS
         case CommitOffsets() | StoreGroup() | DeleteOffsets():
             return GROUPS
         case ExpireGroups() | SetOffsetLifetime():

@@ -392,11 +392,13 @@ class GroupCoordinator:
         member_id: str = "",
         instance_id: str = "",
         generation: int = OUTSIDE,
+        any_offset: bool = False,
     ) -> tuple[list[DistlogError | None], asyncio.Future[None] | None]:
         """Start an offset commit.  Return an error or None for each partition, in order, and a future for the accepted offsets.
 
         The future is None if no offset was accepted.  The caller must cancel it when giving up, and pass its errors to `confirmed_refusal`.
         A commit without a member comes from outside the group, and only an empty group accepts it.
+        any_offset: accept negative offsets and those beyond the end, as Kafka does.
 
         Raises MemberRefused for a classic group; GroupMemberUnknown, GroupGenerationOld, GroupNotEmpty, InvalidRequest, Overloaded, and as
         `join` does.  The errors per partition include GroupMemberUnknown, GroupGenerationOld and PartitionNotAssigned.
@@ -411,7 +413,7 @@ class GroupCoordinator:
         if running is None:
             check_group_name(name)
             running = self._load(name)
-        found = [self._offset_of(offset) for offset in offsets]
+        found = [self._offset_of(offset, any_offset) for offset in offsets]
         # Kafka's clients may send any member id with a commit from outside.
         member_id = "" if generation == OUTSIDE else member_id[:MEMBER_ID_LENGTH_MAX]
         if generation != OUTSIDE:
@@ -536,7 +538,7 @@ class GroupCoordinator:
             await self._settled(lambda: DeleteOffsets(name, tuple(dict.fromkeys(found))))
         return refusals
 
-    def _offset_of(self, new: NewOffset) -> CommittedOffset | DistlogError:
+    def _offset_of(self, new: NewOffset, any_offset: bool) -> CommittedOffset | DistlogError:
         """Validate an offset, and return either the value to store or the error."""
         state = self._known_state
         topic = state.topic_by_name(new.topic)
@@ -546,7 +548,7 @@ class GroupCoordinator:
         if partition is None:
             return PartitionNotFound(new.topic, new.partition)
         log = partition.log
-        if not 0 <= new.offset <= log.next_offset:
+        if not any_offset and not 0 <= new.offset <= log.next_offset:
             # A consumer that resumed at this offset would be reset to another one, and skip or repeat records.
             return OffsetOutOfRange(new.offset, log.start_offset, log.next_offset)
         if len(new.metadata.encode()) > STORED.metadata_size_max:
@@ -955,7 +957,7 @@ def progress_of(
             found[TopicPartition(topic.name, committed.partition)] = PartitionProgress(
                 topic.name,
                 committed.partition,
-                committed.offset,
+                committed.resume_offset(log.start_offset, log.next_offset),
                 log.start_offset,
                 log.next_offset,
                 committed.metadata,

@@ -111,16 +111,24 @@ class GroupService:
         ]
         partitions = [TopicPartition(each.topic, each.partition) for each in offsets]
         async with write_deadline(self._limits.write_timeout_s):
-            try:
-                errors = await self._log.groups.commit(
-                    request.group,
-                    offsets,
-                    member_id=request.member_id,
-                    generation=request.generation if request.member_id else OUTSIDE,
-                )
-            except MemberRefused:
-                raise GroupProtocolMismatch(request.group, KAFKA) from None
+            errors = await self._commit(request, offsets)
         return log_pb2.CommitOffsetsResponse(refused=_refusals(partitions, errors))
+
+    async def _commit(
+        self,
+        request: log_pb2.CommitOffsetsRequest | log_pb2.FetchOffsetsRequest,
+        offsets: Sequence[NewOffset],
+    ) -> list[DistlogError | None]:
+        """Commit offsets as the member that the request names."""
+        try:
+            return await self._log.groups.commit(
+                request.group,
+                offsets,
+                member_id=request.member_id,
+                generation=request.generation if request.member_id else OUTSIDE,
+            )
+        except MemberRefused:
+            raise GroupProtocolMismatch(request.group, KAFKA) from None
 
     async def fetch_offsets(
         self, request: log_pb2.FetchOffsetsRequest, access: Access | None
@@ -137,13 +145,27 @@ class GroupService:
                 )
         async with read_deadline(self._limits.read_timeout_s):
             found = await groups.committed(request.group, partitions or None)
+        offsets = {}
+        for partition, committed in found.items():
+            extent = self._log.extent(partition)
+            offsets[partition] = committed.resume_offset(extent.start_offset, extent.high_watermark)
         hidden = await _hidden_topics(access, (partition.topic for partition in found))
+        # A member commits the offsets that it was given in place of Kafka's.  Otherwise the end would move on, and a job that finds
+        # nothing to read would skip the new records at each run.
+        replaced = [
+            NewOffset(*partition, offsets[partition], metadata=committed.metadata)
+            for partition, committed in found.items()
+            if offsets[partition] != committed.offset and partition.topic not in hidden
+        ]
+        if replaced and request.member_id:
+            async with write_deadline(self._limits.write_timeout_s):
+                await self._commit(request, replaced)
         return log_pb2.FetchOffsetsResponse(
             offsets=[
                 log_pb2.GroupOffset(
                     topic=partition.topic,
                     partition=partition.partition,
-                    offset=committed.offset,
+                    offset=offsets[partition],
                     metadata=committed.metadata,
                 )
                 for partition, committed in sorted(found.items())

@@ -79,6 +79,6 @@ WITH_ACCESS = frozenset(
 
 def operation_of(method: str, request: Any) -> Operation:
     """Return the operation that a request asks for."""
-    if method == FETCH_OFFSETS and request.begin_at_end:
+    if method == FETCH_OFFSETS and (request.begin_at_end or request.member_id):
         return Operation.COMMIT_OFFSETS
     return OPERATIONS[method]

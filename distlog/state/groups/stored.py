@@ -36,6 +36,8 @@ NAME = re.compile(r"[^\x00-\x1f\x7f-\x9f]+")
 NAME_SIZE_MAX = 255
 # The generation of commits from outside of the group: from a tool, or from a consumer that chooses its partitions itself.
 OUTSIDE = -1
+# Kafka's number for the start of a partition.
+EARLIEST = -2
 # How many groups each command checks for their age, below cluster level 4.
 EXPIRED_AT_ONCE_COUNT = 16
 
@@ -45,7 +47,7 @@ GROUP_HEAD = struct.Struct("<II")
 # session timeout, rebalance timeout; then id, instance id, client id, host as texts, subscription and assignment as bytes
 MEMBER_HEAD = struct.Struct("<II")
 # topic id, offset, partition, leader epoch; then the metadata as text
-OFFSET_HEAD = struct.Struct("<QQIi")
+OFFSET_HEAD = struct.Struct("<QqIi")
 # The prefix of a row in the checkpoint: the time when it was stored.
 TIME = struct.Struct("<q")
 # The lifetime of offsets in milliseconds, in a command and in the checkpoint.
@@ -88,10 +90,17 @@ class CommittedOffset(NamedTuple):
 
     topic_id: int
     partition: int
+    # Kafka's clients may commit any number; see `resume_offset`.
     offset: int
     # The leader epoch of the last record; -1 if unknown.
     leader_epoch: int = -1
     metadata: str = ""
+
+    def resume_offset(self, start_offset: int, high_watermark: int) -> int:
+        """Return the offset as gRPC clients see it: EARLIEST is the start, and any other negative or too large one is the end."""
+        if self.offset == EARLIEST:
+            return start_offset
+        return self.offset if 0 <= self.offset <= high_watermark else high_watermark
 
 
 class DeletionCause(StrEnum):

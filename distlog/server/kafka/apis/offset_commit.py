@@ -87,6 +87,7 @@ class PendingCommit:
                 member_id=body.member_id,
                 instance_id=body.group_instance_id or "",
                 generation=body.generation_id_or_member_epoch,
+                any_offset=True,
             )
         except (MemberRefused, DistlogError) as error:
             return self._refuse(error)

@@ -17,7 +17,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.group_service import host_of
 from distlog.state.groups.consumer_protocol import encode_assignment
-from distlog.state.groups.stored import StoredGroup, StoredMember
+from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from tests.support.grpc_server import Serving, refusal, serve
 
 
@@ -250,5 +250,27 @@ def test_faulty_assignment_shows_existing_partitions(faulty: tuple[str, int]) ->
         assert (listed.lag, list(listed.topics)) == (3, ["jobs"])
         described = await server.groups.DescribeGroup(log_pb2.DescribeGroupRequest(group="faulty"))
         assert list(described.members[0].partitions) == partitions(0)
+
+    serve(body)
+
+
+def test_offsets_of_kafka_clients_become_the_start_or_the_end() -> None:
+    async def body(server: Serving) -> None:
+        await create(server)
+        jobs = server.fake.topics["jobs"]
+        jobs.start_offset = 1
+        table = server.fake.stored_groups.state.groups
+        stored = [CommittedOffset(jobs.topic_id, *each) for each in enumerate((-2, -1, 99, 2))]
+        table.commit("workers", stored, 1)
+        request = log_pb2.FetchOffsetsRequest(group="workers")
+        fetched = await server.groups.FetchOffsets(request)
+        assert [each.offset for each in fetched.offsets] == [1, 3, 3, 2]
+        described = await server.groups.DescribeGroup(log_pb2.DescribeGroupRequest(group="workers"))
+        assert [each.lag for each in described.partitions] == [2, 0, 0, 1]
+        assert list(table.offsets_of("workers")) == stored
+        member = await server.groups.AttendGroup(attendance("a"))
+        request.member_id, request.generation = "a", member.generation
+        assert await server.groups.FetchOffsets(request) == fetched
+        assert [each.offset for each in table.offsets_of("workers")] == [1, 3, 3, 2]
 
     serve(body)

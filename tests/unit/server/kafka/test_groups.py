@@ -339,8 +339,6 @@ def test_members_need_a_common_protocol() -> None:
 def test_invalid_commits_fail_individually() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        assert await commit(client, {"default": {0: 1}}) == [Code.OFFSET_OUT_OF_RANGE]
-        assert await commit(client, {"default": {0: -1}}) == [Code.OFFSET_OUT_OF_RANGE]
         assert await commit(client, {"default": {-1: 0}}) == [Code.UNKNOWN_TOPIC_OR_PARTITION]
         assert await commit(client, {"default:0": {0: 0}}) == [Code.UNKNOWN_TOPIC_OR_PARTITION]
         long = "x" * 4097
@@ -446,5 +444,15 @@ def test_epoch_beyond_the_term_is_not_returned(epoch: int, returned: int) -> Non
         values = {"group_id": "workers", "topics": None, "require_stable": False}
         response = await client.call(Key.OFFSET_FETCH, 7, values)
         assert response.topics[0].partitions[0].committed_leader_epoch == returned
+
+    serve(body)
+
+
+@pytest.mark.parametrize("offset", [-(1 << 63), -2, -1, 1, (1 << 63) - 1])
+def test_any_offset_can_be_committed(offset: int) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        assert await commit(client, {"default": {0: offset}}) == [Code.NONE]
+        assert await committed(client) == (Code.NONE, {("default", 0): offset})
 
     serve(body)
