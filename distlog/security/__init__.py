@@ -15,7 +15,8 @@
     lockout        warns when no administrator can log in
     audit          logs denied and administrative calls; rotated_file: the files of this log
 
-Invariants: all connections use TLS 1.3 or none.  Both ends show a certificate, unless clients may log in with a password.  No text, log or
+Invariants: all connections use TLS 1.3 or none; Kafka clients may also use TLS 1.2.
+Both ends show a certificate, unless clients may log in with a password.  No text, log or
 error contains any part of a key or a password.  If a file becomes invalid while a node runs, the node keeps the old content and logs the
 problem.  With at least one rule, everything without a rule is denied, and so is everything that cannot be decided.  The audit log contains
 nothing from requests except names of topics.

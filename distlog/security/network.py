@@ -30,12 +30,13 @@ EARLY_SIZE_MAX = 1 << 20
 TLS_RECORD_SIZE_MAX = 1 << 14
 # The log reports at most one failed handshake in this time.
 LOG_INTERVAL_S = 5.0
+OLD_TLS = "old_tls", "the other end does not support TLS 1.3 (for Kafka clients, 1.2 is enough)"
 # Errors of OpenSSL, each with a word for the metric and an explanation.  None quotes the other end.
 REASONS = {
     "WRONG_VERSION_NUMBER": ("no_tls", "the other end does not speak TLS"),
     "HTTP_REQUEST": ("no_tls", "the other end speaks HTTP, not TLS"),
-    "UNSUPPORTED_PROTOCOL": ("old_tls", "the other end does not support TLS 1.3"),
-    "TLSV1_ALERT_PROTOCOL_VERSION": ("old_tls", "the other end does not support TLS 1.3"),
+    "UNSUPPORTED_PROTOCOL": OLD_TLS,
+    "TLSV1_ALERT_PROTOCOL_VERSION": OLD_TLS,
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": (
         "no_certificate",
         "the other end shows no certificate: give it --tls-cert",
@@ -174,6 +175,7 @@ class TlsNetwork:
         self.handshake_count += 1
         try:
             secured, early = await _shaken(raw, context, host)
+            self._check_resumed(secured, raw)
         except BaseException as error:
             reason = failure_of(error)[0] if isinstance(error, OSError) else CLOSED
             self.failures[PUSHED_OUT if raw.is_pushed_out else reason] += 1
@@ -184,6 +186,20 @@ class TlsNetwork:
         protocol.connection_made(TlsTransport(secured, raw.transport))
         if early.data:
             feed(protocol, bytes(early.data))
+
+    def _check_resumed(self, secured: asyncio.Transport, raw: _UnsecuredConnection) -> None:
+        """Close a resumed session whose certificate has expired meanwhile, and raise OSError.
+
+        Python cannot turn off the session cache of TLS 1.2, and OpenSSL does not verify the certificate again.
+        """
+        tls = secured.get_extra_info("ssl_object")
+        certificate = tls.getpeercert() if tls.session_reused else None
+        now_s = self._clock.wall_ms() / 1000
+        if certificate and ssl.cert_time_to_seconds(certificate["notAfter"]) < now_s:
+            raw.abort()
+            error = ssl.SSLCertVerificationError()
+            error.verify_message = "certificate has expired"
+            raise error
 
     def _log_throttled(self, level: int, address: str, problem: str) -> None:
         now_s = self._clock.monotonic()

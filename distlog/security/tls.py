@@ -40,6 +40,8 @@ RETRY_INTERVAL_S = 60.0
 # How long before its end the log warns of a certificate, and the time between two such warnings.
 WARNING_S = 14 * 86400.0
 WARNING_INTERVAL_S = 86400.0
+# The ciphers of TLS 1.2 for Kafka clients: only those with forward secrecy and authenticated encryption, as in TLS 1.3.
+KAFKA_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,9 +52,10 @@ class _TlsContexts:
     # Contexts for connections between nodes: for the accepting end, and for the dialling end.
     peer_listening: ssl.SSLContext
     peer_dialling: ssl.SSLContext
-    # Contexts for the monitoring port, and for the Kafka port.
+    # Contexts for the monitoring port, and for the Kafka port with required and with optional certificates.
     http: ssl.SSLContext
     kafka: ssl.SSLContext
+    kafka_optional: ssl.SSLContext
 
 
 class Credentials:
@@ -228,7 +231,7 @@ class Credentials:
         needs_certificates: whether the client must show a certificate.  Otherwise it is optional, and the client can log in with a
         password.
         """
-        return self._loaded.kafka if needs_certificates else self._loaded.http
+        return self._loaded.kafka if needs_certificates else self._loaded.kafka_optional
 
     # --- Reading the files ---
 
@@ -250,8 +253,18 @@ class Credentials:
             peer_listening=self._context(ssl.PROTOCOL_TLS_SERVER, signers),
             peer_dialling=self._context(ssl.PROTOCOL_TLS_CLIENT, signers),
             http=self._context(ssl.PROTOCOL_TLS_SERVER, identity.authorities, ssl.CERT_OPTIONAL),
-            kafka=self._context(ssl.PROTOCOL_TLS_SERVER, identity.authorities),
+            kafka=self._kafka_context(identity.authorities, ssl.CERT_REQUIRED),
+            kafka_optional=self._kafka_context(identity.authorities, ssl.CERT_OPTIONAL),
         )
+
+    def _kafka_context(self, authorities: bytes, verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
+        """Return a context that also accepts TLS 1.2, because many Kafka clients are pinned to it."""
+        context = self._context(ssl.PROTOCOL_TLS_SERVER, authorities, verify_mode)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ciphers(KAFKA_CIPHERS)
+        # `num_tickets` affects only TLS 1.3.  Sessions can still be resumed by their id; see `TlsNetwork._check_resumed`.
+        context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+        return context
 
     def _context(
         self, protocol: int, authorities: bytes, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED
