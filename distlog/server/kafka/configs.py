@@ -118,11 +118,8 @@ def _number(text: str, allowed: range) -> int:
 def _retention(text: str) -> int:
     """Return the retention limit; 0: keep everything."""
     number = _number(text, range(-1, 1 << 63))
-    if number == 0:
-        raise ValueError(
-            "cannot be 0, which would keep nothing: delete the records instead, or say -1 to keep everything"
-        )
-    return 0 if number < 0 or number > RETENTION_MAX else number
+    # Kafka's 0 keeps nothing, and 1 is the nearest limit here.
+    return 0 if number < 0 or number > RETENTION_MAX else max(number, 1)
 
 
 def _retention_text(limit: int) -> str:

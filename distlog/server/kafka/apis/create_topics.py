@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from contextlib import suppress
 
@@ -30,8 +31,19 @@ from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.topic_changes import NAMED_TWICE, NO_ASSIGNMENTS, change_topic
 from distlog.state.settings import TopicConfiguration
 
+logger = logging.getLogger("distlog.kafka.create_topics")
+
 # The client leaves this number to the cluster.
 DEFAULT = -1
+# The refusals that the log reports, and limits on the lines for one request and on the characters of a reason.
+LOGGED = (
+    Code.INVALID_CONFIG,
+    Code.INVALID_PARTITIONS,
+    Code.INVALID_REPLICATION_FACTOR,
+    Code.INVALID_REPLICA_ASSIGNMENT,
+    Code.INVALID_REQUEST,
+)
+LOGGED_COUNT_MAX, PROBLEM_LENGTH_MAX = 100, 500
 
 
 async def create_topics(
@@ -65,7 +77,15 @@ async def create_topics(
             name=topic.name, num_partitions=count, replication_factor=member_count, configs=configs
         )
 
-    return CreateTopicsResponse(topics=[await result_of(each) async for each in paced(body.topics)])
+    results = [await result_of(each) async for each in paced(body.topics)]
+    refused = [each for each in results if each.error_code in LOGGED and not body.validate_only]
+    for each in refused[:LOGGED_COUNT_MAX]:
+        logger.warning(
+            "refused to create a topic: change the request of the Kafka client topic=%s problem=%r",
+            each.name,
+            (each.error_message or "")[:PROBLEM_LENGTH_MAX],
+        )
+    return CreateTopicsResponse(topics=results)
 
 
 def _member_count(context: KafkaContext) -> int:

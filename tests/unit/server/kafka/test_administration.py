@@ -126,3 +126,15 @@ def test_negative_partition_is_not_trimmed() -> None:
         assert not server.fake.asked["trim_topic"]
 
     serve(body)
+
+
+def test_refused_creation_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        compacted = new_topic("orders") | setting("cleanup.policy", "compact")
+        await create(client, compacted, validate_only=True)
+        await create(client, compacted, new_topic("default"), new_topic("good"))
+
+    serve(body)
+    (line,) = [each for each in caplog.messages if "refused to create" in each]
+    assert "topic=orders problem='cleanup.policy can only be delete" in line

@@ -120,7 +120,6 @@ def test_legacy_alter_resets_unnamed_configs(version: int) -> None:
         ("min.insync.replicas", "2", "when 1 of 1 members have it"),
         ("min.insync.replicas", "0", "from 1"),
         ("retention.ms", "a day", "is a number"),
-        ("retention.ms", "0", "say -1 to keep everything"),
         ("retention.ms", "-2", "from -1"),
         ("retention.bytes", "9" * 5000, "is a number"),
         ("segment.bytes", "14", "from 4096 to 1073741824"),
@@ -162,6 +161,16 @@ def test_maximum_number_means_unlimited_retention() -> None:
         found = await alter(client, {"retention.ms": str((1 << 63) - 1)})
         assert found.error_code == Code.NONE
         assert server.fake.topic("default").retention == KEEP_ALL
+
+    serve(body)
+
+
+def test_retention_of_0_becomes_1() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        found = await alter(client, {"retention.ms": "0", "retention.bytes": "0"})
+        assert found.error_code == Code.NONE
+        assert server.fake.topic("default").retention == Retention(1, 1)
 
     serve(body)
 
