@@ -12,14 +12,21 @@ from typing import Any, get_args
 
 from kio.index import load_request_schema, load_response_schema
 from kio.schema.errors import ErrorCode
-from kio.schema.index import api_key_map
+from kio.schema.index import api_key_map, schema_name_map
 from kio.serial import entity_reader, entity_writer
+
+from distlog.server.kafka.request import Api
 
 SIZE = struct.Struct(">i")
 HEADER = struct.Struct(">hhih")
 CLIENT_ID = b"test"
 # The key of each API, as in `Key.DELETE_TOPICS`.
 Key: Any = IntEnum("Key", {name.upper(): key for key, name in api_key_map.items()})
+
+
+def kio_versions(api: Api[Any, Any]) -> range:
+    """Return the versions that a node serves and kio knows.  kio has those of Kafka 4; `tests/kafka_parity` checks the older ones."""
+    return range(max(api.first, min(schema_name_map[api_key_map[api.key]])), api.last + 1)
 
 
 def request(key: int, version: int, values: dict[str, Any], correlation_id: int = 1) -> bytes:

@@ -24,6 +24,7 @@ import numpy as np
 
 from distlog.security.network import take_received
 from distlog.server.common.write_budget import SMALL_SIZE_MAX, WriteBudget
+from distlog.server.kafka.apis.sasl import with_header
 from distlog.server.kafka.caller import Caller
 from distlog.server.kafka.codec import INT32, MalformedRequest
 from distlog.server.kafka.context import KafkaContext
@@ -205,7 +206,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         try:
             while end - position >= SIZE and self._may_begin():
                 size = INT32.unpack_from(data, position)[0]
-                if not HEADER.size <= size <= self._limits.request_size_max:
+                size_min = 0 if size < HEADER.size and self._is_bare else HEADER.size
+                if not size_min <= size <= self._limits.request_size_max:
                     raise self._size_error(bytes(data[position : position + SIZE]), size)
                 needed = SIZE + size
                 if end - position < needed:
@@ -230,6 +232,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         else:
             self._keep(data, position, end, needed)
 
+    @property
+    def _is_bare(self) -> bool:
+        """Tell whether the next frame is a message of a login without a header."""
+        login = None if self._caller is None else self._caller.login
+        return login is not None and login.is_bare
+
     def _size_error(self, beginning: bytes, size: int) -> MalformedRequest:
         """Return the error for an impossible size of a request."""
         if beginning.startswith(TLS):
@@ -245,6 +253,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         is_kept: nothing overwrites the frame later.
         """
         assert self._caller is not None, "a connection that is not made sends nothing"
+        if self._is_bare:
+            frame = with_header(frame)
         request = Request(frame, APIS, self._caller, self._loop.time(), self.flush)
         api, size, requests = request.api, request.size, self._requests
         if requests and api.handle is not None:

@@ -14,7 +14,7 @@ from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.table import APIS
 from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, WIDE_TOPIC, Draw, Names
 from tests.support.kafka_batches import GZIP, LZ4, NONE, SNAPPY, ZSTD, kafka_batch
-from tests.support.kafka_protocol import Key, request
+from tests.support.kafka_protocol import kio_versions, request
 
 Fields = dict[str, Any]
 KEYS = {api.name: api.key for api in APIS.values()}
@@ -26,8 +26,7 @@ RULE_COUNT_MAX = 1000
 
 def versions_of(name: str) -> range:
     """Return the versions of an API that the node supports, and that kio can write."""
-    api = APIS[KEYS[name]]
-    return range(3 if api.key == Key.PRODUCE else api.first, api.last + 1)
+    return kio_versions(APIS[KEYS[name]])
 
 
 def kafka_frame(name: str, version: int, draw: Draw) -> bytes:

@@ -10,7 +10,7 @@ from distlog.server.kafka.codec import MalformedRequest
 from distlog.server.kafka.table import APIS
 from tests.fuzz.parsers.parser import NUMBERS, Parser
 from tests.support.kafka_messages import bytes_of, random_message, read_request
-from tests.support.kafka_protocol import HEADER, Key
+from tests.support.kafka_protocol import HEADER, kio_versions
 
 # Of big-endian numbers.
 SIZES = (1, 2, 4, 8)
@@ -21,8 +21,7 @@ def examples() -> list[bytes]:
     """Return requests without their size.  Each is the longest of a few random ones, so that few of its arrays are empty."""
     found, random = [], Random(0)
     for api in APIS.values():
-        # kio lacks the first versions of Produce.
-        for version in (3 if api.key == Key.PRODUCE else api.first, api.last):
+        for version in (kio_versions(api)[0], api.last):
             schema = load_request_schema(api.key, version)
             header = HEADER.pack(api.key, version, 1, 1) + b"c" + b"\0" * schema.__flexible__
             bodies = [bytes_of(random_message(schema, random)) for _ in range(CANDIDATE_COUNT)]

@@ -216,7 +216,7 @@ def _match_of(request: Request, acl: Acl, problem: str | None) -> DeleteAclsMatc
 
 
 APIS = (
-    Api(DESCRIBE_ACLS, 1, 3, Operation.MANAGE_ACCESS, describe_acls),
-    Api(CREATE_ACLS, 1, 3, Operation.MANAGE_ACCESS, create_acls),
-    Api(DELETE_ACLS, 1, 3, Operation.MANAGE_ACCESS, delete_acls),
+    Api(DESCRIBE_ACLS, 0, 3, Operation.MANAGE_ACCESS, describe_acls),
+    Api(CREATE_ACLS, 0, 3, Operation.MANAGE_ACCESS, create_acls),
+    Api(DELETE_ACLS, 0, 3, Operation.MANAGE_ACCESS, delete_acls),
 )

@@ -122,4 +122,4 @@ def _config_of(entry: ConfigEntry) -> CreatableTopicConfigs:
     )
 
 
-APIS = (Api(CREATE_TOPICS, 2, 7, Operation.CREATE_TOPIC, create_topics),)
+APIS = (Api(CREATE_TOPICS, 0, 7, Operation.CREATE_TOPIC, create_topics),)

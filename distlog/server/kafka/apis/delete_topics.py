@@ -35,4 +35,4 @@ async def delete_topics(
     return DeleteTopicsResponse(responses=results)
 
 
-APIS = (Api(DELETE_TOPICS, 1, 6, Operation.CHANGE_TOPIC, delete_topics),)
+APIS = (Api(DELETE_TOPICS, 0, 6, Operation.CHANGE_TOPIC, delete_topics),)

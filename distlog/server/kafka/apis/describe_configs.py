@@ -103,6 +103,7 @@ def _config_of(entry: ConfigEntry, body: DescribeConfigsRequest) -> DescribeConf
         name=entry.name,
         value=entry.value,
         read_only=entry.is_read_only,
+        is_default=entry.source == DEFAULT_SOURCE,
         config_source=entry.source,
         is_sensitive=False,
         synonyms=[
@@ -114,4 +115,4 @@ def _config_of(entry: ConfigEntry, body: DescribeConfigsRequest) -> DescribeConf
     )
 
 
-APIS = (Api(DESCRIBE_CONFIGS, 1, 4, Operation.DESCRIBE_TOPIC, describe_configs, is_traced=True),)
+APIS = (Api(DESCRIBE_CONFIGS, 0, 4, Operation.DESCRIBE_TOPIC, describe_configs, is_traced=True),)

@@ -77,4 +77,4 @@ def _topic(topic: TopicDescription, wanted: Collection[int] | None) -> DescribeL
     return DescribeLogDirsTopic(name=topic.name, partitions=partitions)
 
 
-APIS = (Api(DESCRIBE_LOG_DIRS, 1, 5, Operation.DESCRIBE_CLUSTER, describe_log_dirs),)
+APIS = (Api(DESCRIBE_LOG_DIRS, 0, 5, Operation.DESCRIBE_CLUSTER, describe_log_dirs),)

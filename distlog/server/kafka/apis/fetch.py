@@ -40,6 +40,8 @@ START_OFFSET = struct.Struct(">q")
 LAST_OFFSET_DELTA_POSITION = 23
 # Error i16, session i32.  There are no sessions, so clients send all partitions each time.
 SESSION = struct.Struct(">hi")
+# With these epochs, a request names all its partitions, whatever its session id is.
+FULL_FETCH_EPOCHS = (-1, 0)
 THROTTLE_TIME_MS = bytes(4)
 ANY_REPLICA = b"\xff\xff\xff\xff"
 # Records of gRPC clients up to this size are converted on the event loop.
@@ -82,7 +84,7 @@ class PartitionRead:
 
 
 async def fetch(context: KafkaContext, request: Request, body: FetchRequest) -> Parts:
-    if body.session_id:
+    if body.session_epoch not in FULL_FETCH_EPOCHS:
         return _encode(request, (), request.note(Code.FETCH_SESSION_ID_NOT_FOUND))
     access = request.access()
     topics = await _reads_of(body, access)

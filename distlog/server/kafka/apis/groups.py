@@ -89,7 +89,9 @@ def _describe(context: KafkaContext, request: Request, name: str) -> DescribedGr
         check_group(request, name)
         group = context.log.groups.describe(name)
     except GroupNotFound:
-        return _absent(request, name, Code.NONE)
+        return _absent(
+            request, name, Code.GROUP_ID_NOT_FOUND if request.version >= 6 else Code.NONE
+        )
     except DistlogError as error:
         return _absent(request, name, group_code_of(error))
     members = [
@@ -117,7 +119,7 @@ def _absent(request: Request, name: str, code: int) -> DescribedGroup:
     return DescribedGroup(
         error_code=request.note(code),
         group_id=name,
-        group_state="" if code else DEAD,
+        group_state=DEAD if code in (Code.NONE, Code.GROUP_ID_NOT_FOUND) else "",
         protocol_type="",
         protocol_data="",
     )
@@ -150,6 +152,6 @@ async def _delete(context: KafkaContext, request: Request, name: str) -> int:
 
 APIS = (
     Api(LIST_GROUPS, 0, 5, Operation.LIST_GROUPS, list_groups),
-    Api(DESCRIBE_GROUPS, 0, 5, Operation.DESCRIBE_GROUP, describe_groups),
+    Api(DESCRIBE_GROUPS, 0, 6, Operation.DESCRIBE_GROUP, describe_groups),
     Api(DELETE_GROUPS, 0, 2, Operation.DELETE_GROUP, delete_groups),
 )

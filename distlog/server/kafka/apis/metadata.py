@@ -79,4 +79,4 @@ def _partitions(request: Request, brokers: Brokers, count: int) -> Sequence[byte
     return [head + INT32.pack(number) + tail for number in range(count)]
 
 
-APIS = (Api(METADATA, 0, 12, Operation.FIND_TOPICS, metadata),)
+APIS = (Api(METADATA, 0, 13, Operation.FIND_TOPICS, metadata),)

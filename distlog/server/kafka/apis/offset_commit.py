@@ -143,4 +143,4 @@ def _code_of(error: DistlogError | None) -> int:
     return Code.OFFSET_METADATA_TOO_LARGE if isinstance(error, InvalidRequest) else code_of(error)
 
 
-APIS = (Api(OFFSET_COMMIT, 2, 9, Operation.COMMIT_OFFSETS, begin=begin),)
+APIS = (Api(OFFSET_COMMIT, 1, 9, Operation.COMMIT_OFFSETS, begin=begin),)

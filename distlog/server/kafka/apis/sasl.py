@@ -5,6 +5,8 @@
 
 Without a login, the certificate of a client names its subject, or it is anonymous.  During a login, which has a time limit, the node
 accepts no other requests.
+
+After version 0 of SaslHandshake, both sides send *bare* messages, without a header.  The connection adds one, so they take the same path.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from distlog.security.passwords import Mechanism
 from distlog.security.scram import BadMessage
 from distlog.security.users import StoredUser
 from distlog.server.kafka.caller import Caller, Login
+from distlog.server.kafka.codec import INT32
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.messages.sasl_authenticate import (
@@ -30,7 +33,7 @@ from distlog.server.kafka.messages.sasl_handshake import (
     SaslHandshakeRequest,
     SaslHandshakeResponse,
 )
-from distlog.server.kafka.request import Api, Parts, Request
+from distlog.server.kafka.request import HEADER, Api, Parts, Request
 
 PLAIN = "PLAIN"
 SCRAM = {mechanism.sasl_name: mechanism for mechanism in Mechanism}
@@ -48,11 +51,7 @@ async def handshake(
         is_safe = caller.is_encrypted or logins.takes_open_passwords
         known = [PLAIN, *SCRAM] if is_safe else list(SCRAM)
     code = Code.NONE
-    if request.version == 0:
-        # The next messages would have no header.
-        code = Code.UNSUPPORTED_SASL_MECHANISM
-        context.refused(caller, "login", "the client is older than SaslAuthenticate (Kafka 1.0)")
-    elif caller.user is not None or caller.login is not None:
+    if caller.user is not None or caller.login is not None:
         code = Code.ILLEGAL_SASL_STATE
     elif body.mechanism not in known:
         code = Code.UNSUPPORTED_SASL_MECHANISM
@@ -60,7 +59,7 @@ async def handshake(
         context.refused(caller, "login", problem)
     else:
         expires_at_s = request.began_at_s + context.limits.login_timeout_s
-        caller.login = Login(body.mechanism, expires_at_s)
+        caller.login = Login(body.mechanism, expires_at_s, is_bare=request.version == 0)
     if code:
         _end(caller)
     return SaslHandshakeResponse(error_code=request.note(code), mechanisms=known)
@@ -85,16 +84,23 @@ async def authenticate(
         )
         # Only the client with the wrong password waits.
         await asyncio.sleep(logins.refusal_delay_s)
+        if login.is_bare:
+            # Such a message has no place for an error.
+            return _hang_up(request)
         problem = f"{error} (request {request_id} in the audit log)"
         return _refusal(request, Code.SASL_AUTHENTICATION_FAILED, problem)
     except DistlogError as error:
         # After a refused login, clients give up.  After a closed connection, they try another node.
         logins.counts[UNANSWERED] += 1
         context.refused(request.caller, "login", str(error))
-        _end(request.caller)
-        request.closes_connection = True
-        return ()
-    return SaslAuthenticateResponse(auth_bytes=reply)
+        return _hang_up(request)
+    return (reply,) if login.is_bare else SaslAuthenticateResponse(auth_bytes=reply)
+
+
+def with_header(message: memoryview) -> memoryview:
+    """Return a bare message of a login as a SaslAuthenticate request."""
+    header = HEADER.pack(SASL_AUTHENTICATE.key, 0, 0, -1)
+    return memoryview(header + INT32.pack(len(message)) + message)
 
 
 async def _check_plain(caller: Caller, login: Login, logins: Logins, message: bytes) -> bytes:
@@ -132,6 +138,12 @@ def _refusal(request: Request, code: Code, problem: str) -> SaslAuthenticateResp
     )
 
 
+def _hang_up(request: Request) -> Parts:
+    _end(request.caller)
+    request.closes_connection = True
+    return ()
+
+
 def _end(caller: Caller) -> None:
     """Accept no more requests, and close the connection a little later: kafka-python drops a response that arrives with the end."""
     expires_at_s = asyncio.get_running_loop().time() + READING_TIME_S
@@ -139,7 +151,6 @@ def _end(caller: Caller) -> None:
 
 
 APIS = (
-    # librdkafka looks for version 0.  The node refuses it: the messages after it would have no header.
     Api(SASL_HANDSHAKE, 0, 1, Operation.DISCOVER, handshake, is_for_login=True),
     Api(SASL_AUTHENTICATE, 0, 2, Operation.DISCOVER, authenticate, is_for_login=True),
 )

@@ -10,12 +10,12 @@ from distlog.server.kafka.acl_view import AclOperation as Operation
 from distlog.server.kafka.acl_view import AclResource as Resource
 from distlog.server.kafka.acl_view import Pattern
 from distlog.server.kafka.table import APIS
-from tests.support.kafka_protocol import Key
+from tests.support.kafka_protocol import Key, kio_versions
 from tests.support.kafka_server import Client
 
 
 def versions_of(key: int) -> Any:
-    return pytest.mark.parametrize("version", range(APIS[key].first, APIS[key].last + 1))
+    return pytest.mark.parametrize("version", kio_versions(APIS[key]))
 
 
 def new_topic(name: str, count: int = -1, **values: Any) -> dict[str, Any]:

@@ -260,7 +260,8 @@ def test_groups_are_described(version: int) -> None:
         assert one.client_host == "/127.0.0.1"
         assert (one.member_metadata, one.member_assignment) == (SUBSCRIPTION, ASSIGNMENT)
         assert version < 4 or one.group_instance_id == "one"
-        assert (missing.error_code, missing.group_state, missing.members) == (0, "Dead", ())
+        code = Code.GROUP_ID_NOT_FOUND if version >= 6 else Code.NONE
+        assert (missing.error_code, missing.group_state, missing.members) == (code, "Dead", ())
 
     serve(body)
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from aiokafka import AIOKafkaProducer
+from aiokafka.conn import ScramAuthenticator
 from aiokafka.errors import KafkaConnectionError
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
@@ -20,7 +21,7 @@ from distlog.security.logins import ACCEPTED, REFUSED, UNANSWERED
 from distlog.security.policy import Permission, Policy
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
-from tests.support.kafka_protocol import Key
+from tests.support.kafka_protocol import SIZE, Key
 from tests.support.kafka_server import TIMEOUT_S, Client, until
 from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
 
@@ -191,6 +192,47 @@ def test_unauthenticated_client_is_disconnected() -> None:
     run(body, None, takes_open_passwords=True)
 
 
+async def bare_reply(client: Client, message: bytes) -> bytes:
+    client.writer.write(SIZE.pack(len(message)) + message)
+    return await client.reader.readexactly(*SIZE.unpack(await client.reader.readexactly(SIZE.size)))
+
+
+def test_scram_works_after_handshake_version_0() -> None:
+    async def body(server: Guarded) -> None:
+        client = await server.server.connect()
+        await client.call(Key.SASL_HANDSHAKE, 0, {"mechanism": "SCRAM-SHA-512"})
+        scram = ScramAuthenticator(
+            loop=asyncio.get_running_loop(),
+            sasl_plain_username="alice",
+            sasl_plain_password=PASSWORD,
+            sasl_mechanism="SCRAM-SHA-512",
+        )
+        reply = None
+        while step := await scram.step(reply):
+            reply = await bare_reply(client, step[0])
+        assert server.logins.counts[ACCEPTED] == 1
+        assert [each.name for each in (await client.call(Key.METADATA, 9, ALL_TOPICS)).topics] == [
+            "orders"
+        ]
+
+    run(body, None)
+
+
+def test_failed_login_after_handshake_version_0_runs_no_request() -> None:
+    async def refuse(server: Guarded, message: bytes) -> None:
+        client = await server.server.connect()
+        await client.call(Key.SASL_HANDSHAKE, 0, {"mechanism": "PLAIN"})
+        client.writer.write(SIZE.pack(len(message)) + message)
+        client.send(Key.METADATA, 9, ALL_TOPICS)
+        assert await client.is_closed()
+
+    async def body(server: Guarded) -> None:
+        await asyncio.gather(*(refuse(server, message) for message in NO_LOGINS))
+        assert [note["outcome"] for note in server.audit.notes] == ["DENIED"] * len(NO_LOGINS)
+
+    run(body, None, takes_open_passwords=True)
+
+
 def test_wrong_password_delays_no_other_client() -> None:
     async def body(server: Guarded) -> None:
         server.logins.refusal_delay_s = 3600.0
@@ -224,7 +266,7 @@ def test_other_requests_are_refused_during_login() -> None:
         answer = await said(client, GOOD)
         assert answer.error_code == Code.ILLEGAL_SASL_STATE
         assert await client.is_closed()
-        for version, mechanism in ((0, "SCRAM-SHA-256"), (1, "GSSAPI")):
+        for version, mechanism in ((0, "GSSAPI"), (1, "GSSAPI")):
             client = await server.server.connect()
             values = {"mechanism": mechanism}
             answer = await client.call(Key.SASL_HANDSHAKE, version, values)

@@ -23,6 +23,7 @@ from tests.support.kafka_protocol import (
     SIZE,
     Key,
     fetch_values,
+    kio_versions,
     produce_values,
     read_response,
     request,
@@ -45,7 +46,8 @@ def scenario(*names: str) -> Callable[[Scenario], None]:
 @pytest.mark.parametrize("key", APIS, ids=lambda key: APIS[key].name)
 def test_responses_are_as_recorded(key: int, request: pytest.FixtureRequest) -> None:
     api = APIS[key]
-    found = recorded(key, range(api.first, api.last + 1), SCENARIOS[api.name])
+    versions = range(api.last + 1) if key == Key.PRODUCE else kio_versions(api)
+    found = recorded(key, versions, SCENARIOS[api.name])
     path = RECORDINGS / f"{api.name}.txt"
     if request.config.getoption("--rewrite"):
         path.write_text(found, "utf-8")
@@ -94,7 +96,7 @@ async def fetch(r: Recorder) -> None:
     await with_topic(r)
     await r.record_all(**fetch_values({"t": {0: 1, 1: 0}}))
     await r.record(**fetch_values({"t": {0: 9, 7: 0, -1: 0}, "no": {0: 0}, "a b": {0: 0}}))
-    await r.record(**fetch_values({}, session_id=5))
+    await r.record(**fetch_values({}, session_id=5, session_epoch=1))
 
 
 @scenario("ListOffsets")
