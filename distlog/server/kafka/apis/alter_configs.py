@@ -88,6 +88,8 @@ async def _alter(
             problem: str | None = NODES_ARE_FIXED if kind == ResourceType.BROKER else ONLY_TOPICS
         elif counts[kind, name] > 1:
             problem = NAMED_TWICE
+        elif lacking := [each.name for each in resource.configs if _lacks_value(each)]:
+            problem = f"{lacking[0]} needs a value"
         else:
             action = partial(apply, resource)
             code, problem = await change_topic(context, request, name, action, at_any_node=True)
@@ -99,6 +101,12 @@ async def _alter(
         )
 
     return await together(result_of, resources)
+
+
+def _lacks_value(config: full.AlterableConfig | incremental.AlterableConfig) -> bool:
+    if isinstance(config, full.AlterableConfig):
+        return config.value is None
+    return config.value is None and config.config_operation != ConfigOperation.DELETE
 
 
 APIS = (

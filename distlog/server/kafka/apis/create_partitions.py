@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 
 from distlog.security.operations import Operation
@@ -16,13 +17,17 @@ from distlog.server.kafka.messages.create_partitions import (
 )
 from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.request import Api, Request
-from distlog.server.kafka.topic_changes import NO_ASSIGNMENTS, change_topic
+from distlog.server.kafka.topic_changes import NAMED_TWICE, NO_ASSIGNMENTS, change_topic
 
 
 async def create_partitions(
     context: KafkaContext, request: Request, body: CreatePartitionsRequest
 ) -> CreatePartitionsResponse:
+    counts = Counter(topic.name for topic in body.topics)
+
     async def grow(topic: CreatePartitionsTopic) -> None:
+        if counts[topic.name] > 1:
+            raise TopicRefused(Code.INVALID_REQUEST, NAMED_TWICE)
         if topic.assignments:
             raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, NO_ASSIGNMENTS)
         present = context.log.partition_count(topic.name)
@@ -33,7 +38,7 @@ async def create_partitions(
             await context.log.add_partitions(topic.name, topic.count)
 
     results = []
-    async for topic in paced(body.topics):
+    async for topic in paced({each.name: each for each in body.topics}.values()):
         code, problem = await change_topic(context, request, topic.name, partial(grow, topic))
         results.append(
             CreatePartitionsTopicResult(name=topic.name, error_code=code, error_message=problem)

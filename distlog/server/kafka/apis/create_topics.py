@@ -77,7 +77,10 @@ async def create_topics(
             name=topic.name, num_partitions=count, replication_factor=member_count, configs=configs
         )
 
-    results = [await result_of(each) async for each in paced(body.topics)]
+    results = [
+        await result_of(each)
+        async for each in paced({each.name: each for each in body.topics}.values())
+    ]
     refused = [each for each in results if each.error_code in LOGGED and not body.validate_only]
     for each in refused[:LOGGED_COUNT_MAX]:
         logger.warning(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from distlog.security.operations import Operation
 from distlog.server.kafka.brokers import cluster_id_of, known_brokers
 from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.messages.describe_cluster import (
     DESCRIBE_CLUSTER,
     DescribeClusterBroker,
@@ -13,10 +14,20 @@ from distlog.server.kafka.messages.describe_cluster import (
 )
 from distlog.server.kafka.request import Api, Request
 
+# The types of endpoints.
+BROKERS, CONTROLLERS = 1, 2
+ONLY_BROKERS = "nodes have no port for controllers: use --bootstrap-server"
+
 
 async def describe_cluster(
     context: KafkaContext, request: Request, body: DescribeClusterRequest
 ) -> DescribeClusterResponse:
+    if body.endpoint_type != BROKERS:
+        is_known = body.endpoint_type == CONTROLLERS
+        code = Code.MISMATCHED_ENDPOINT_TYPE if is_known else Code.UNSUPPORTED_ENDPOINT_TYPE
+        return DescribeClusterResponse(
+            error_code=request.note(code), error_message=ONLY_BROKERS, cluster_id=""
+        )
     brokers = known_brokers(context)
     described = [
         DescribeClusterBroker(

@@ -42,8 +42,9 @@ async def describe_configs(
     except DistlogError as error:
         unconfirmed = KafkaRefusal(metadata_code_of(error), str(error))
     access, results = request.access(), []
+    # An empty list of keys means all, as null does.
     wanted = merged(
-        ((each.resource_type, each.resource_name), each.configuration_keys)
+        ((each.resource_type, each.resource_name), each.configuration_keys or None)
         for each in body.resources
     )
     async for (kind, name), keys in paced(wanted.items()):

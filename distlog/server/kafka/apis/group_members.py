@@ -42,7 +42,7 @@ from distlog.state.groups.classic import (
     SyncResponse,
 )
 from distlog.state.groups.limits import SESSIONS
-from distlog.state.groups.stored import NAME_SIZE_MAX
+from distlog.state.groups.stored import NAME_SIZE_MAX, check_group_name
 
 Result = TypeVar("Result")
 RETRY_DELAY_S = 1.0
@@ -94,6 +94,7 @@ async def sync_group(
     assignments = {each.member_id: each.assignment for each in body.assignments}
     try:
         access = check_group(request, body.group_id)
+        check_group_name(body.group_id)
         synced = await _wait(context, access, context.log.groups.sync(*_member(body), assignments))
         code = await member_code(context, body.group_id, synced.problem)
     except DistlogError as error:
@@ -111,6 +112,7 @@ async def heartbeat(
 ) -> HeartbeatResponse:
     try:
         check_group(request, body.group_id)
+        check_group_name(body.group_id)
         problem = context.log.groups.heartbeat(*_member(body))
         code = await member_code(context, body.group_id, problem)
     except DistlogError as error:
@@ -127,6 +129,7 @@ async def leave_group(
     code, problems = 0, list[GroupProblem]()
     try:
         check_group(request, body.group_id)
+        check_group_name(body.group_id)
         problems = context.log.groups.leave(body.group_id, members)
         await _until_empty(context, body.group_id, members)
     except DistlogError as error:

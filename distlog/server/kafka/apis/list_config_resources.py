@@ -7,6 +7,7 @@ from distlog.server.common.deadlines import confirm_if_possible
 from distlog.server.kafka.brokers import known_brokers
 from distlog.server.kafka.configs import ResourceType
 from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.known_topics import all_topics
 from distlog.server.kafka.messages.list_config_resources import (
     LIST_CONFIG_RESOURCES,
@@ -16,12 +17,17 @@ from distlog.server.kafka.messages.list_config_resources import (
 )
 from distlog.server.kafka.request import Api, Request
 
+# Topics, brokers, their loggers, client metrics and groups.
+KNOWN_TYPES = frozenset((2, 4, 8, 16, 32))
+
 
 async def list_config_resources(
     context: KafkaContext, request: Request, body: ListConfigResourcesRequest
 ) -> ListConfigResourcesResponse:
     # Version 0 lists only subscriptions to client metrics.  An empty list means all types.
     kinds = body.resource_types if request.version else [ResourceType.CLIENT_METRICS]
+    if not KNOWN_TYPES.issuperset(kinds):
+        return ListConfigResourcesResponse(error_code=request.note(Code.UNSUPPORTED_VERSION))
     found: list[tuple[str, int]] = []
     await confirm_if_possible(context.log, context.limits.read_timeout_s)
     if not kinds or ResourceType.TOPIC in kinds:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import DistlogError
 from distlog.records.kafka import first_at_or_after
@@ -42,8 +44,11 @@ async def list_offsets(
     async for topic in paced(body.topics):
         refusal = None if code_of_all else refusal_of(topic.name, access)
         partitions = []
-        async for each in paced(topic.partitions):
+        counts = Counter(each.partition_index for each in topic.partitions)
+        async for each in paced({p.partition_index: p for p in topic.partitions}.values()):
             code, timestamp, offset = refusal.code if refusal else code_of_all, UNKNOWN, UNKNOWN
+            if counts[each.partition_index] > 1:
+                code = code or Code.INVALID_REQUEST
             try:
                 if not code:
                     code, timestamp, offset = await _find(context, topic.name, each)

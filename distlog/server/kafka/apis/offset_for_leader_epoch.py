@@ -41,13 +41,14 @@ async def offset_for_leader_epoch(
         partitions = []
         async for each in paced(topic.partitions):
             code, epoch, end = refusal.code if refusal else code_of_all, UNKNOWN, UNKNOWN
-            if each.partition < 0 or each.leader_epoch < 0:
+            if each.partition < 0:
                 code = code or Code.UNKNOWN_TOPIC_OR_PARTITION
             try:
                 if not code:
                     log = TopicPartition(topic.topic, each.partition)
-                    end = context.log.extent(log).high_watermark
-                    epoch = min(each.leader_epoch, current_epoch)
+                    extent = context.log.extent(log)
+                    if each.leader_epoch >= 0:
+                        epoch, end = min(each.leader_epoch, current_epoch), extent.high_watermark
             except DistlogError as error:
                 code = code_of(await refusals.confirmed(error))
             partitions.append(

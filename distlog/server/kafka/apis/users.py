@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from distlog.errors import DistlogError, InvalidRequest, UserNotFound
@@ -41,12 +42,20 @@ async def describe_users(
             error_code=request.note(refusal.code), error_message=refusal.problem
         )
     users = context.log.users
-    names = dict.fromkeys(each.name for each in body.users or users.all())
-    results = [_described(name, users.find(name)) for name in names]
+    names = Counter(each.name for each in body.users or users.all())
+    results = [_described(name, users.find(name), count) for name, count in names.items()]
     return DescribeUserScramCredentialsResponse(results=results)
 
 
-def _described(name: str, user: StoredUser | None) -> DescribeUserScramCredentialsResult:
+def _described(
+    name: str, user: StoredUser | None, count: int
+) -> DescribeUserScramCredentialsResult:
+    if count > 1:
+        return DescribeUserScramCredentialsResult(
+            user=name,
+            error_code=Code.DUPLICATE_RESOURCE,
+            error_message="the request names this user twice",
+        )
     if user is None:
         return DescribeUserScramCredentialsResult(
             user=name, error_code=Code.RESOURCE_NOT_FOUND, error_message=str(UserNotFound(name))

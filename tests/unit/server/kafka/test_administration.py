@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -78,7 +79,7 @@ def test_topic_named_twice_is_not_created() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         topics = await create(client, new_topic("orders", 1), new_topic("orders", 2))
-        assert [each.error_code for each in topics] == [Code.INVALID_REQUEST] * 2
+        assert [each.error_code for each in topics] == [Code.INVALID_REQUEST]
         assert "orders" not in server.fake.topics
 
     serve(body)
@@ -87,7 +88,7 @@ def test_topic_named_twice_is_not_created() -> None:
 def test_delete_by_topic_id_is_refused() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        values = {"topics": [{"name": None, "topic_id": None}], "timeout": SECOND}
+        values = {"topics": [{"name": None, "topic_id": UUID(int=1)}], "timeout": SECOND}
         answer = await client.call(Key.DELETE_TOPICS, 6, values)
         assert answer.responses[0].error_code == Code.UNKNOWN_TOPIC_ID
 

@@ -136,7 +136,7 @@ def test_unsupported_value_is_refused_with_reason(
         client = await server.connect()
         change = {"name": name, "config_operation": SET, "value": value}
         found = await alter_by(client, [change])
-        assert found.error_code == Code.INVALID_CONFIG
+        assert found.error_code == (Code.INVALID_REQUEST if value is None else Code.INVALID_CONFIG)
         assert name in found.error_message
         assert problem in found.error_message
         assert await values_of(client) == USUAL

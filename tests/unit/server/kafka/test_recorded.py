@@ -162,8 +162,8 @@ async def create_topics(r: Recorder) -> None:
 @scenario("CreatePartitions")
 async def create_partitions(r: Recorder) -> None:
     await with_topic(r)
-    topics = [{"name": each, "count": 3, "assignments": None} for each in ("t", *NAMES)]
-    topics.append({"name": "t", "count": 4, "assignments": [{"broker_ids": (1,)}]})
+    topics = [{"name": each, "count": 3, "assignments": None} for each in NAMES]
+    topics.append({"name": "u", "count": 4, "assignments": [{"broker_ids": (1,)}]})
     await r.record_all(topics=topics, timeout=SECOND, validate_only=False)
 
 

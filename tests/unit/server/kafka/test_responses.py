@@ -210,13 +210,12 @@ def test_create_topics(version: int) -> None:
 def test_create_partitions(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        topics = [
-            {"name": name, "count": count, "assignments": None}
-            for name, count in (("default", 4), ("default", 2), ("missing", 2))
-        ]
-        values = {"topics": topics, "timeout": SECOND, "validate_only": False}
-        answer = await client.call(Key.CREATE_PARTITIONS, version, values)
-        assert [each.error_code for each in answer.results] == [
+        results = []
+        for name, count in (("default", 4), ("default", 2), ("missing", 2)):
+            topics = [{"name": name, "count": count, "assignments": None}]
+            values = {"topics": topics, "timeout": SECOND, "validate_only": False}
+            results += (await client.call(Key.CREATE_PARTITIONS, version, values)).results
+        assert [each.error_code for each in results] == [
             Code.NONE,
             Code.INVALID_PARTITIONS,
             Code.UNKNOWN_TOPIC_OR_PARTITION,
