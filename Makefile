@@ -38,7 +38,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-newest check fix lock upgrade metrics reference proto chart kafka-tools kafka-broker simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-newest check fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@sed -n 's/^\([a-z0-9 -]*\):.*## /\1: /p' $(MAKEFILE_LIST)
@@ -108,6 +108,12 @@ kafka-tools: $(BIN)/python ## fetch Kafka's own command line tools for the tests
 kafka-broker: $(BIN)/python ## fetch the Kafka broker that `make bench` compares distlog with; needs Java and Maven
 	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
 	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker
+
+kafka-parity: $(VENV)/installed-dev kafka-broker ## record the answers of Kafka 4 and 3.9 again, and compare distlog's; APIS=Fetch selects; needs Java and Maven
+	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
+	    -Dkafka.version=3.9.1 -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker-3.9
+	python -m tests.kafka_parity.record $(APIS)
+	python -m pytest tests/kafka_parity
 
 chart: $(VENV)/installed-dev ## render the Helm chart for its tests; needs Helm 3
 	@exec python -m tests.system.deploy.charts

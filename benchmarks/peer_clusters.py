@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import socket
 import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -51,7 +52,7 @@ def etcd_cluster(root: Path) -> Iterator[str]:
         commands[name] += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         commands[name] += ["--initial-cluster", members, "--log-level", "warn"]
         commands[name] += ["--quota-backend-bytes", str(8 << 30)]
-    with _processes(root, commands):
+    with processes(root, commands):
         ends_at = time.monotonic() + START_DEADLINE_S
         while time.monotonic() < ends_at:
             for client in clients:
@@ -91,11 +92,8 @@ def kafka_cluster(root: Path) -> Iterator[str]:
             "log.dirs": root / name,
             "min.insync.replicas": 2,
         }
-        file = root / f"{name}.properties"
-        file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()), "utf-8")
-        _format(file)
-        commands[name] = [*java, "kafka.Kafka", str(file)]
-    with _processes(root, commands):
+        commands[name] = kafka_command(java, root / f"{name}.properties", settings)
+    with processes(root, commands):
         admin = AdminClient({"bootstrap.servers": ",".join(brokers), "log_level": 0})
         ends_at = time.monotonic() + START_DEADLINE_S
         while time.monotonic() < ends_at:
@@ -106,22 +104,24 @@ def kafka_cluster(root: Path) -> Iterator[str]:
         raise SystemExit(f"Kafka is not ready after {START_DEADLINE_S:g} s{_said(root)}")
 
 
-def _format(settings: Path) -> None:
-    command = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{JARS}/*", "kafka.tools.StorageTool"]
-    command += ["format", "-t", CLUSTER_ID, "-c", str(settings)]
+def kafka_command(java: Sequence[str], file: Path, settings: Mapping[str, object]) -> list[str]:
+    """Write the settings of a Kafka node to `file`, and format its directory; return the command that runs it."""
+    file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()), "utf-8")
+    command = [*java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(file)]
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode:
         raise SystemExit(f"Kafka does not format its directory: {done.stdout}{done.stderr}")
+    return [*java, "kafka.Kafka", str(file)]
 
 
 @contextlib.contextmanager
-def _processes(root: Path, commands: Mapping[str, Sequence[str]]) -> Iterator[None]:
+def processes(root: Path, commands: Mapping[str, Sequence[str]]) -> Iterator[None]:
     """Run a command for each node.  Its output goes to a file below `root`."""
     with contextlib.ExitStack() as stack:
-        processes = []
+        started = []
         for name, command in commands.items():
             output = stack.enter_context((root / f"{name}.out").open("wb"))
-            processes.append(
+            started.append(
                 subprocess.Popen(
                     command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT
                 )
@@ -129,7 +129,17 @@ def _processes(root: Path, commands: Mapping[str, Sequence[str]]) -> Iterator[No
         try:
             yield
         finally:
-            stop(processes)
+            stop(started)
+
+
+def until_listening(root: Path, port: int) -> None:
+    """Wait until a process of `processes` accepts connections."""
+    ends_at = time.monotonic() + START_DEADLINE_S
+    while time.monotonic() < ends_at:
+        with contextlib.suppress(ConnectionError), socket.create_connection((HOST, port)):
+            return
+        time.sleep(0.5)
+    raise SystemExit(f"nothing listens after {START_DEADLINE_S:g} s{_said(root)}")
 
 
 def _said(root: Path) -> str:

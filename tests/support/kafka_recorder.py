@@ -29,7 +29,7 @@ MEMBER_SUFFIX = re.compile(rb"(?<=-)[0-9a-f]{32}")
 
 
 class Connection(asyncio.Protocol):
-    """A client's end of a simulated connection."""
+    """A client's end of a connection."""
 
     def __init__(self) -> None:
         self._received = asyncio.StreamReader()
@@ -42,6 +42,13 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._received.feed_eof()
+
+    @property
+    def is_closed(self) -> bool:
+        return self._received.at_eof()
+
+    def close(self) -> None:
+        self._transport.close()
 
     async def call(self, data: bytes) -> bytes:
         """Send a request; return its response without the size, or b"" if the node closes the connection."""

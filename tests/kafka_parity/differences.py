@@ -1,0 +1,125 @@
+"""The differences between distlog's answers and Kafka's.  docs/use/kafka.md shows both tables.
+
+A pattern is a regular expression for the lines of `conversation.differences`.  It must still match one, so a fix removes its pattern.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+
+class Difference(NamedTuple):
+    what: str
+    comment: str
+    # The pattern for some scenarios, whose names are separated by spaces.
+    patterns: dict[str, str]
+
+    def patterns_of(self, scenario: str) -> list[str]:
+        return [each for names, each in self.patterns.items() if scenario in names.split()]
+
+
+INTENDED = (
+    Difference(
+        "Produce 0 to 2 gets `UNSUPPORTED_FOR_MESSAGE_FORMAT`",
+        "only clients older than Kafka 0.11 send it; Kafka 4 refuses it too",
+        {"Produce": r" v[012] usual .*error_code: 0 -> 43$"},
+    ),
+    Difference(
+        "An invalid topic name is an error at once, mostly `INVALID_TOPIC_EXCEPTION`",
+        "Kafka treats it as a missing topic, but no retry can help",
+        {
+            "Produce ListOffsets OffsetForLeaderEpoch DeleteRecords CreatePartitions DeleteTopics": r"\$a b.*: 3 -> 17$",
+            "OffsetFetch": r"\$a b.*: 0 -> 3$",
+        },
+    ),
+    Difference(
+        "Metadata returns a topic that it has just created",
+        "Kafka makes the client ask again",
+        {"Metadata": r"created on first use .*: (3 -> 0|absent -> present)$"},
+    ),
+    Difference(
+        "The leader epoch is Raft's term. Every epoch ends at the end of the partition, and ListOffsets names none",
+        "logs hold only committed records, so consumers have no truncation to detect",
+        {
+            "Metadata DescribeTopicPartitions OffsetForLeaderEpoch": r"leader_epoch: 0 -> 1$",
+            "OffsetForLeaderEpoch": r"later epoch .*(leader_epoch: -1 -> 1|end_offset: -1 -> 2)$",
+            "ListOffsets sequences": r"ListOffsets.*leader_epoch: 0 -> -1$",
+        },
+    ),
+    Difference(
+        "Fetch opens no sessions",
+        "they are optional; clients then name all partitions each time",
+        {"Fetch": r"session_id: set -> unset$"},
+    ),
+    Difference(
+        "The response to a repeated batch has no append time",
+        "records keep the time of their producer",
+        {"Produce": r"idempotent repeated .*log_append_time_ms: 1000 -> -1$"},
+    ),
+    Difference(
+        "Topics keep their records by default, not for 7 days. DescribeConfigs marks and lists defaults in every version",
+        "distlog deletes nothing unless you ask for it",
+        {
+            "CreateTopics": r"value: 604800000 -> -1$",
+            "DescribeConfigs": r"(is_default: False -> True|synonyms\[retention.ms\+\]: absent -> present)$",
+        },
+    ),
+    Difference(
+        "ACLs that deny, or name a host, get `INVALID_REQUEST`",
+        "[rules](../operate/security.md#kafkas-acls) only allow, and hold for all hosts",
+        {"CreateAcls": r"(deny|one host) .*: 0 -> 42$"},
+    ),
+)
+
+OPEN = (
+    Difference(
+        "Topic ids are zero",
+        "Produce 13, Fetch 13 to 18, OffsetCommit 10 and OffsetFetch 10 are missing; clients use older versions. "
+        "Restart producers after you create a topic again",
+        {
+            "Metadata DescribeTopicPartitions CreateTopics DeleteTopics": r"topic_id: set -> unset$",
+            "ApiVersions": r"\.(Produce: 13 -> 12|Fetch: 18 -> 12|Offset(Commit|Fetch): 10 -> 9)$",
+        },
+    ),
+    Difference(
+        "ApiVersions 5 and DeleteGroups 3 of Kafka 4.4 are missing",
+        "clients use the version before",
+        {"ApiVersions": r"\.(ApiVersions: 5 -> 4|DeleteGroups: 3 -> 2)$"},
+    ),
+    Difference(
+        "Authorized operations are not reported",
+        "admin clients show none for topics, groups and the cluster",
+        {
+            "Metadata DescribeTopicPartitions DescribeCluster DescribeGroups": r"authorized_operations: \d+ -> -2147483648$"
+        },
+    ),
+    Difference(
+        "Replica assignments get `INVALID_REPLICA_ASSIGNMENT`",
+        "leave them out when you create a topic or add partitions",
+        {"CreateTopics CreatePartitions": r"assignments .*: (0 -> 39|present -> absent)$"},
+    ),
+    Difference(
+        "Compacted topics and transactional ids are refused",
+        "see [above](#what-does-not-work)",
+        {
+            "CreateTopics": r"compacted .*: (0 -> 40|present -> absent)$",
+            "InitProducerId": r"transactional id .*: 42 -> 53$",
+        },
+    ),
+    Difference(
+        "A member's commit to an unknown group gets `UNKNOWN_MEMBER_ID`",
+        "Kafka sends `ILLEGAL_GENERATION` or `GROUP_ID_NOT_FOUND`; the commit fails in both",
+        {"OffsetCommit": r"unknown group .*: (22|69) -> 25$"},
+    ),
+    Difference(
+        "SyncGroup does not check the protocol that the member names",
+        "only a faulty client names another one than JoinGroup gave it",
+        {"SyncGroup": r"other protocol .*: 23 -> 0$"},
+    ),
+)
+
+
+def table(differences: Sequence[Difference], heading: str) -> str:
+    rows = "".join(f"| {each.what} | {each.comment} |\n" for each in differences)
+    return f"| difference | {heading} |\n|---|---|\n{rows}"

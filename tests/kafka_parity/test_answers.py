@@ -1,0 +1,58 @@
+"""distlog answers as Kafka did, but for the listed differences.  `make kafka-parity` records Kafka's answers again."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from distlog.security.authorizer import Authorizer
+from distlog.security.policy import Permission
+from tests.kafka_parity.conversation import Rows, differences, load
+from tests.kafka_parity.differences import INTENDED, OPEN, table
+from tests.kafka_parity.scenarios import SCENARIOS, VERSIONS, converse, versions_of
+from tests.support.kafka_recorder import Connection, Port
+from tests.support.paths import ROOT
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import led, simulated
+
+
+class Distlog(Port):
+    async def connect(self, *, for_login: bool = False) -> Connection:
+        return await super().connect()
+
+    async def settle(self, api: str) -> None:
+        """A node responds after the change."""
+
+
+def answers_of_distlog(name: str) -> Rows:
+    rows: Rows = {}
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        # As Kafka's `super.users`.
+        await log.policy.change([Permission("*", "*", "*")], ())
+        node = Distlog(cluster.machines["n1"], Authorizer.open_to_all())
+        await node.start()
+        for version in versions_of(name):
+            rows.update(await converse(node, name, version))
+        await node.listener.stop(0)
+
+    simulated(story, ("n1",))
+    return rows
+
+
+@pytest.mark.parametrize("name", sorted({*VERSIONS, *SCENARIOS}))
+def test_answers_are_those_of_kafka(name: str) -> None:
+    found = list(differences(name, load(name), answers_of_distlog(name)))
+    patterns = [pattern for each in (*INTENDED, *OPEN) for pattern in each.patterns_of(name)]
+    unlisted = [line for line in found if not any(re.search(each, line) for each in patterns)]
+    assert not unlisted, "\n".join(["Kafka -> distlog:", *unlisted])
+    gone = [each for each in patterns if not any(re.search(each, line) for line in found)]
+    assert not gone, "these differences are gone: remove them from differences.py and the manual"
+
+
+def test_manual_shows_the_differences() -> None:
+    page = (ROOT / "docs" / "use" / "kafka.md").read_text("utf-8")
+    for text in (table(INTENDED, "why"), table(OPEN, "what it means")):
+        assert f"\n\n{text}\n" in page, f"put this into docs/use/kafka.md:\n{text}"
