@@ -112,8 +112,8 @@ kafka-broker: $(BIN)/python ## fetch the Kafka broker that `make bench` compares
 kafka-parity: $(VENV)/installed-dev kafka-broker ## record the answers of Kafka 4 and 3.9 again, and compare distlog's; APIS=Fetch selects; needs Java and Maven
 	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
 	    -Dkafka.version=3.9.1 -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker-3.9
-	python -m tests.kafka_parity.record $(APIS)
-	python -m pytest tests/kafka_parity
+	python -m tests.compat.kafka_parity.record $(APIS)
+	python -m pytest tests/compat/kafka_parity
 
 chart: $(VENV)/installed-dev ## render the Helm chart for its tests; needs Helm 3
 	@exec python -m tests.system.deploy.charts

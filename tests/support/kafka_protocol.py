@@ -25,7 +25,8 @@ Key: Any = IntEnum("Key", {name.upper(): key for key, name in api_key_map.items(
 
 
 def kio_versions(api: Api[Any, Any]) -> range:
-    """Return the versions that a node serves and kio knows.  kio has those of Kafka 4; `tests/kafka_parity` checks the older ones."""
+    """Return the versions that a node serves and kio knows.  kio has those of Kafka 4; `tests/compat/kafka_parity` checks the older
+    ones."""
     return range(max(api.first, min(schema_name_map[api_key_map[api.key]])), api.last + 1)
 
 

@@ -136,7 +136,8 @@ def test_configured_node_is_not_a_stranger() -> None:
 def test_removed_identity_never_returns() -> None:
     configuration = cluster_of("abcd").without("d")
     assert (
-        action(cluster_view(configuration, pending_joins=asks("d"), view={"d": seen("d", ALIVE)})) is None
+        action(cluster_view(configuration, pending_joins=asks("d"), view={"d": seen("d", ALIVE)}))
+        is None
     )
     again = cluster_view(configuration, pending_joins=asks("d", directory="new"))
     assert action(again) == (Change.ADD_LEARNER, "d")
@@ -145,7 +146,10 @@ def test_removed_identity_never_returns() -> None:
 def test_address_conflict_is_left_to_operator() -> None:
     pending_joins = asks("d", at=place("b"))
     assert action(cluster_view(cluster_of("abc"), pending_joins=pending_joins)) is None
-    assert action(cluster_view(cluster_of("abc"), "b", pending_joins=pending_joins)) == (Change.ADD_LEARNER, "d")
+    assert action(cluster_view(cluster_of("abc"), "b", pending_joins=pending_joins)) == (
+        Change.ADD_LEARNER,
+        "d",
+    )
 
 
 def test_member_count_is_limited_to_32() -> None:

@@ -8,9 +8,9 @@ import pytest
 
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Permission
-from tests.kafka_parity.conversation import Rows, differences, load
-from tests.kafka_parity.differences import INTENDED, OPEN, table
-from tests.kafka_parity.scenarios import SCENARIOS, VERSIONS, converse, versions_of
+from tests.compat.kafka_parity.conversation import Rows, differences, load
+from tests.compat.kafka_parity.differences import INTENDED, OPEN, table
+from tests.compat.kafka_parity.scenarios import SCENARIOS, VERSIONS, converse, versions_of
 from tests.support.kafka_recorder import Connection, Port
 from tests.support.paths import ROOT
 from tests.support.simulated_cluster import SimulatedCluster

@@ -11,8 +11,8 @@ from random import Random
 from typing import Any
 
 from distlog.server.kafka.table import APIS
-from tests.kafka_parity.conversation import Broker, Conversation, Rows
-from tests.kafka_parity.wire import Values, framed
+from tests.compat.kafka_parity.conversation import Broker, Conversation, Rows
+from tests.compat.kafka_parity.wire import Values, framed
 from tests.support.kafka_batches import GZIP, kafka_batch
 
 Scenario = Callable[[Conversation], Awaitable[None]]

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 from aiokafka.record.memory_records import MemoryRecords
 
 from distlog.server.kafka.table import APIS
-from tests.kafka_parity.wire import Values, decoded, encoded
+from tests.compat.kafka_parity.wire import Values, decoded, encoded
 from tests.support.kafka_recorder import Connection
 
 ANSWERS = Path(__file__).with_name("answers")

@@ -1,6 +1,6 @@
 """Runs the scenarios against real Kafka brokers, and writes their answers to `answers/`.
 
-    python -m tests.kafka_parity.record [API ...]
+    python -m tests.compat.kafka_parity.record [API ...]
 
 Kafka 4 is the judge.  Kafka 3.9 judges the versions that Kafka 4 has dropped.
 """
@@ -24,8 +24,8 @@ from benchmarks.peer_clusters import (
     until_listening,
 )
 from distlog.server.kafka.table import APIS
-from tests.kafka_parity.conversation import Conversation, Rows, save
-from tests.kafka_parity.scenarios import SCENARIOS, TIMEOUT, converse, new_topic, versions_of
+from tests.compat.kafka_parity.conversation import Conversation, Rows, save
+from tests.compat.kafka_parity.scenarios import SCENARIOS, TIMEOUT, converse, new_topic, versions_of
 from tests.support.kafka_protocol import kio_versions
 from tests.support.kafka_recorder import Connection
 
