@@ -64,7 +64,7 @@ n1-tls n2-tls n3-tls: $(VENV)/installed data/pki/ca.pem
 test: $(VENV)/installed-dev ## run all tests in parallel; TESTS=tests/unit/storage runs some in one process
 	@exec python -m pytest $(or $(TESTS),$(IN_WORKERS))
 
-test-fast: $(VENV)/installed-dev ## run the unit tests that need no real node; takes about a minute
+test-fast: $(VENV)/installed-dev ## run the unit tests without the marker `slow`; takes about a minute
 	@exec python -m pytest $(IN_WORKERS) tests/unit -m 'not slow'
 
 test-newest: $(UV) ## run all tests in a separate environment with the newest allowed dependencies

@@ -100,6 +100,7 @@ def test_events_of_closed_loops_block_no_others(events: Events) -> None:
     assert events.handled_count == 100
 
 
+@pytest.mark.slow
 def test_two_loops_leave_no_event_waiting(events: Events) -> None:
     count = 5000
 

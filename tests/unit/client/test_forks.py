@@ -5,7 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
 
+
+@pytest.mark.slow
 def test_client_in_child_raises_helpful_error() -> None:
     # Use a new process, so that the client is the first user of gRPC.
     code = "from tests.unit.client.forked import use_in_children; use_in_children()"

@@ -239,6 +239,7 @@ def test_name_parsing_survives_any_bytes(round_number: int, tmp_path: Path) -> N
 
 @pytest.mark.filterwarnings("ignore:Parsed a serial number")
 @pytest.mark.parametrize("round_number", range(2))
+@pytest.mark.slow
 def test_any_file_is_accepted_or_refused_clearly(round_number: int, tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     paths = pki.node("n1")

@@ -92,6 +92,7 @@ def test_every_operation_has_a_call() -> None:
 
 
 @pytest.mark.parametrize("operation", GUARDED, ids=name_of)
+@pytest.mark.slow
 def test_the_rights_of_the_table_suffice(operation: Operation) -> None:
     async def body(node: Node) -> None:
         rights = operation.rights.items()
@@ -107,6 +108,7 @@ def test_the_rights_of_the_table_suffice(operation: Operation) -> None:
 @pytest.mark.parametrize(
     ("operation", "on"), [(each, on) for each in GUARDED for on in each.rights], ids=name_of
 )
+@pytest.mark.slow
 def test_missing_right_changes_and_reveals_nothing(operation: Operation, on: On) -> None:
     async def body(node: Node) -> None:
         rules = list(all_rights_but(on, operation.rights[on]))

@@ -356,6 +356,7 @@ def test_silent_connection_is_evicted_for_active_one(
 
 
 @loops
+@pytest.mark.slow
 def test_connection_burst_leaks_nothing(loop: Callable[..., None], tmp_path: Path) -> None:
     pki = Pki(tmp_path)
     first, second = (secured(pki.credentials(pki.node(name))) for name in ("n1", "n2"))

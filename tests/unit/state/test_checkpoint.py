@@ -420,6 +420,7 @@ def checkpoint_steps() -> int:
 
 
 @pytest.mark.seeds(4)
+@pytest.mark.slow
 def test_power_cut_in_checkpoint_loses_nothing(seed: int) -> None:
     for step in range(checkpoint_steps() + 1):
         replica = busy_replica()

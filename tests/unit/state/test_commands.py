@@ -165,6 +165,7 @@ def refused(payload: bytes) -> bool:
 
 
 @pytest.mark.parametrize("size", range(len(ENTRY)))
+@pytest.mark.slow
 def test_truncated_entry_is_refused(size: int) -> None:
     assert refused(ENTRY[:size])
 

@@ -295,6 +295,7 @@ class LogIsAList(RuleBasedStateMachine):
         assert (survey.faults, survey.next_offset) == ([], len(self.records))
 
 
+@pytest.mark.slow
 def test_log_matches_list_model(tally: CrashTally) -> None:
     """The same examples each time; `--full-matrix --hypothesis-seed N` tries others."""
     run_state_machine_as_test(

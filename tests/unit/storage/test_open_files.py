@@ -18,6 +18,8 @@ from distlog.storage.segment import WRITTEN_MAX, SegmentCache
 from distlog.storage.segment_files import list_segments
 from tests.support.simulated_disk import SimulatedDisk
 
+pytestmark = pytest.mark.slow
+
 SMALL = SegmentLimits(store_size_max=1 << 20, row_count_max=1)
 LIMITS = SegmentLimits()
 X = Block.from_records([b"x"])

@@ -72,6 +72,7 @@ def test_intact_log_is_described_and_unchanged(deep: bool, close: bool) -> None:
 
 @pytest.mark.parametrize("suffix", EXTENSIONS)
 @pytest.mark.parametrize("base_offset", [0, 5, 10])
+@pytest.mark.slow
 def test_bit_flip_in_synced_data_is_located(base_offset: int, suffix: str) -> None:
     disk, _ = a_log()
     path = segment_path(PATH, base_offset, suffix)

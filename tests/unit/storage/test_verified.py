@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -27,6 +28,7 @@ def test_exactly_the_given_ranges_are_verified(
     assert {number for number in range(200) if number in verified} == expected
 
 
+@pytest.mark.slow
 def test_single_read_never_returns_wrong_bytes() -> None:
     """Flip every bit of the store, the index and the table while the log is closed."""
     disk = SimulatedDisk()

@@ -25,6 +25,7 @@ def children(pid: int) -> list[int]:
     return [int(each) for each in text.split()]
 
 
+@pytest.mark.slow
 def test_killed_test_process_leaves_nothing(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", PROGRAM],
@@ -45,6 +46,7 @@ def test_killed_test_process_leaves_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_failed_start_gives_reason() -> None:
     with (
         pytest.raises(NodeNotReady, match=r"n1 is not ready: it ended.*\n.*record-size-max"),

@@ -38,6 +38,7 @@ def test_kafka_clients_use_the_same_node(distlog: Cluster) -> None:
     assert asyncio.run(values_in(distlog.address, distlog.topic)) == [b"from Kafka"]
 
 
+@pytest.mark.slow
 def test_cluster_survives_loss_of_leader(distlog_cluster: Cluster) -> None:
     async def produce(value: bytes) -> None:
         async with Client(distlog_cluster.address) as client:

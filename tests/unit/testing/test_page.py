@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.slow
 
 PAGE = ROOT / "docs" / "use" / "recipes.md"
 SECTION = PAGE.read_text("utf-8").partition("\n## Tests with real nodes\n")[2]

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 # Real nodes have their own tests.  These stand-ins only record how they were started.
 CONFTEST = """
 import contextlib, pytest, distlog.testing
@@ -80,6 +82,7 @@ def test_nodes_restart_only_when_the_override_changes(tmp_path: Path) -> None:
     assert (output.count("<start 1"), output.count("<start 3"), output.count("<end>")) == (4, 1, 5)
 
 
+@pytest.mark.slow
 def test_override_that_cannot_be_applied_is_named(tmp_path: Path) -> None:
     hidden = "def test_hidden(request):\n    request.getfixturevalue('distlog')\n"
     output = run_suite(tmp_path, test_a=PLAIN, test_b=OVERRIDE + hidden)

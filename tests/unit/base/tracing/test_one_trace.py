@@ -30,6 +30,8 @@ from tests.unit.base.tracing.traced_nodes import (
     tree_of,
 )
 
+pytestmark = pytest.mark.slow
+
 SECRETS = ("a value that nobody must see", "customer 7 of them", "a header of theirs")
 
 Story = Callable[[Traced], Awaitable[None]]

@@ -39,6 +39,8 @@ from tests.support.commands import distlog, parsed
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
 
+pytestmark = pytest.mark.slow
+
 
 async def looked(cluster: FakeCluster) -> list[dict[str, Any]]:
     return await fetch_status(

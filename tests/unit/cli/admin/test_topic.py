@@ -316,6 +316,7 @@ def test_trim_covers_all_partitions_or_one(capsys: pytest.CaptureFixture[str]) -
 # --- As a process ---
 
 
+@pytest.mark.slow
 def test_exit_codes_and_errors_of_a_process() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:

@@ -388,6 +388,7 @@ def test_default_output_is_a_table() -> None:
 # --- Plots ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_plot_is_drawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def measure(_client: Any, _load: Any, samples: LoadSamples) -> None:
         samples.take(5)

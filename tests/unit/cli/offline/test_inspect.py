@@ -239,6 +239,7 @@ def test_inspect_shows_a_record_of_a_kafka_batch(kafka_log: Path, capsys: Captur
     assert values == ["three", "/w==", None]
 
 
+@pytest.mark.slow
 def test_damaged_kafka_record_is_shown_or_reported(kafka_log: Path, capsys: Capture) -> None:
     path = kafka_log / f"{0:020d}.log"
     data = path.read_bytes()

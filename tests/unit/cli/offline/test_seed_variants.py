@@ -125,6 +125,7 @@ INDEXES: dict[str, bytes | None] = {
 
 
 @pytest.mark.parametrize("index", INDEXES)
+@pytest.mark.slow
 def test_records_are_found_with_any_index(
     seed_path: Path, tmp_path: Path, capsys: Capture, index: str
 ) -> None:

@@ -26,6 +26,8 @@ from distlog.storage.journal.recovery import read_operations
 from distlog.storage.log import Log, SegmentLimits
 from tests.support.directories import LIMITS, SEED, Capture, flip, json_of, topic_path, tree
 
+pytestmark = pytest.mark.slow
+
 
 def test_healthy_directory_passes_unchanged(node: Path, log_path: Path, capsys: Capture) -> None:
     for path, records in ((node, 8), (log_path, 20), (SEED, 8)):

@@ -7,6 +7,8 @@ from functools import partial
 from itertools import islice
 from random import Random
 
+import pytest
+
 from distlog.cli.offline.stopped_node import DirectorySurvey, survey_directory
 from distlog.cluster.replica.checkpoints import recover
 from distlog.errors import DataDirectoryUnusable
@@ -96,6 +98,7 @@ def is_synced_ahead(disk: SimulatedDisk, look: DirectorySurvey) -> bool:
     return any(own is not None and own.mark != image.mark for own, image in marks)
 
 
+@pytest.mark.slow
 def test_power_cut_leaves_no_fault() -> None:
     disk = SimulatedDisk()
     outcomes = {"nobody's": 0, "whole": 0, "synced ahead": 0}
@@ -114,6 +117,7 @@ def test_power_cut_leaves_no_fault() -> None:
     assert outcomes["synced ahead"] > 20, outcomes
 
 
+@pytest.mark.slow
 def test_power_cut_during_recovery_leaves_no_fault() -> None:
     disk = SimulatedDisk()
     random = Random(8)

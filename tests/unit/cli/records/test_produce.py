@@ -107,6 +107,7 @@ ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT
 
 @settings(max_examples=8, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=4))
+@pytest.mark.slow
 def test_faults_do_not_change_result(faults: list[Fault], tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster(faults=faults) as cluster:
@@ -287,6 +288,7 @@ def test_refusal_warns_about_other_partitions(tmp_path: Path) -> None:
 # --- As a process ---
 
 
+@pytest.mark.slow
 def test_piped_input_is_produced_silently(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:

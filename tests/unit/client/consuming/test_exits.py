@@ -64,6 +64,7 @@ def log(distlog: Cluster) -> Iterator[SyncClient]:
 
 @pytest.mark.usefixtures("ctrl_c")
 @pytest.mark.parametrize(("row", "kind", "where", "auto_commit"), list(cases()))
+@pytest.mark.slow
 def test_exit(
     row: list[str],
     kind: str,

@@ -37,6 +37,7 @@ def committed_count(log: SyncClient, group: str) -> int:
     return sum(each.offset or 0 for each in log.describe_group(group).partitions)
 
 
+@pytest.mark.slow
 def test_blocked_loop_keeps_session_and_commits(log: SyncClient, distlog: Cluster) -> None:
     topic = distlog.topic
     fill(log, topic, 3)

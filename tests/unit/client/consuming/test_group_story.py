@@ -109,6 +109,7 @@ def work_until_end(address: str, topic: str, random: Random) -> list[Worker]:
 
 
 @pytest.mark.seeds(2)
+@pytest.mark.slow
 def test_records_repeat_only_as_documented(seed: int, distlog: Cluster) -> None:
     topic = distlog.topic
     with SyncClient(distlog.address) as log:

@@ -22,6 +22,7 @@ ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT
 
 @settings(max_examples=examples(15))
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
+@pytest.mark.slow
 def test_concurrent_updates_are_not_lost(faults: list[Fault]) -> None:
     async def add(client: Client, times: int) -> None:
         """Add 1 to the balance, which is the value of the last record."""

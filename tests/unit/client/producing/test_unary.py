@@ -36,6 +36,7 @@ def client_of(cluster: FakeCluster, timeout_s: float = 20.0) -> Client:
 
 @settings(max_examples=examples(15))
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
+@pytest.mark.slow
 def test_records_are_exact_under_any_faults(
     faults: list[Fault],
 ) -> None:
@@ -51,6 +52,7 @@ def test_records_are_exact_under_any_faults(
 
 @settings(max_examples=10)
 @given(faults=st.lists(st.sampled_from(ENDING), max_size=20))
+@pytest.mark.slow
 def test_concurrent_calls_write_once_each(faults: list[Fault]) -> None:
     async def scenario() -> None:
         async with FakeCluster(faults=faults) as cluster, client_of(cluster) as client:

@@ -116,6 +116,7 @@ def test_client_scales_past_http2_stream_limit() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_retired_connection_closes_when_idle(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

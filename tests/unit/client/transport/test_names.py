@@ -39,6 +39,7 @@ def write_to_nowhere() -> None:
 
 
 @needs_own_network
+@pytest.mark.slow
 def test_node_at_new_address_is_found_at_once(tmp_path: Path) -> None:
     run_in_own_network(move_twice, tmp_path)
 

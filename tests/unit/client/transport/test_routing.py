@@ -343,6 +343,7 @@ def test_silent_address_does_not_delay_others() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 def test_silent_address_times_out() -> None:
     async def scenario() -> None:
         async with silent_address() as silent, Client(silent, timeout_s=0.1) as client:

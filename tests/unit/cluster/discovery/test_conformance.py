@@ -22,6 +22,8 @@ from tests.support.discovery_worlds import (
 from tests.support.real_serf_agents import needs_serf
 from tests.support.serf_world import on_real_time
 
+pytestmark = pytest.mark.slow
+
 ALIVE, FAILED, LEFT = Liveness.ALIVE, Liveness.FAILED, Liveness.LEFT
 Story = Callable[[World], Awaitable[None]]
 

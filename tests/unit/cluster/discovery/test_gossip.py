@@ -346,6 +346,7 @@ async def full_view(world: GossipWorld, count: int) -> list[GossipDiscovery]:
 
 
 @pytest.mark.seeds(5)
+@pytest.mark.slow
 def test_losing_a_third_of_messages_fails_nobody(seed: int) -> None:
     async def story(world: GossipWorld) -> None:
         nodes = await full_view(world, 5)

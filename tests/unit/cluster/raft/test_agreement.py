@@ -298,6 +298,7 @@ def nodes(seed: int, *, is_durable: bool = True, may_wipe: bool = True) -> Nodes
 
 
 @pytest.mark.parametrize("first", range(0, 800, 200))
+@pytest.mark.slow
 def test_overlapping_sets_never_both_form(first: int) -> None:
     for seed in range(first, first + 200):
         made = nodes(seed)
@@ -306,6 +307,7 @@ def test_overlapping_sets_never_both_form(first: int) -> None:
 
 
 @pytest.mark.parametrize("first", range(0, 800, 200))
+@pytest.mark.slow
 def test_healed_network_forms_exactly_one_cluster(first: int) -> None:
     for seed in range(first, first + 200):
         made = nodes(seed, may_wipe=False)

@@ -26,6 +26,8 @@ from tests.support.partitions import DEFAULT
 from tests.support.replica_nodes import DISK_DELAY_S, NodeCluster, Place, on_virtual_time
 from tests.support.simulated_network import SimulatedNetwork
 
+pytestmark = pytest.mark.slow
+
 RECORD_SIZE = 10_000
 RESERVE_SIZE = 32 << 20
 

@@ -37,6 +37,8 @@ from tests.support.membership_schedules import (
 )
 from tests.support.voters import ELECTION_S, Voters, directory_of
 
+pytestmark = pytest.mark.slow
+
 
 def ignore(_result: Any, _code: int) -> None: ...
 

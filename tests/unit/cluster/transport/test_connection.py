@@ -202,6 +202,7 @@ def reframed(payload: bytes, source: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("batch", range(10))
+@pytest.mark.slow
 def test_mutated_messages_at_most_close_connection(
     batch: int,
 ) -> None:

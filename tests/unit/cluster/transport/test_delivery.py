@@ -140,6 +140,7 @@ async def run_faults(world: World) -> tuple[int, dict[str, int]]:
 
 
 @pytest.mark.seeds(20)
+@pytest.mark.slow
 def test_receiver_gets_prefix_of_each_period(seed: int) -> None:
     received, _ = simulate(run_faults, seed, piece_size_max=4000 if seed % 2 else None)
     assert received > 500

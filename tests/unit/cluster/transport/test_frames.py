@@ -118,6 +118,7 @@ LARGE = {1: 4 * PARTIAL_SIZE_MIN}
     payload_size=st.integers(PARTIAL_SIZE_MIN - 50, PARTIAL_SIZE_MIN + 50_000),
     pieces=st.lists(st.integers(1, 3 * PIECE_SIZE_MIN), min_size=1, max_size=20),
 )
+@pytest.mark.slow
 def test_large_frame_is_reassembled_from_any_chunks(payload_size: int, pieces: list[int]) -> None:
     payload = bytes(number % 251 for number in range(payload_size))
     sent = [Frame(1, 5, b"before"), Frame(1, 6, payload), Frame(1, 7, payload), Frame(1, 8, b"x")]

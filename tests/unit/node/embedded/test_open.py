@@ -42,6 +42,7 @@ def values(path: Path, topic: str = "") -> list[bytes]:
         return [record.value for record in log.consume(topic, end="latest")]
 
 
+@pytest.mark.slow
 def test_node_and_embedded_log_share_directory(tmp_path: Path) -> None:
     path = tmp_path / "data"
     with distlog.open(path) as log:

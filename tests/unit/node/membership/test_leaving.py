@@ -63,6 +63,7 @@ def test_without_leader_asks_others_in_turn() -> None:
 @pytest.mark.parametrize(
     "answers", [(UNKNOWN,), (UNKNOWN, AWAY), (AWAY, UNKNOWN, no_leader("an election"))]
 )
+@pytest.mark.slow
 def test_later_refusal_keeps_outcome_unknown(
     answers: tuple[Exception, ...],
 ) -> None:

@@ -6,6 +6,8 @@ import re
 import shutil
 from pathlib import Path
 
+import pytest
+
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring.metrics import METRICS
 from distlog.server.grpc.calls import CallStats
@@ -116,6 +118,7 @@ def test_promtool_accepts_rules_and_configuration() -> None:
 
 
 @needs_prometheus
+@pytest.mark.slow
 def test_every_rule_has_a_passing_unit_test() -> None:
     path = DEPLOY / "distlog.rules.test.yml"
     tested = promtool("test", "rules", str(path))
@@ -125,6 +128,7 @@ def test_every_rule_has_a_passing_unit_test() -> None:
 
 
 @needs_prometheus
+@pytest.mark.slow
 def test_rule_that_never_fires_fails_unit_test(tmp_path: Path) -> None:
     shutil.copytree(DEPLOY, tmp_path, dirs_exist_ok=True)
     rules = tmp_path / RULES.name

@@ -208,6 +208,7 @@ def table() -> dict[str, tuple[str, ...]]:
 
 
 @pytest.mark.parametrize("row", ROWS)
+@pytest.mark.slow
 def test_health_matches_docs_in_every_state(row: str, monkeypatch: pytest.MonkeyPatch) -> None:
     made: list[Monitored] = []
     made_as_ever = Monitored.__init__

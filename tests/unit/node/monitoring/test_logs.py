@@ -168,6 +168,7 @@ def test_json_has_constant_text_and_named_fields() -> None:
     assert as_json("asyncio", "slow task=%s", "t") == {"event": "slow task=t"}
 
 
+@pytest.mark.slow
 def test_json_fields_are_split_and_never_collide() -> None:
     ours = {"time", "level", "logger", "event", "exception", "trace_id", "span_id"}
     for place, level, call in logged():

@@ -141,6 +141,7 @@ def test_histogram_bounds_are_inclusive() -> None:
     assert (histogram.counts, histogram.total, histogram.count) == ([2, 2, 1], 7.5, 5)
 
 
+@pytest.mark.slow
 def test_excess_topics_are_summed_without_label() -> None:
     more = 7
 
@@ -218,6 +219,7 @@ def test_lost_follower_shows_lag_and_disconnect() -> None:
     monitored(body)
 
 
+@pytest.mark.slow
 def test_groups_are_scanned_and_top_lags_labelled() -> None:
     async def body() -> None:
         fake = FakeReplicatedLog()

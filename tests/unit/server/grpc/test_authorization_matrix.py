@@ -45,6 +45,7 @@ def test_table_covers_every_call() -> None:
 
 
 @pytest.mark.parametrize("subject", SUBJECTS)
+@pytest.mark.slow
 def test_every_call_follows_table(subject: str) -> None:
     async def run() -> None:
         async with asyncio.timeout(60), secured(POLICY) as server:
@@ -102,6 +103,7 @@ def test_list_shows_only_describable_groups() -> None:
     asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_no_policy_allows_everything() -> None:
     async def run() -> None:
         async with asyncio.timeout(60), secured() as server:

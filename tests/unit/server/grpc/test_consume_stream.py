@@ -7,6 +7,7 @@ from typing import Any
 
 import grpc
 import grpc.aio
+import pytest
 
 from distlog import errors
 from distlog.api.log.v1 import log_pb2
@@ -216,6 +217,7 @@ class CountingLoop(asyncio.SelectorEventLoop):
         return super().call_at(when, callback, *args, **kwargs)
 
 
+@pytest.mark.slow
 def test_a_thousand_idle_tails_cost_no_cpu() -> None:
     """While other calls are served, the tails make no calls, wake no tasks and set no timers."""
     tail_count, call_count = 1000, 50

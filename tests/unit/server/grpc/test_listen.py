@@ -150,6 +150,7 @@ def test_only_loopback_addresses_are_loopback(host: str, expected: bool, address
     assert socket_address(host, 7) == address
 
 
+@pytest.mark.slow
 def test_stop_with_1000_tails_takes_under_5_s() -> None:
     async def body(server: Serving) -> None:
         channels = [server.open_channel() for _ in range(10)]

@@ -188,6 +188,7 @@ def test_malformed_login_is_refused(value: str) -> None:
 @pytest.mark.parametrize(
     ("user", "column"), [("", "nobody"), ("keeper", "keeper"), ("root", "root")]
 )
+@pytest.mark.slow
 def test_password_has_same_rights_as_certificate(user: str, column: str) -> None:
     async def body(server: Guarded) -> None:
         port = int(server.address.rpartition(":")[2])

@@ -22,6 +22,7 @@ def need(client: KafkaClient) -> None:
 
 
 @each_client
+@pytest.mark.slow
 def test_client_reads_back_its_records(client: KafkaClient) -> None:
     need(client)
 
@@ -89,6 +90,7 @@ def test_librdkafka_gives_up_on_permanent_errors(
     serve(body, creates_topics=False)
 
 
+@pytest.mark.slow
 def test_tls_mismatch_is_reported_on_both_sides(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

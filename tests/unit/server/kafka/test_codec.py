@@ -77,6 +77,7 @@ def _is_default(structure: Any) -> bool:
 
 
 @pytest.mark.parametrize("schema", SCHEMAS, ids=lambda schema: schema.name)
+@pytest.mark.slow
 def test_codec_agrees_with_kio(schema: Schema[Any, Any]) -> None:
     random = Random(schema.key)
     assert schema.last == kio_versions(schema)[-1]

@@ -271,6 +271,7 @@ def test_closed_connection_frees_its_memory() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
+@pytest.mark.slow
 def test_tiny_memory_budget_starves_no_request(seed: int) -> None:
     random = Random(seed)
     sizes = [[random.choice([10, 30_000, 70_000, 200_000]) for _ in range(10)] for _ in range(20)]
@@ -322,6 +323,7 @@ QUICK = KafkaLimits(request_timeout_s=0, idle_timeout_s=0, unread_timeout_s=0)
         (KafkaLimits(idle_timeout_s=0), API_VERSIONS, {}),
     ],
 )
+@pytest.mark.slow
 def test_silent_connection_is_closed(
     limits: KafkaLimits, data: bytes, refusals: dict[str, int]
 ) -> None:

@@ -25,6 +25,8 @@ from tests.support.kafka_protocol import SIZE, Key
 from tests.support.kafka_server import TIMEOUT_S, Client, until
 from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
 
+pytestmark = pytest.mark.slow
+
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 
 

@@ -44,6 +44,7 @@ def scenario(*names: str) -> Callable[[Scenario], None]:
 
 
 @pytest.mark.parametrize("key", APIS, ids=lambda key: APIS[key].name)
+@pytest.mark.slow
 def test_responses_are_as_recorded(key: int, request: pytest.FixtureRequest) -> None:
     api = APIS[key]
     versions = range(api.last + 1) if key == Key.PRODUCE else kio_versions(api)

@@ -96,6 +96,7 @@ def test_the_size_limit_evicts_no_offsets() -> None:
 
 
 @pytest.mark.parametrize("number", range(10))
+@pytest.mark.slow
 def test_a_restored_table_evicts_the_same_groups(number: int) -> None:
     limits = {"group_count_max": 6, "offset_count_max": 12, "rows_size_max": 650}
     random, now_ms = Random(number), 0

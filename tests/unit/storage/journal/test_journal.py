@@ -127,6 +127,7 @@ def test_an_entry_must_follow_the_last_one() -> None:
     assert journal.last_index == 5
 
 
+@pytest.mark.slow
 def test_a_payload_has_up_to_64_mib() -> None:
     payload = bytes(PAYLOAD_SIZE_MAX)
     disk = SimulatedDisk()

@@ -22,6 +22,8 @@ from distlog.storage.journal.recovery import READ_SIZE, durable_sequence_in, rea
 from tests.support.journal_history import DIRECTORY, History, state
 from tests.support.simulated_disk import SimulatedDisk
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class Sample:

@@ -20,6 +20,8 @@ from tests.support.discovery_worlds import description_of, moved
 from tests.support.fake_serf_agent import FakeAgent, packed
 from tests.support.real_serf_agents import RealAgent, needs_serf, real_agent, until
 
+pytestmark = pytest.mark.slow
+
 ALIVE, FAILED, LEFT = Liveness.ALIVE, Liveness.FAILED, Liveness.LEFT
 
 

@@ -29,7 +29,7 @@ from tests.support.paths import ROOT
 from tests.support.real_serf_agents import HOST, free_port, needs_serf, real_agent, until
 from tests.support.serf_world import SerfNode
 
-pytestmark = needs_serf
+pytestmark = [pytest.mark.slow, needs_serf]
 
 ALIVE, FAILED = Liveness.ALIVE, Liveness.FAILED
 

@@ -63,6 +63,7 @@ def test_tags_can_be_set_deleted_and_non_utf_8(tmp_path: Path) -> None:
     with_agent(tmp_path, story, tags={"role": "x"})
 
 
+@pytest.mark.slow
 def test_join_leave_and_force_leave(tmp_path: Path) -> None:
     async def story(agent: RealAgent, client: SerfClient) -> None:
         with pytest.raises(AgentRefused, match="refused join"):

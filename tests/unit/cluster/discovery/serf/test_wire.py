@@ -97,6 +97,7 @@ def receive_all(reading: ResponseDecoder, data: bytes, step: int) -> None:
 
 @pytest.mark.parametrize("data", HOSTILE.values(), ids=HOSTILE.keys())
 @pytest.mark.parametrize("step", [1 << 18, 4096])
+@pytest.mark.slow
 def test_invalid_input_is_refused_cheaply(data: bytes, step: int) -> None:
     reading = decoder()
     tracemalloc.start()
