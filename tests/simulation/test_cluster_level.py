@@ -250,15 +250,42 @@ def test_level_survives_checkpoint_and_restart() -> None:
     simulated(story)
 
 
-def test_absent_member_blocks_level_raise() -> None:
+def test_first_kafka_batch_is_taken_after_leader_died() -> None:
     async def story(cluster: SimulatedCluster) -> None:
+        await led(cluster)
+        await asyncio.sleep(1.0)
+        dead = cluster.leader()
+        dead.kill()
+        await (await led(cluster)).propose_append(DEFAULT, new_block())
+        await dead.start()
+        await settled(cluster, 1)
+        assert [level_of(machine) for machine in cluster.machines.values()] == [2, 2, 2]
+
+    simulated(story)
+
+
+def test_absent_older_member_blocks_level_raise() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = log_of(await led_by_new(cluster))
+        await everybody_is_connected(cluster)
+        await cluster.machines["n3"].stop()
+        await asyncio.sleep(1.0)
+        with pytest.raises(UpgradeNeeded, match=r"n3 \(not connected\)"):
+            await log.propose_append(DEFAULT, new_block())
+
+    simulated(story, released=("n3",))
+
+
+def test_member_of_unknown_version_blocks_level_raise() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await led(cluster)
+        await asyncio.sleep(1.0)
+        away, *others = cluster.machines.values()
+        for machine in (away, *others):
+            machine.crash()
+        for machine in others:
+            await machine.start()
         log = await led(cluster)
-        away = followers(cluster)[0]
-        away.crash()
-        assert await cluster.wait_until(
-            lambda: away.name not in cluster.leader().replica.raft.replicas.reachable,  # type: ignore[union-attr]
-            "it is missed",
-        )
         with pytest.raises(UpgradeNeeded) as refused:
             await log.propose_append(DEFAULT, new_block())
         assert refused.value.nodes == f"{away.name} (not connected)"

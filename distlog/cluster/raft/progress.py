@@ -136,6 +136,8 @@ class Replicas:
         self.connected: dict[str, str] = {}
         # The highest cluster level that each of them knows.
         self.levels: dict[str, int] = {}
+        # The same for every node that was connected since this one started, by node id and directory id.
+        self.last_levels: dict[tuple[str, str], int] = {}
         # The connected nodes whose node id and directory id match a member, in the same order.
         self.reachable: dict[str, None] = {}
         # The other voters and learners.  The library knows only the voters.
@@ -179,7 +181,7 @@ class Replicas:
     def connect(self, node_id: str, directory_id: str, level: int) -> None:
         """Record a connection to a node that supports cluster levels up to `level`."""
         self.connected[node_id] = directory_id
-        self.levels[node_id] = level
+        self.levels[node_id] = self.last_levels[node_id, directory_id] = level
         if self._is_member(node_id):
             self.reachable[node_id] = None
             self._tell_connected(node_id)

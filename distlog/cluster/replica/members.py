@@ -447,7 +447,9 @@ class MembershipChanges:
     def lacking(self, level: int) -> list[str]:
         """Return the members that have not reported support for a cluster level, each with the reason in parentheses.
 
-        This checks the most recently proposed configuration, because it precedes any command that is proposed now.
+        This checks the most recently proposed configuration, because it precedes any command that is proposed now.  An absent member
+        counts with its last report: otherwise one failed node would block the first use of a feature.  If it returns with an older
+        version, the others refuse it until it is upgraded.
         """
         replicas = self._raft.replicas
         is_proposed = self._proposed_in == self._state
@@ -456,10 +458,9 @@ class MembershipChanges:
         for node_id in newest.members:
             if node_id == replicas.node_id:
                 continue
-            if node_id not in replicas.reachable:
-                reasons[node_id] = "not connected"
-            elif replicas.levels[node_id] < level:
-                reasons[node_id] = "older version"
+            if replicas.last_levels.get((node_id, newest.directory_of(node_id) or ""), 0) < level:
+                is_connected = node_id in replicas.reachable
+                reasons[node_id] = "older version" if is_connected else "not connected"
         return [f"{node_id} ({reason})" for node_id, reason in reasons.items()]
 
     def announce(self) -> None:
