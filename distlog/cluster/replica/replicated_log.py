@@ -485,6 +485,15 @@ class ReplicatedLog:
         """Return how many partitions a topic has, as this node has applied it.  Raises TopicNotFound."""
         return self._topic(topic).partition_count
 
+    def topic_id(self, name: str) -> int:
+        """Return the id of a topic, as this node has applied it.  Raises TopicNotFound."""
+        return self._topic(name).topic_id
+
+    def topic_name(self, topic_id: int) -> str | None:
+        """Return the name of the topic with this id, as this node has applied it; None if there is none."""
+        topic = self._state.topic_by_id(topic_id)
+        return None if topic is None else topic.name
+
     def partition_counts(self) -> dict[str, int]:
         """Return how many partitions each topic has, as this node has applied it."""
         return {topic.name: topic.partition_count for topic in self._state.topics()}
@@ -658,6 +667,11 @@ class ReplicatedLog:
         """Tell whether this node takes writes."""
         replica = self._attached
         return replica is not None and replica.raft.is_ready_leader and not self._closing
+
+    @property
+    def cluster_id(self) -> str:
+        """The id of the cluster.  Raises NoLeader while this node has no state."""
+        return self._replica.configuration.cluster_id
 
     @property
     def has_leader(self) -> bool:

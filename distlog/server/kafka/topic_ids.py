@@ -1,0 +1,38 @@
+"""Kafka's topic ids.
+
+Kafka names a topic by a UUID of 16 bytes.  Here it is 8 bytes derived from the cluster's id, followed by the number that the cluster gave
+the topic.  Numbers are never reused, so a topic that is created again gets a new UUID.  All nodes compute it; none stores it.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from hashlib import sha256
+
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+
+PREFIX_SIZE = NUMBER_SIZE = 8
+
+
+def uuid_of(log: ReplicatedLog, name: str) -> bytes:
+    """Return the UUID of a topic, as this node has applied it.  Raises TopicNotFound, and NoLeader while the node has no state."""
+    return _prefix(log.cluster_id) + log.topic_id(name).to_bytes(NUMBER_SIZE)
+
+
+def name_of(log: ReplicatedLog, uuid: bytes) -> str | None:
+    """Return the name of the topic with this UUID; None if this node knows no such topic.  Raises NoLeader while it has no state."""
+    if uuid[:PREFIX_SIZE] != _prefix(log.cluster_id):
+        return None
+    return log.topic_name(number_of(uuid))
+
+
+def number_of(uuid: bytes) -> int:
+    """Return the cluster's own id of the topic with this UUID."""
+    return int.from_bytes(uuid[PREFIX_SIZE:])
+
+
+@lru_cache(maxsize=16)
+def _prefix(cluster_id: str) -> bytes:
+    digest = sha256(cluster_id.encode()).digest()
+    # Kafka reserves the UUIDs 0 and 1, and avoids those whose base64 begins with a dash, which tools take for a flag.
+    return bytes([digest[0] & 0x3F | 0x40]) + digest[1:PREFIX_SIZE]
