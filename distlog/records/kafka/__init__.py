@@ -2,7 +2,7 @@
 
     check_batch          validates every record of a producer's batch, so that no consumer can fail on it
     kafka_frames         converts a stored batch for Kafka consumers, even if it arrived by gRPC (`fetching`)
-    records_of           the records of a stored batch, for all other readers
+    records_of           the records of a stored batch, for all other readers; they may leave gaps (`reading`)
     first_at_or_after    the search by time inside a stored batch
 
     header      the 61 bytes before the records        refusals    why a batch is refused, each with Kafka's error code

@@ -35,6 +35,8 @@ class Malformed(Exception):
 class Columns:
     """Consecutive records of one batch; a row of each array belongs to one record.  Starts are positions in the data."""
 
+    # Relative to the base offset of the batch.
+    offset_deltas: Numbers
     # Relative to the first timestamp of the batch.
     timestamp_deltas: Numbers
     key_starts: Numbers
@@ -59,10 +61,10 @@ class ColumnReader:
         # The eight bytes from each position on, as a number: little-endian, as the groups of a varint are.
         self._words = np.ndarray(len(data) - 7, dtype="<u8", buffer=data, strides=(1,))
 
-    def read(self, position: int, count: int, index: int = 0) -> Columns:
+    def read(self, position: int, count: int, index: int = 0, *, offset_count: int = 0) -> Columns:
         """Read `count` records, 1 or more, from `position` on; the first of them is record `index` of the batch.
 
-        Raises Malformed unless all are well-formed.
+        offset_count: as in `read_records`.  Raises Malformed unless all are well-formed.
         """
         try:
             starts, end = self._record_starts(position, count)
@@ -72,7 +74,10 @@ class ColumnReader:
             _require(int((self._words_at(at) & 0xFF).max()) <= ATTRIBUTES_MAX)
             deltas, at = self._varints(at + 1, TIME_GROUPS)
             offsets, at = self._varints(at)
-            _require(bool((offsets == np.arange(index, index + count)).all()))
+            _require(
+                index <= int(offsets[0]) and int(offsets[-1]) < (offset_count or index + count)
+            )
+            _require(bool((offsets[1:] > offsets[:-1]).all()))
             key_sizes, key_starts = self._varints(at)
             _require(int(key_sizes.min()) >= -1)
             value_sizes, value_starts = self._varints(key_starts + np.maximum(key_sizes, 0))
@@ -83,7 +88,7 @@ class ColumnReader:
             raise Malformed from None
         _require(end <= len(self._data) and bool((at == ends).all()))
         return Columns(
-            deltas, key_starts, key_sizes, value_starts, value_sizes, header_counts, header_starts, header_sizes, end,
+            offsets, deltas, key_starts, key_sizes, value_starts, value_sizes, header_counts, header_starts, header_sizes, end,
         )  # fmt: skip
 
     def slices(self, starts: Numbers, sizes: Numbers) -> list[bytes | None]:

@@ -1,11 +1,18 @@
-"""Reads the records of the Kafka batches in a log."""
+"""Reads the records of the Kafka batches in a log.
+
+The batches of a log cover its offsets without a break, but an offset need not have a record.  Such offsets are a *gap*:
+
+    a sparse batch      compaction has removed records: the offset deltas of the others increase by more than 1
+    a control batch     stands for aborted records.  Its own record is not for applications, so all of its offsets are a gap
+    an empty batch      has no records at all
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import count, islice, pairwise, repeat
-from typing import Protocol
+from itertools import dropwhile, pairwise, repeat, takewhile
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
@@ -17,7 +24,7 @@ from distlog.records.block import (
     kafka_timestamp_ms,
 )
 from distlog.records.kafka.columns import COLUMNS_COUNT_MIN, ColumnReader, Columns, Malformed
-from distlog.records.kafka.header import CODEC_MASK, HEADER, HEADER_SIZE
+from distlog.records.kafka.header import CODEC_MASK, CONTROL, HEADER, HEADER_SIZE
 from distlog.records.kafka.records import Headers, KafkaRecord, read_records
 from distlog.records.kafka.refusals import BatchMalformed
 from distlog.records.kafka.unpacking import UNPACKED_SIZE_MAX, unpack
@@ -60,8 +67,7 @@ def kafka_batches(stored: StoredRecords) -> Iterator[tuple[int, int, int, int]]:
 def records_of(stored: StoredRecords, offsets: range | None = None) -> Iterator[KafkaRecord]:
     """Yield the records of a stored batch that has ATTRIBUTE_KAFKA, or those of them that are in `offsets`.
 
-    Only Kafka batches with such records are unpacked, one at a time.  Raises BatchRefused if their bytes are not what
-    `check_batch` accepts.
+    Only Kafka batches with such records are unpacked, one at a time.  Raises BatchRefused if their records are malformed.
     """
     wanted = range(stored.base_offset, stored.base_offset + stored.record_count)
     if offsets is not None:
@@ -70,25 +76,48 @@ def records_of(stored: StoredRecords, offsets: range | None = None) -> Iterator[
         if first >= wanted.stop:
             return
         if end > wanted.start:
-            records = _records(*_unpacked(bytes(stored.frames[start:stop])), first)
-            yield from islice(records, max(wanted.start - first, 0), wanted.stop - first)
+            records = _records(_unpacked(bytes(stored.frames[start:stop])), first)
+            if first < wanted.start:
+                records = dropwhile(lambda record: record.offset < wanted.start, records)
+            if end > wanted.stop:
+                records = takewhile(lambda record: record.offset < wanted.stop, records)
+            yield from records
 
 
-def records_from(
-    stored: StoredRecords, offset: int, size_max: int
-) -> tuple[list[KafkaRecord], int]:
-    """Return the records of `stored` from `offset` on, as `records_of` does, and their size in bytes.
+def has_gaps(stored: StoredRecords) -> bool:
+    """Tell whether a stored batch has an offset without a record.  Reads only the headers of its Kafka batches."""
+    if not stored.attributes & ATTRIBUTE_KAFKA:
+        return False
+    return any(
+        _record_count(HEADER.unpack_from(stored.frames, start)) != end - first
+        for first, end, start, _ in kafka_batches(stored)
+    )
+
+
+class ReadRecords(NamedTuple):
+    """The records in a range of offsets."""
+
+    # Empty if the whole range is a gap.
+    records: list[KafkaRecord]
+    # Bytes that were unpacked for them.
+    size: int
+    # The end of the range.
+    next_offset: int
+
+
+def records_from(stored: StoredRecords, offset: int, size_max: int) -> ReadRecords:
+    """Return the records of `stored` from `offset` on, as `records_of` does.
 
     They end with the first Kafka batch that makes them `size_max` bytes or more.
     """
     records: list[KafkaRecord] = []
-    size = 0
+    size, next_offset = 0, offset
     for first, end, start, stop in kafka_batches(stored):
         if end > offset and size < size_max:
             unpacked = _unpacked(bytes(stored.frames[start:stop]))
-            records += islice(_records(*unpacked, first), max(offset - first, 0), None)
-            size += len(unpacked[0])
-    return records, size
+            records += dropwhile(lambda record: record.offset < offset, _records(unpacked, first))
+            size, next_offset = size + len(unpacked.data), end
+    return ReadRecords(records, size, next_offset)
 
 
 def first_at_or_after(stored: StoredRecords, timestamp_ms: int) -> tuple[int, int] | None:
@@ -101,44 +130,55 @@ def first_at_or_after(stored: StoredRecords, timestamp_ms: int) -> tuple[int, in
         return (stored.base_offset, stored.timestamp_ms) if is_found else None
     for first, _, start, stop in kafka_batches(stored):
         if kafka_timestamp_ms(stored.frames, start - PREFIX_SIZE) >= timestamp_ms:
-            for record in _records(*_unpacked(bytes(stored.frames[start:stop])), first):
+            for record in _records(_unpacked(bytes(stored.frames[start:stop])), first):
                 if record.timestamp_ms >= timestamp_ms:
                     return record.offset, record.timestamp_ms
     return None
 
 
-def _unpacked(batch: bytes) -> tuple[bytes, int, int, int]:
-    """Return the uncompressed records of a Kafka batch, their start in these bytes, their number, and the first timestamp."""
+class _Unpacked(NamedTuple):
+    """The uncompressed records of a Kafka batch, which begin at `position` in `data`."""
+
+    data: bytes
+    position: int
+    record_count: int
+    offset_count: int
+    first_timestamp: int
+
+
+def _record_count(header: tuple[int, ...]) -> int:
+    """Return the number of records for applications."""
+    return 0 if header[5] & CONTROL else header[12]
+
+
+def _unpacked(batch: bytes) -> _Unpacked:
     header = HEADER.unpack_from(batch)
-    attributes, first_timestamp, record_count = header[5], header[7], header[12]
-    if codec := attributes & CODEC_MASK:
-        return (
-            unpack(codec, batch[HEADER_SIZE:], UNPACKED_SIZE_MAX),
-            0,
-            record_count,
-            first_timestamp,
-        )
-    return batch, HEADER_SIZE, record_count, first_timestamp
+    record_count, offset_count, first_timestamp = _record_count(header), header[6] + 1, header[7]
+    if not 0 <= record_count <= offset_count:
+        raise BatchMalformed(f"it has {record_count} records in {offset_count} offsets")
+    data, position = batch, HEADER_SIZE
+    if record_count and (codec := header[5] & CODEC_MASK):
+        data, position = unpack(codec, batch[HEADER_SIZE:], UNPACKED_SIZE_MAX), 0
+    return _Unpacked(data, position, record_count, offset_count, first_timestamp)
 
 
-def _records(
-    data: bytes, position: int, record_count: int, first_timestamp: int, base_offset: int
-) -> Iterable[KafkaRecord]:
-    """Return all records in a result of `_unpacked`."""
+def _records(unpacked: _Unpacked, base_offset: int) -> Iterable[KafkaRecord]:
+    data, position, record_count, offset_count, first_timestamp = unpacked
     if record_count >= COLUMNS_COUNT_MIN:
         with suppress(Malformed):
-            return _read_columns(data, position, record_count, base_offset, first_timestamp)
-    return read_records(data, position, record_count, base_offset, first_timestamp)[0]
+            return _read_columns(unpacked, base_offset)
+    return read_records(
+        data, position, record_count, base_offset, first_timestamp, offset_count=offset_count
+    )[0]
 
 
-def _read_columns(
-    data: bytes, position: int, record_count: int, base_offset: int, first_timestamp: int
-) -> Iterator[KafkaRecord]:
+def _read_columns(unpacked: _Unpacked, base_offset: int) -> Iterator[KafkaRecord]:
     """Return the same as `read_records`, faster.  Raises Malformed for records that `read_records` refuses."""
+    data, position, record_count, offset_count, first_timestamp = unpacked
     reader = ColumnReader(data)
-    columns = reader.read(position, record_count)
+    columns = reader.read(position, record_count, offset_count=offset_count)
     fields = zip(
-        count(base_offset),
+        map(base_offset.__add__, columns.offset_deltas.tolist()),
         reader.slices(columns.value_starts, columns.value_sizes),
         _keys(reader, columns),
         _headers(reader, columns),

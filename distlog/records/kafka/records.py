@@ -39,22 +39,36 @@ class _Malformed(Exception):
 
 
 def read_records(
-    data: bytes, position: int, count: int, base_offset: int, first_timestamp: int, index: int = 0
+    data: bytes,
+    position: int,
+    count: int,
+    base_offset: int,
+    first_timestamp: int,
+    index: int = 0,
+    *,
+    offset_count: int = 0,
 ) -> tuple[list[KafkaRecord], int]:
     """Return `count` records from `position` on, the first of them record `index` of its batch, and where they end.
 
+    offset_count: the offsets that the batch covers, if its records may leave gaps; 0: they must be consecutive.
     Raises BatchMalformed unless all are well-formed.
     """
     records = []
+    lowest = base_offset + index
     for number in range(index, index + count):
         try:
-            record, position = _read_record(data, position, number, base_offset, first_timestamp)
+            record, position = _read_record(data, position, base_offset, first_timestamp)
         except _Malformed as error:
             raise BatchMalformed(f"record {number}: {error}") from None
         except IndexError:
             raise BatchMalformed(f"record {number} runs over the end of the batch") from None
         except UnicodeDecodeError:
             raise BatchMalformed(f"record {number}: the name of a header is not UTF-8") from None
+        if not lowest <= record.offset < base_offset + (offset_count or number + 1):
+            raise BatchMalformed(
+                f"record {number}: its offset delta is {record.offset - base_offset}"
+            )
+        lowest = record.offset + 1
         records.append(record)
     return records, position
 
@@ -70,7 +84,7 @@ def largest_record_size(data: bytes | memoryview, position: int) -> int:
 
 
 def _read_record(
-    data: bytes, position: int, number: int, base_offset: int, first_timestamp: int
+    data: bytes, position: int, base_offset: int, first_timestamp: int
 ) -> tuple[KafkaRecord, int]:
     size, start = _varint(data, position)
     end = start + size
@@ -80,8 +94,6 @@ def _read_record(
         raise _Malformed(f"unknown attributes {data[start]:#x}")
     delta, position = _varint(data, start + 1, TIME_GROUPS)
     offset, position = _varint(data, position)
-    if offset != number:
-        raise _Malformed(f"its offset delta is {offset}")
     key, position = _bytes(data, position, end)
     value, position = _bytes(data, position, end)
     header_count, position = _varint(data, position)
@@ -96,7 +108,7 @@ def _read_record(
         headers.append((name.decode(), content))
     if position != end:
         raise _Malformed(f"its size is {size}, and its fields have {position - start} bytes")
-    record = KafkaRecord(base_offset + number, value, key, tuple(headers), first_timestamp + delta)
+    record = KafkaRecord(base_offset + offset, value, key, tuple(headers), first_timestamp + delta)
     return record, end
 
 

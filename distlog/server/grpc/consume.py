@@ -420,8 +420,8 @@ class KafkaRecords:
     async def read(self, batch: StoredBatch, offset: int) -> tuple[Sequence[KafkaRecord], int]:
         """Return records from `offset` on, at least one, and their size in bytes."""
         if self._worker is None or not _is_slow(batch):
-            return records_from(batch, offset, READ_SIZE)
-        return await self._worker.submit(records_from, batch, offset, READ_SIZE)
+            return records_from(batch, offset, READ_SIZE)[:2]
+        return (await self._worker.submit(records_from, batch, offset, READ_SIZE))[:2]
 
     async def read_one(self, name: TopicPartition, batch: StoredBatch, offset: int) -> KafkaRecord:
         """Return one record, and keep the next ones for a while: clients often ask for them next."""

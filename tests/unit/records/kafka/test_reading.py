@@ -8,11 +8,19 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
-from distlog.records.kafka import KafkaRecord, first_at_or_after, records_of
+from distlog.records.kafka import (
+    BatchRefused,
+    KafkaRecord,
+    check_batch,
+    first_at_or_after,
+    records_of,
+)
 from distlog.records.kafka.encoding import encode_record, encode_values
 from distlog.records.kafka.fetching import kafka_frames
+from distlog.records.kafka.reading import has_gaps, records_from
 from distlog.storage.stored_batch import StoredBatch
 from tests.support.batch_readers import READERS, seen, stored
+from tests.support.gaps import control_batch, sparse_batch
 from tests.support.record_batches import ENCODERS, InputRecord, encoded
 
 MANY = [
@@ -118,3 +126,37 @@ def test_search_by_time_falls_back_to_batch_time() -> None:
     plain = stored(Block.from_records([b"a", b"b"]))
     assert first_at_or_after(plain, 9_000) == (100, 9_000)
     assert first_at_or_after(plain, 9_001) is None
+
+
+@pytest.mark.parametrize("deltas", [[], [7], [0, 3, 4], list(range(1, 90, 3)), [5, (1 << 31) - 2]])
+def test_sparse_records_keep_their_offsets(deltas: list[int]) -> None:
+    offset_count = max(deltas, default=4) + 1
+    sparse = sparse_batch({delta: (b"k", b"%d" % delta) for delta in deltas}, offset_count)
+    blocks = [sparse, control_batch(3), sparse_batch({0: (b"k", b"last")}, 1)]
+    batch = stored(Block.join([Block.from_kafka(each) for each in blocks]))
+    last = 100 + offset_count + 3
+    wanted = [(100 + delta, b"%d" % delta) for delta in deltas] + [(last, b"last")]
+    assert has_gaps(batch)
+    for start in (*range(100, min(last, 195)), last):
+        records, _, next_offset = records_from(batch, start, 1 << 20)
+        assert [each[:2] for each in records] == [each for each in wanted if each[0] >= start]
+        assert next_offset == last + 1
+        some = range(start, start + 5)
+        assert [each[:2] for each in records_of(batch, some)] == [
+            each for each in wanted if each[0] in some
+        ]
+    with pytest.raises(BatchRefused):
+        check_batch(sparse, size_max=1 << 20)
+
+
+def test_batches_of_producers_have_no_gaps() -> None:
+    assert not has_gaps(produced(FEW, MANY, codec=4))
+    assert has_gaps(stored(Block.from_kafka(control_batch(1))))
+
+
+@pytest.mark.parametrize("before", [[], list(range(30))], ids=["few", "many"])
+@pytest.mark.parametrize("deltas", [[41, 40], [40, 50]], ids=["backwards", "outside"])
+def test_misplaced_records_are_refused(before: list[int], deltas: list[int]) -> None:
+    batch = sparse_batch(dict.fromkeys(before + deltas, (b"k", b"v")), 50)
+    with pytest.raises(BatchRefused, match="offset delta"):
+        list(records_of(stored(Block.from_kafka(batch))))
