@@ -28,6 +28,13 @@ from distlog.state.access import (
     encode_removal,
     encode_user,
 )
+from distlog.state.configs import (
+    NO_CONFIGS,
+    ConfigChanges,
+    decode_config_changes,
+    decode_configs,
+    encode_configs,
+)
 from distlog.state.group_commands import (
     decode_commit,
     decode_forgotten,
@@ -45,6 +52,7 @@ from distlog.state.settings import (
     TopicSettings,
     decode_settings,
     decode_settings_change,
+    encode_settings,
     encode_settings_change,
 )
 from distlog.storage.retention import KEEP_ALL, Retention
@@ -65,6 +73,8 @@ FIRST_LEVEL, HIGHEST_LEVEL = 1, 4
 GROUP_LIFETIME_LEVEL = 4
 # From this level on, committed offsets can be negative.
 NEGATIVE_OFFSETS_LEVEL = 4
+# From this level on, topics have configs, such as those of compaction.
+TOPIC_CONFIGS_LEVEL = 4
 
 APPEND, CREATE_TOPIC, TRIM_TOPIC, DELETE_TOPIC, OPEN_PRODUCER, CONFIGURE_TOPIC, CHANGE_POLICY = (
     range(1, 8)
@@ -82,6 +92,8 @@ FLAG_EXPECTED_OFFSET = 4
 FLAG_RETENTION, FLAG_PARTITIONS = 1, 2
 # SET_TOPIC_SETTINGS creates a topic: a CREATE_TOPIC body follows the settings, and the CREATE_TOPIC flags apply.
 FLAG_CREATION = 4
+# The body of SET_TOPIC_SETTINGS begins with configs.
+FLAG_CONFIGS = 8
 # CONFIGURE_TOPIC changes the retention size; it changes the retention age.
 FLAG_RETENTION_SIZE, FLAG_RETENTION_AGE = 1, 2
 # The producer speaks Kafka's protocol.
@@ -104,7 +116,7 @@ FLAGS = {
     DELETE_OFFSETS: 0,
     SET_USER: 0,
     REMOVE_USER: 0,
-    SET_TOPIC_SETTINGS: FLAG_RETENTION | FLAG_PARTITIONS | FLAG_CREATION,
+    SET_TOPIC_SETTINGS: FLAG_RETENTION | FLAG_PARTITIONS | FLAG_CREATION | FLAG_CONFIGS,
     EXPIRE_GROUPS: 0,
     SET_OFFSET_LIFETIME: 0,
 }
@@ -364,7 +376,7 @@ def _encode_body(command: OtherCommand) -> tuple[int, int, bytes]:
             return _encode_create(command)
         case SetTopicSettings(topic_id, change):
             body = SET_TOPIC_SETTINGS_HEAD.pack(topic_id) + encode_settings_change(change)
-            return SET_TOPIC_SETTINGS, 0, body
+            return _with_configs(change.configs, 0, body)
         case ChangePolicy(added, removed, may_open):
             return CHANGE_POLICY, FLAG_OPEN * may_open, encode_change(added, removed)
         case TrimTopic(partition_id, start_offset):
@@ -410,7 +422,14 @@ def _encode_create(command: CreateTopic) -> tuple[int, int, bytes]:
     body = b"".join((*parts, command.name.encode()))
     if command.settings == NO_SETTINGS:
         return CREATE_TOPIC, flags, body
-    return SET_TOPIC_SETTINGS, flags | FLAG_CREATION, SETTINGS.pack(*command.settings) + body
+    body = encode_settings(command.settings) + body
+    return _with_configs(command.settings.configs.pairs, flags | FLAG_CREATION, body)
+
+
+def _with_configs(configs: ConfigChanges, flags: int, body: bytes) -> tuple[int, int, bytes]:
+    if configs:
+        return SET_TOPIC_SETTINGS, flags | FLAG_CONFIGS, encode_configs(configs) + body
+    return SET_TOPIC_SETTINGS, flags, body
 
 
 def decode_entry(payload: bytes) -> Entry:
@@ -531,18 +550,22 @@ def _decode_settings(
 ) -> CreateTopic | SetTopicSettings:
     try:
         if flags & FLAG_CREATION:
+            configs = NO_CONFIGS
+            if flags & FLAG_CONFIGS:
+                configs, start = decode_configs(payload, start)
             if start + SETTINGS.size > end:
                 raise ValueError("the settings are truncated")
-            settings = decode_settings(payload, start)
+            settings = decode_settings(payload, start)._replace(configs=configs)
             if settings == NO_SETTINGS:
                 raise ValueError("a topic without settings must use CREATE_TOPIC")
             created = _decode_create(payload, start + SETTINGS.size, end, flags)
             return replace(created, settings=settings)
-        if flags:
+        if flags & ~FLAG_CONFIGS:
             raise ValueError("creation flags are set without FLAG_CREATION")
+        changes, start = decode_config_changes(payload, start) if flags else ((), start)
         (topic_id,) = SET_TOPIC_SETTINGS_HEAD.unpack_from(payload[start:end])
         change = decode_settings_change(payload[start + SET_TOPIC_SETTINGS_HEAD.size : end])
-        return SetTopicSettings(topic_id, change)
+        return SetTopicSettings(topic_id, replace(change, configs=changes))
     except (struct.error, ValueError) as error:
         raise EntryCorrupt(position=start, problem=f"settings of a topic: {error}") from error
 

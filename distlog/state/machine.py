@@ -296,7 +296,8 @@ class StateMachine:
             case ConfigureTopic():
                 return self._check_configure(command)
             case SetTopicSettings(topic_id, change):
-                return change.check() if self.topic_by_id(topic_id) else self._not_found(topic_id)
+                topic = self.topic_by_id(topic_id)
+                return change.check(topic.settings.configs) if topic else self._not_found(topic_id)
             case ChangePolicy():
                 return check_change(self.policy, command)
             case TrimTopic(partition_id, start_offset):

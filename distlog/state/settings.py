@@ -2,7 +2,7 @@
 
     TopicConfiguration    all settings in effect
     SettingsChange        a change of settings: the body of a command
-    TopicSettings         the settings that cluster level 3 added; they have their own section in the checkpoint
+    TopicSettings         the settings that cluster levels 3 and 4 added; they have their own section in the checkpoint
 
 All settings are replicated.  The allowed ranges must also be the same on every node, or the replicas diverge.
 """
@@ -16,6 +16,17 @@ from enum import IntFlag
 from typing import NamedTuple
 
 from distlog.errors import EntryUnknown, InvalidRequest
+from distlog.state.configs import (
+    COMPACT,
+    CONFIGS_SIZE_MAX,
+    DELETE,
+    NO_CONFIGS,
+    Compaction,
+    ConfigChanges,
+    TopicConfigs,
+    configs_size,
+    decode_configs,
+)
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
@@ -72,6 +83,17 @@ class TopicSettings(NamedTuple):
     # Kafka's min.insync.replicas; 0 if unset.  It is only stored and reported: a majority always has a record before it is acknowledged.
     min_insync_replicas: int = 0
     explicit: ExplicitConfigs = NONE_EXPLICIT
+    configs: TopicConfigs = NO_CONFIGS
+
+    @property
+    def compaction(self) -> Compaction | None:
+        """None if the topic is not compacted."""
+        return self.configs.compaction if COMPACT in self.configs.cleanup_policy else None
+
+    @property
+    def retention_deletes(self) -> bool:
+        """Tell whether the retention limits apply.  They do not if the cleanup policy lacks `delete`."""
+        return DELETE in self.configs.cleanup_policy
 
 
 NO_SETTINGS = TopicSettings()
@@ -98,19 +120,24 @@ class SettingsChange:
     # The `ExplicitConfigs` flags to set, and those to clear.
     explicit: ExplicitConfigs = NONE_EXPLICIT
     no_longer_explicit: ExplicitConfigs = NONE_EXPLICIT
+    configs: ConfigChanges = ()
 
     @property
     def values(self) -> tuple[int | None, ...]:
         """The values in the order of VALUE_NAMES."""
         return tuple(getattr(self, name) for name in VALUE_NAMES)
 
-    def check(self) -> InvalidRequest | None:
-        """Return an error if the change is empty or a value is out of range, else None."""
+    def check(self, before: TopicConfigs = NO_CONFIGS) -> InvalidRequest | None:
+        """Return an error if the change is empty, a value is out of range, or the configs become too large; else None."""
         if self == NO_CHANGE:
             return InvalidRequest("settings", "the request changes nothing")
         for (name, allowed), value in zip(RANGES.items(), self.values, strict=True):
             if value is not None and (refused := check_range(name, value, allowed)):
                 return refused
+        size = max(configs_size(self.configs), configs_size(before.changed(self.configs).pairs))
+        if size > CONFIGS_SIZE_MAX:
+            problem = f"{size} bytes exceed the limit of {CONFIGS_SIZE_MAX} for one topic"
+            return InvalidRequest("configs", problem)
         return None
 
     def applied_to(self, before: TopicConfiguration) -> TopicConfiguration:
@@ -129,6 +156,7 @@ class SettingsChange:
                 _either(self.record_size_max, settings.record_size_max),
                 _either(self.min_insync_replicas, settings.min_insync_replicas),
                 settings.explicit & ~self.no_longer_explicit | self.explicit,
+                settings.configs.changed(self.configs),
             ),
         )
 
@@ -151,6 +179,7 @@ def check_configuration(configuration: TopicConfiguration) -> InvalidRequest | N
         limits.row_count_max,
         settings.record_size_max,
         settings.min_insync_replicas,
+        configs=settings.configs.pairs,
     )
     return change.check()
 
@@ -192,6 +221,11 @@ def decode_settings_change(data: bytes) -> SettingsChange:
     )
 
 
+def encode_settings(settings: TopicSettings) -> bytes:
+    """Encode all settings except the configs."""
+    return SETTINGS.pack(settings.record_size_max, settings.min_insync_replicas, settings.explicit)
+
+
 def decode_settings(data: bytes, position: int = 0) -> TopicSettings:
     """Decode settings.  Raises EntryUnknown if a newer version wrote them, and struct.error if they are truncated."""
     record_size_max, min_insync_replicas, explicit = SETTINGS.unpack_from(data, position)
@@ -201,7 +235,8 @@ def decode_settings(data: bytes, position: int = 0) -> TopicSettings:
 
 
 def encode_settings_row(topic_id: int, settings: TopicSettings) -> bytes:
-    return VALUE.pack(topic_id) + SETTINGS.pack(*settings)
+    configs = settings.configs.encoded if settings.configs.pairs else b""
+    return VALUE.pack(topic_id) + encode_settings(settings) + configs
 
 
 def decode_settings_rows(rows: Sequence[bytes]) -> dict[int, TopicSettings]:
@@ -209,7 +244,10 @@ def decode_settings_rows(rows: Sequence[bytes]) -> dict[int, TopicSettings]:
     found = {}
     for row in rows:
         (topic_id,) = VALUE.unpack_from(row)
-        if topic_id in found or len(row) != VALUE.size + SETTINGS.size:
+        configs, end = NO_CONFIGS, VALUE.size + SETTINGS.size
+        if len(row) > end:
+            configs, end = decode_configs(row, end)
+        if topic_id in found or len(row) != end:
             raise ValueError(f"the settings of topic {topic_id}")
-        found[topic_id] = decode_settings(row, VALUE.size)
+        found[topic_id] = decode_settings(row, VALUE.size)._replace(configs=configs)
     return found

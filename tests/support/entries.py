@@ -33,6 +33,7 @@ from distlog.state.commands import (
     StoreGroup,
     TrimTopic,
 )
+from distlog.state.configs import COMPACTION_CONFIGS, NO_CONFIGS, ConfigChanges
 from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from distlog.state.settings import (
     ALL_EXPLICIT,
@@ -163,14 +164,21 @@ def group_commands() -> st.SearchStrategy[Command]:
 
 
 def settings() -> st.SearchStrategy[TopicSettings]:
-    return st.builds(TopicSettings, U64, U32, explicit())
+    return st.builds(TopicSettings, U64, U32, explicit(), config_changes().map(NO_CONFIGS.changed))
 
 
 def settings_changes() -> st.SearchStrategy[SettingsChange]:
     """Settings changes, many of them valid."""
     sizes = st.none() | st.sampled_from([4096, 1 << 20]) | U64
     values = dict.fromkeys(VALUE_NAMES, sizes)
-    return st.builds(SettingsChange, **values, explicit=explicit(), no_longer_explicit=explicit())
+    flags = {"explicit": explicit(), "no_longer_explicit": explicit()}
+    return st.builds(SettingsChange, **values, **flags, configs=config_changes())
+
+
+def config_changes() -> st.SearchStrategy[ConfigChanges]:
+    names = st.sampled_from(["cleanup.policy", *COMPACTION_CONFIGS.values()]) | st.text(max_size=5)
+    values = st.sampled_from([None, "compact", "compact,delete", "1000"]) | st.text(max_size=5)
+    return st.lists(st.tuples(names, values), max_size=3).map(tuple)
 
 
 def explicit() -> st.SearchStrategy[ExplicitConfigs]:

@@ -21,6 +21,7 @@ from distlog.state.commands import (
     FIRST_LEVEL,
     GROUP_LIFETIME_LEVEL,
     NEGATIVE_OFFSETS_LEVEL,
+    TOPIC_CONFIGS_LEVEL,
     AddPartitions,
     Append,
     ChangePolicy,
@@ -56,6 +57,7 @@ PARTITIONS = Need(2, "Topics with several partitions")
 GROUPS = Need(3, "Consumer groups")
 CONDITIONS = Need(3, "Appends with an expected offset")
 TOPIC_SETTINGS = Need(3, "Per-topic record limits and changes to segment limits")
+TOPIC_CONFIGS = Need(TOPIC_CONFIGS_LEVEL, "Compaction and other new settings of topics")
 NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
 USERS = Need(3, "Users with passwords")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
@@ -78,10 +80,10 @@ def need_of(command: Command) -> Need:
         case ChangePolicy(added=added) if any(" " in text for rule in added for text in rule.row):
             # Nodes of the first release would reject this change, while newer nodes apply it.
             return NAMES_WITH_BLANKS
-        case SetTopicSettings():
-            return TOPIC_SETTINGS
+        case SetTopicSettings(change=change):
+            return TOPIC_CONFIGS if change.configs else TOPIC_SETTINGS
         case CreateTopic(settings=settings) if settings != NO_SETTINGS:
-            return TOPIC_SETTINGS
+            return TOPIC_CONFIGS if settings.configs.pairs else TOPIC_SETTINGS
         case CreateTopic(partition_count=count) if count != 1:
             return PARTITIONS
         case AddPartitions():

@@ -14,6 +14,7 @@ from distlog.state.commands import (
     RaiseLevel,
     SetTopicSettings,
 )
+from distlog.state.configs import NO_CONFIGS, Compaction
 from distlog.state.settings import (
     ALL_EXPLICIT,
     CHANGE_HEAD,
@@ -81,6 +82,29 @@ def test_settings_survive_checkpoint_and_restart() -> None:
     for restarted in (replica.after_kill(), replica.after_crash(Random(1))):
         assert configuration_of(restarted).settings == expected
         assert restarted.state() == replica.state()
+
+
+def test_configs_survive_checkpoint_and_restart() -> None:
+    replica = Replica()
+    configs = NO_CONFIGS.changed({"cleanup.policy": "compact", "segment.ms": "5"}.items())
+    replica.apply(RaiseLevel(4))
+    replica.apply(CreateTopic("users", SegmentLimits(), settings=TopicSettings(configs=configs)))
+    replica.checkpoint()
+    change = SettingsChange(configs=(("segment.ms", None), ("min.cleanable.dirty.ratio", "0.1")))
+    replica.apply(SetTopicSettings(replica.partition("users").partition_id, change))
+    for restarted in (replica.after_kill(), replica.after_crash(Random(1))):
+        settings = configuration_of(restarted, "users").settings
+        assert (settings.compaction, settings.retention_deletes) == (
+            Compaction(dirty_ratio=0.1),
+            False,
+        )
+        assert restarted.state() == replica.state()
+
+
+def test_configs_of_a_topic_are_bounded() -> None:
+    first, second = (SettingsChange(configs=((name, "x" * 3000),)) for name in "ab")
+    _, refused = Replica().apply(SetTopicSettings(1, first), SetTopicSettings(1, second))
+    assert "exceed the limit of 4096" in str(refused)
 
 
 @pytest.mark.parametrize("is_checkpointed", [False, True])

@@ -1,0 +1,160 @@
+"""Topic configs: the settings of a topic that are stored as text under Kafka's names.
+
+A new setting needs no new format.  The node that takes a request validates the names and values, and `apply` checks only the size.  The
+typed views below use the default for a value that they cannot parse, so no stored text can stop a node.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from typing import NamedTuple, TypeVar
+
+# The encoded size of all configs of one topic, and of one change.  It is part of the replicated format.
+CONFIGS_SIZE_MAX = 4096
+SIZE = struct.Struct("<H")
+# Stands in for the size of a value, in a change that removes the config.
+REMOVED = 0xFFFF
+# Kafka's value for "no limit".
+LONG_MAX = (1 << 63) - 1
+DAY_MS = 86_400_000
+
+CLEANUP_POLICY, COMPACT, DELETE = "cleanup.policy", "compact", "delete"
+# The config behind each field of `Compaction`.
+COMPACTION_CONFIGS = {
+    "delete_retention_ms": "delete.retention.ms",
+    "min_lag_ms": "min.compaction.lag.ms",
+    "max_lag_ms": "max.compaction.lag.ms",
+    "dirty_ratio": "min.cleanable.dirty.ratio",
+    "segment_ms": "segment.ms",
+}
+TIMESTAMP_BEFORE = "message.timestamp.before.max.ms"
+TIMESTAMP_AFTER = "message.timestamp.after.max.ms"
+TIMESTAMP_DIFFERENCE = "message.timestamp.difference.max.ms"
+
+# Names with their new values.  None removes a config.
+ConfigChanges = tuple[tuple[str, str | None], ...]
+Number = TypeVar("Number", int, float)
+
+
+class Compaction(NamedTuple):
+    """When the cleaner compacts a topic.  The defaults are Kafka's."""
+
+    # How long a tombstone stays after the pass that first kept it.
+    delete_retention_ms: int = DAY_MS
+    # A record is not compacted before `min_lag_ms`, and is due after `max_lag_ms`.
+    min_lag_ms: int = 0
+    max_lag_ms: int = LONG_MAX
+    # A pass is due when this share of a partition's bytes is not compacted yet, or the oldest of them is `segment_ms` old.
+    dirty_ratio: float = 0.5
+    segment_ms: int = 7 * DAY_MS
+
+
+class TimestampLimits(NamedTuple):
+    """How far the timestamp of a Kafka record may be before and after the leader's time."""
+
+    before_ms: int = LONG_MAX
+    after_ms: int = LONG_MAX
+
+
+@dataclass(frozen=True)
+class TopicConfigs:
+    """The configs that were set for one topic.  Immutable, so each typed view is computed once."""
+
+    # Names and values, sorted by name.
+    pairs: tuple[tuple[str, str], ...] = ()
+
+    def get(self, name: str) -> str | None:
+        return self._values.get(name)
+
+    def changed(self, changes: Iterable[tuple[str, str | None]]) -> TopicConfigs:
+        values = {**self._values, **dict(changes)}
+        kept = [(name, value) for name, value in values.items() if value is not None]
+        return TopicConfigs(tuple(sorted(kept)))
+
+    @cached_property
+    def cleanup_policy(self) -> tuple[str, ...]:
+        """COMPACT, DELETE, both or neither."""
+        text = self._values.get(CLEANUP_POLICY, DELETE)
+        return tuple(text.split(",")) if text else ()
+
+    @cached_property
+    def compaction(self) -> Compaction:
+        """The settings of compaction, even if the topic is not compacted."""
+        defaults = Compaction()._asdict()
+        return Compaction(
+            **{key: self._number(name, defaults[key]) for key, name in COMPACTION_CONFIGS.items()}
+        )
+
+    @cached_property
+    def timestamp_limits(self) -> TimestampLimits | None:
+        """None if the topic sets no limit."""
+        both = self._number(TIMESTAMP_DIFFERENCE, LONG_MAX)
+        limits = TimestampLimits(
+            self._number(TIMESTAMP_BEFORE, both), self._number(TIMESTAMP_AFTER, both)
+        )
+        return None if limits == TimestampLimits() else limits
+
+    @cached_property
+    def encoded(self) -> bytes:
+        return encode_configs(self.pairs)
+
+    @cached_property
+    def _values(self) -> dict[str, str]:
+        return dict(self.pairs)
+
+    def _number(self, name: str, default: Number) -> Number:
+        try:
+            return type(default)(self._values.get(name, default))
+        except ValueError:
+            return default
+
+
+NO_CONFIGS = TopicConfigs()
+
+
+def configs_size(pairs: ConfigChanges) -> int:
+    """Return the encoded size.  Unlike `encode_configs`, this takes texts of any length."""
+    return SIZE.size + sum(2 * SIZE.size + len(f"{n}{value or ''}".encode()) for n, value in pairs)
+
+
+def encode_configs(pairs: ConfigChanges) -> bytes:
+    parts = [SIZE.pack(len(pairs))]
+    for pair in pairs:
+        for text in pair:
+            data = (text or "").encode()
+            parts += (SIZE.pack(REMOVED if text is None else len(data)), data)
+    return b"".join(parts)
+
+
+def decode_config_changes(data: bytes, position: int) -> tuple[ConfigChanges, int]:
+    """Return at least one change, and the position after the last.  Raises struct.error or ValueError if they are malformed."""
+
+    def texts(count: int) -> Iterator[str | None]:
+        nonlocal position
+        for _ in range(count):
+            (size,) = SIZE.unpack_from(data, position)
+            start = position + SIZE.size
+            position = start + (0 if size == REMOVED else size)
+            if position > len(data):
+                raise ValueError("a config is truncated")
+            yield None if size == REMOVED else data[start:position].decode()
+
+    (count,) = SIZE.unpack_from(data, position)
+    position += SIZE.size
+    found = list(texts(2 * count))
+    names = [name for name in found[::2] if name is not None]
+    if not count or len(names) != count:
+        raise ValueError("there is no config, or one has no name")
+    return tuple(zip(names, found[1::2], strict=True)), position
+
+
+def decode_configs(data: bytes, position: int) -> tuple[TopicConfigs, int]:
+    """Like `decode_config_changes`, for the configs of a topic."""
+    pairs, position = decode_config_changes(data, position)
+    configs = NO_CONFIGS.changed(pairs)
+    if configs.pairs != pairs:
+        raise ValueError("the configs are not sorted, or one has no value")
+    return configs, position
