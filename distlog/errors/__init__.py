@@ -51,7 +51,7 @@ class NotAuthorized(DistlogError):
     # "anonymous" for a caller without a certificate.
     subject: str
     action: str
-    # A topic, group:NAME for a consumer group, * for all of them and the cluster itself.
+    # A topic, group:NAME for a consumer group, transaction:ID for a transactional id, * for all of them and the cluster itself.
     resource: str
     request_id: str
 

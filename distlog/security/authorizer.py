@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from distlog.errors import NoLeader
 from distlog.security.enforcer import Enforcer, PolicyEnforcer
-from distlog.security.policy import NO_POLICY, Action, is_group
+from distlog.security.policy import NO_POLICY, Action, named_kind
 from distlog.security.subject import ANONYMOUS
 
 # How many decisions to cache, at about 300 bytes each.  The oldest is dropped first.
@@ -88,7 +88,7 @@ class Authorizer:
             self.replace(None)
 
     def is_allowed(self, subject: str, action: Action, topic: str) -> bool:
-        """Tell whether `subject` may do `action` to `topic`, which is ANY for the cluster, or `group_resource(name)` for a consumer group.
+        """Tell whether `subject` may do `action` to `topic`, which is ANY for the cluster, or another resource of `security/policy.py`.
 
         Raises NoLeader while the policy is unknown.
         """
@@ -105,7 +105,7 @@ class Authorizer:
         """Yield topic patterns that may allow `action` for `subject`.  Check each topic with `is_allowed`."""
         if self._decider is not None:
             for pattern in self._decider.topics(subject, action):
-                if not is_group(pattern):
+                if not named_kind(pattern):
                     yield pattern
 
     def _decide(self, question: Question) -> bool:

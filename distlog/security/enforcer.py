@@ -15,13 +15,13 @@ from distlog.errors import ConfigurationInvalid
 from distlog.security.policy import (
     ANY,
     CLUSTER,
-    GROUP,
+    NAMED_KINDS,
     TOPICS,
     Action,
     Permission,
     Policy,
     Rule,
-    is_group,
+    named_kind,
 )
 
 logger = logging.getLogger("distlog.security.deciding")
@@ -51,8 +51,10 @@ SUBJECT_COUNT_MAX = 256
 ROW_COUNT_MAX = 1000
 # Rebuild Casbin with a model of the operator after this many questions, because it never forgets a name.
 QUESTION_COUNT_MAX = 10_000
-# These patterns mean topics, but a model that compares prefixes would match every `group:NAME` with them.
-TOPIC_PREFIXES = frozenset(GROUP[:length] + ANY for length in range(1, len(GROUP)))
+# These patterns mean topics, but a model that compares prefixes would match every `group:NAME` or `transaction:ID` with them.
+TOPIC_PREFIXES = {
+    kind: frozenset(kind[:length] + ANY for length in range(1, len(kind))) for kind in NAMED_KINDS
+}
 
 
 class Enforcer(Protocol):
@@ -120,10 +122,12 @@ class ModelEnforcer:
             raise ConfigurationInvalid(key="--acl-model", problem=problem) from error
 
     def _build(self) -> None:
-        self._enforcer = self._group_enforcer = enforcer(self._model, self._rows)
-        rows = [row for row in self._rows if TOPIC_PREFIXES.isdisjoint(row)]
-        if len(rows) < len(self._rows):
-            self._group_enforcer = enforcer(self._model, rows)
+        self._enforcer = enforcer(self._model, self._rows)
+        self._kind_enforcers: dict[str, Any] = {}
+        for kind, prefixes in TOPIC_PREFIXES.items():
+            rows = [row for row in self._rows if prefixes.isdisjoint(row)]
+            if len(rows) < len(self._rows):
+                self._kind_enforcers[kind] = enforcer(self._model, rows)
 
     def decide(self, subject: str, action: Action, topic: str) -> bool:
         self._asked_count += 1
@@ -132,7 +136,7 @@ class ModelEnforcer:
             self._build()
         # Models for the first release do not know `create`.
         actions = (*INCLUDING.get(action, ()), action)
-        chosen = self._group_enforcer if is_group(topic) else self._enforcer
+        chosen = self._kind_enforcers.get(named_kind(topic), self._enforcer)
         try:
             return any(chosen.enforce(subject, topic, str(each)) for each in actions)
         except Exception:
@@ -155,10 +159,10 @@ def _row(rule: Rule) -> tuple[str, ...]:
 
 
 def _object(resource: str) -> str:
-    """Return the resource for Casbin.  Topics, groups and the cluster have different prefixes, so that no pattern fits another kind."""
+    """Return the resource for Casbin.  Each kind has its own prefix, so that no pattern fits another kind."""
     if resource in (ANY, CLUSTER):
         return resource
-    return resource if is_group(resource) else TOPICS[:-1] + resource.removeprefix(TOPICS[:-1])
+    return resource if named_kind(resource) else TOPICS[:-1] + resource.removeprefix(TOPICS[:-1])
 
 
 def enforcer(model_text: str, rows: Iterable[Sequence[str]]) -> Any:

@@ -19,9 +19,11 @@ class On(Enum):
     GROUP = "the group"
     TOPIC = "named topics"
     SOME_TOPIC = "at least one topic"
-    # These two refuse nothing: the response leaves out what the caller may not describe.
+    TRANSACTION = "the transactional id"
+    # These refuse nothing: the response leaves out what the caller may not describe.
     LISTED_GROUP = "listed groups"
     LISTED_TOPIC = "listed topics"
+    LISTED_TRANSACTION = "listed transactional ids"
 
 
 PRODUCE, CONSUME, DESCRIBE = Action.PRODUCE, Action.CONSUME, Action.DESCRIBE
@@ -54,6 +56,14 @@ class Operation(Enum):
     LIST_GROUPS = ("list groups", {On.LISTED_GROUP: DESCRIBE, On.LISTED_TOPIC: DESCRIBE})
     DESCRIBE_GROUP = ("describe a group", {On.GROUP: DESCRIBE, On.LISTED_TOPIC: DESCRIBE})
     DELETE_GROUP = ("delete a group", {On.GROUP: ADMINISTER})
+
+    USE_TRANSACTION = ("use a transactional id", {On.TRANSACTION: PRODUCE})
+    ADD_TOPICS = ("add topics to a transaction", {On.TRANSACTION: PRODUCE, On.TOPIC: PRODUCE})
+    ADD_GROUP = ("add a group to a transaction", {On.TRANSACTION: PRODUCE, On.GROUP: CONSUME})
+    STAGE_OFFSETS = (
+        "commit offsets in a transaction",
+        {On.TRANSACTION: PRODUCE, On.GROUP: CONSUME, On.TOPIC: CONSUME},
+    )
 
     DESCRIBE_CLUSTER = ("describe the nodes, and the size of all topics", {On.CLUSTER: DESCRIBE})
     CHANGE_MEMBERS = ("change the leader or the members", {On.CLUSTER: ADMINISTER})

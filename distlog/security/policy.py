@@ -2,6 +2,7 @@
 
     Permission   a subject or a role may do an action to the topics of a pattern       p, alice, orders-*, produce
                  or to consumer groups                                                 p, alice, group:work*, consume
+                 or to transactional ids                                               p, alice, transaction:app-*, produce
                  or to the cluster                                                     p, alice, cluster:*, administer
     Membership   a subject or a role has all permissions of another role               g, alice, writers
 
@@ -22,18 +23,22 @@ from distlog.security.subject import WORDS, is_subject
 RULE_COUNT_MAX = 1000
 # How many levels of roles are allowed.  Casbin itself follows ten.
 ROLE_DEPTH_MAX = 8
-# As a subject: everybody, also without a certificate.  As a topic: all topics, all groups and the cluster.  As an action: all actions.
+# As a subject: everybody, also without a certificate.  As a topic: all resources of all kinds.  As an action: all actions.
 ANY = "*"
 # A topic name in the replicated format.  A pattern may end with an asterisk.
 TOPIC_PATTERN = re.compile(r"[A-Za-z0-9._-]{1,249}\*?|\*")
 # The prefix of a consumer group in place of a topic.  Topic names have no colon.
 GROUP = "group:"
-# All topics, and the cluster.  All groups are `group:*`.
+# The prefix of a Kafka transactional id.  Whoever may use an id can fence its owner.
+TRANSACTION = "transaction:"
+# The kinds of resources whose names clients choose freely.
+NAMED_KINDS = (GROUP, TRANSACTION)
+# All topics, and the cluster.  All groups are `group:*`, and all transactional ids `transaction:*`.
 TOPICS, CLUSTER = "topic:*", "cluster:*"
 
 
 class Action(StrEnum):
-    """An action on a topic, a consumer group or the cluster."""
+    """An action on a topic, a consumer group, a transactional id or the cluster."""
 
     PRODUCE = "produce"
     CONSUME = "consume"
@@ -81,9 +86,14 @@ def group_resource(name: str) -> str:
     return GROUP + name
 
 
-def is_group(resource: str) -> bool:
-    """Tell whether a resource means consumer groups."""
-    return resource.startswith(GROUP)
+def transaction_resource(transactional_id: str) -> str:
+    """Return the resource for a transactional id, to use in place of a topic."""
+    return TRANSACTION + transactional_id
+
+
+def named_kind(resource: str) -> str:
+    """Return GROUP or TRANSACTION if the resource is of that kind, else ""."""
+    return next((kind for kind in NAMED_KINDS if resource.startswith(kind)), "")
 
 
 def rule_of(row: Iterable[str]) -> Rule:
@@ -113,11 +123,14 @@ def problem_of(rule: Rule) -> str:
                 "everybody (*) cannot be a role, or a member of one: give * the permission itself"
             )
         return ""
-    if is_group(rule.topic):
-        name = rule.topic.removeprefix(GROUP)
+    if kind := named_kind(rule.topic):
+        name = rule.topic.removeprefix(kind)
         if not is_subject(name) or ANY in name[:-1]:
-            return f"a group must be {GROUP} followed by its name, or by a prefix and *: {WORDS}"
-        if rule.action in (Action.PRODUCE, Action.CREATE):
+            noun = "group" if kind == GROUP else "transactional id"
+            return f"a {noun} must be {kind} followed by its name, or by a prefix and *: {WORDS}"
+        if kind == TRANSACTION and rule.action not in (Action.PRODUCE, Action.DESCRIBE, ANY):
+            return f"only {Action.PRODUCE} and {Action.DESCRIBE} apply to transactional ids"
+        if kind == GROUP and rule.action in (Action.PRODUCE, Action.CREATE):
             return f"this action does not apply to groups: allow {Action.CONSUME}, {Action.DESCRIBE} or {Action.ADMINISTER}"
     elif rule.topic == CLUSTER:
         if rule.action not in (Action.DESCRIBE, Action.ADMINISTER, ANY):
@@ -125,7 +138,7 @@ def problem_of(rule: Rule) -> str:
     elif rule.topic != TOPICS and not TOPIC_PATTERN.fullmatch(rule.topic):
         return (
             f"a topic must be a name, a prefix followed by *, or * for everything; {TOPICS} means all topics, {GROUP}NAME a consumer "
-            f"group, and {CLUSTER} the cluster"
+            f"group, {TRANSACTION}ID a transactional id, and {CLUSTER} the cluster"
         )
     if rule.action != ANY and rule.action not in tuple(Action):
         return f"an action must be one of {', '.join(Action)}, or * for all of them"

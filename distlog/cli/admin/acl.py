@@ -20,6 +20,7 @@ EXAMPLES = (
     "distlog acl add admin administer '*'     # the first rule; from now on, everything without a rule is denied",
     "distlog acl add alice produce,consume 'orders-*'",
     "distlog acl add alice consume group:workers     # a consumer group; group:work* for several",
+    "distlog acl add alice produce 'transaction:billing-*'     # Kafka's transactional ids",
     "distlog acl add bob --role writers       # bob may do what the role writers may do",
     "distlog acl list > policy.csv            # to restore it: distlog acl add --file policy.csv",
 )
@@ -72,8 +73,8 @@ def _add_rules(parser: argparse.ArgumentParser) -> None:
         nargs="?",
         metavar="TOPIC",
         help=(
-            "a topic, or a prefix followed by *; group:NAME for a consumer group; topic:* for all topics; cluster:* for the "
-            "cluster; * for everything"
+            "a topic, or a prefix followed by *; group:NAME for a consumer group; transaction:ID for a transactional id; "
+            "topic:* for all topics; cluster:* for the cluster; * for everything"
         ),
     )
     parser.add_argument("--role", metavar="ROLE", help="give SUBJECT this role, instead of a rule")

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from distlog.errors import UpgradeNeeded
 from distlog.records.block import ATTRIBUTE_KAFKA
-from distlog.security.policy import Action, Permission, Rule
+from distlog.security.policy import TRANSACTION, Action, Permission, Rule
 from distlog.state.commands import (
     FIRST_LEVEL,
     GROUP_LIFETIME_LEVEL,
@@ -59,6 +59,7 @@ CONDITIONS = Need(3, "Appends with an expected offset")
 TOPIC_SETTINGS = Need(3, "Per-topic record limits and changes to segment limits")
 TOPIC_CONFIGS = Need(TOPIC_CONFIGS_LEVEL, "Compaction and other new settings of topics")
 NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
+TRANSACTION_RULES = Need(4, "Rules for transactional ids")
 USERS = Need(3, "Users with passwords")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
 NEGATIVE_OFFSETS = Need(NEGATIVE_OFFSETS_LEVEL, "Negative committed offsets")
@@ -75,6 +76,8 @@ def need_of(command: Command) -> Need:
             return KAFKA_PRODUCERS if stamp is not None and stamp.is_kafka else NOTHING_NEW
         case OpenProducer(is_kafka=True):
             return KAFKA_PRODUCERS
+        case ChangePolicy(added=added) if any(map(_is_for_transactions, added)):
+            return TRANSACTION_RULES
         case ChangePolicy(added=added) if any(map(_is_newer, added)):
             return NEWER_RULES
         case ChangePolicy(added=added) if any(" " in text for rule in added for text in rule.row):
@@ -98,6 +101,10 @@ def need_of(command: Command) -> Need:
             return USERS
         case _:
             return NOTHING_NEW
+
+
+def _is_for_transactions(rule: Rule) -> bool:
+    return isinstance(rule, Permission) and rule.topic.startswith(TRANSACTION)
 
 
 def _is_newer(rule: Rule) -> bool:

@@ -21,7 +21,15 @@ from distlog.security.audit import DENIED
 from distlog.security.authorizer import Authorizer
 from distlog.security.logins import Logins
 from distlog.security.operations import On, Operation
-from distlog.security.policy import ANY, CLUSTER, TOPICS, Action, group_resource, topic_resource
+from distlog.security.policy import (
+    ANY,
+    CLUSTER,
+    TOPICS,
+    Action,
+    group_resource,
+    topic_resource,
+    transaction_resource,
+)
 from distlog.security.subject import (
     ANONYMOUS,
     certificate_of,
@@ -292,6 +300,10 @@ class Access:
         """As `check`, for a consumer group."""
         self._check(self.operation.rights[On.GROUP], group_resource(name))
 
+    def check_transaction(self, transactional_id: str) -> None:
+        """As `check`, for a transactional id."""
+        self._check(self.operation.rights[On.TRANSACTION], transaction_resource(transactional_id))
+
     def check_cluster(self) -> None:
         """As `check`, for the cluster."""
         self._check(self.operation.rights[On.CLUSTER], ANY)
@@ -322,6 +334,12 @@ class Access:
         """As `allows`, for a consumer group."""
         action = self.operation.rights[On.LISTED_GROUP]
         return self._gate.authorizer.is_allowed(self.subject, action, group_resource(name))
+
+    def allows_transaction(self, transactional_id: str) -> bool:
+        """As `allows`, for a transactional id."""
+        action = self.operation.rights[On.LISTED_TRANSACTION]
+        resource = transaction_resource(transactional_id)
+        return self._gate.authorizer.is_allowed(self.subject, action, resource)
 
     def is_node(self, node_id: str) -> bool:
         """Tell whether the caller is this node."""

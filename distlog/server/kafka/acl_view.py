@@ -1,7 +1,7 @@
 """Converts the rules of the policy to Kafka's ACLs, and back.  Pure functions.
 
     p, alice, orders-*, produce       User:alice may Write to topics that begin with orders-
-    p, admin, *, *                    User:admin may do All to every topic, every group, and the cluster
+    p, admin, *, *                    User:admin may do All to every topic, group and transactional id, and the cluster
     p, writers, bills, administer     Role:writers may Alter, AlterConfigs, Create and Delete the topic bills
 
 One rule is one ACL or several.  A client adds a rule only if it asks for all of its ACLs or they exist already, and removes it only with
@@ -22,10 +22,12 @@ from distlog.security.policy import (
     GROUP,
     TOPIC_PATTERN,
     TOPICS,
+    TRANSACTION,
     Action,
     Permission,
     Policy,
     RoleMembership,
+    named_kind,
     problem_of,
 )
 
@@ -97,6 +99,11 @@ MEANINGS: dict[int, dict[str, tuple[AclOperation, ...]]] = {
         Action.CONSUME: (AclOperation.READ,),
         Action.DESCRIBE: (AclOperation.DESCRIBE,),
     },
+    AclResource.TRANSACTIONAL_ID: {
+        ANY: (AclOperation.ALL,),
+        Action.PRODUCE: (AclOperation.WRITE,),
+        Action.DESCRIBE: (AclOperation.DESCRIBE,),
+    },
     AclResource.CLUSTER: {
         ANY: (AclOperation.ALL,),
         # A subject that may alter the cluster can give itself every other permission.
@@ -104,6 +111,7 @@ MEANINGS: dict[int, dict[str, tuple[AclOperation, ...]]] = {
         Action.DESCRIBE: (AclOperation.DESCRIBE,),
     },
 }
+NAMED_RESOURCES = {GROUP: AclResource.GROUP, TRANSACTION: AclResource.TRANSACTIONAL_ID}
 # What to do instead of granting operations that no rule grants.
 INSTEAD = {
     (
@@ -199,12 +207,7 @@ class AclView:
         if acl in self.acls:
             return None
         if acl.resource not in MEANINGS:
-            is_transaction = acl.resource == AclResource.TRANSACTIONAL_ID
-            raise AclRefused(
-                "there are no transactions here: leave out --transactional-id"
-                if is_transaction
-                else "there are ACLs for topics, groups and the cluster"
-            )
+            raise AclRefused("there are ACLs for topics, groups, transactional ids and the cluster")
         subject, topic = self._subject_of(acl.principal), _topic_of(acl)
         finer: Permission | None = None
         for action, operations in MEANINGS[acl.resource].items():
@@ -257,13 +260,14 @@ class AclView:
 def _places(topic: str) -> Iterator[tuple[AclResource, str, Pattern]]:
     """Yield the Kafka resources for the resource of a rule."""
     if topic == ANY:
-        for each in (TOPICS, GROUP + ANY, CLUSTER):
+        for each in (TOPICS, GROUP + ANY, CLUSTER, TRANSACTION + ANY):
             yield from _places(each)
     elif topic == CLUSTER:
         yield AclResource.CLUSTER, CLUSTER_NAME, Pattern.LITERAL
     else:
-        resource = AclResource.GROUP if topic.startswith(GROUP) else AclResource.TOPIC
-        name = topic.removeprefix(GROUP if resource == AclResource.GROUP else TOPICS[:-1])
+        kind = named_kind(topic)
+        resource = NAMED_RESOURCES.get(kind, AclResource.TOPIC)
+        name = topic.removeprefix(kind or TOPICS[:-1])
         if name != ANY and name.endswith(ANY):
             yield resource, name[:-1], Pattern.PREFIXED
         else:
@@ -284,10 +288,11 @@ def _topic_of(acl: Acl) -> str:
     if ANY in acl.name and not is_every:
         raise AclRefused(f"a name with a {ANY} in it would stand for others, too")
     name = acl.name + ANY * (acl.pattern == Pattern.PREFIXED)
-    if acl.resource == AclResource.GROUP:
-        return GROUP + name
+    for kind, resource in NAMED_RESOURCES.items():
+        if acl.resource == resource:
+            return kind + name
     if not TOPIC_PATTERN.fullmatch(name):
-        # With a colon, the rule would be for groups or for the cluster.
+        # With a colon, the rule would be for another kind of resource.
         raise AclRefused("a topic must be a name of 1 to 249 of the characters A-Z a-z 0-9 . _ -")
     return TOPICS if is_every else name
 

@@ -32,6 +32,10 @@ POLICY = Policy(
         RoleMembership("seniors", "keepers"),
         Permission("erin", "group:work*", "consume"),
         Permission("frank", "g*", "*"),
+        Permission("frank", "t*", "*"),
+        Permission("gina", "transaction:app-*", "produce"),
+        Permission("hank", "*", "produce"),
+        Permission("ivan", "topic:*", "produce"),
     )
 )
 
@@ -73,6 +77,12 @@ POLICY = Policy(
         # A topic name is not a group name.
         ("frank", "consume", "gardens", True),
         ("frank", "consume", "group:workers", False),
+        ("frank", "produce", "transaction:app-1", False),
+        ("gina", "produce", "transaction:app-1", True),
+        ("gina", "produce", "transaction:other", False),
+        ("gina", "produce", "app-1", False),
+        ("hank", "produce", "transaction:app-1", True),
+        ("ivan", "produce", "transaction:app-1", False),
     ],
 )
 def test_rules_have_documented_meaning(
@@ -83,6 +93,7 @@ def test_rules_have_documented_meaning(
 
 def test_group_rule_grants_no_produce_right() -> None:
     policy = Policy((Permission("erin", "group:work*", "*"), Permission("erin", "orders", "*")))
+    policy = policy.changed([Permission("erin", "transaction:app", "produce")], ())
     assert [*Authorizer(PolicyEnforcer(policy)).topics("erin", Action.PRODUCE)] == ["orders"]
 
 
@@ -178,6 +189,14 @@ def test_topic_prefix_of_an_own_model_grants_no_group() -> None:
     assert decider.decide("alice", Action.CONSUME, "grapes")
     assert decider.decide("alice", Action.CONSUME, "group:apples")
     assert not decider.decide("alice", Action.CONSUME, "group:bills")
+
+
+def test_topic_prefix_of_an_own_model_grants_no_transactional_id() -> None:
+    rows = [("p", "alice", "tr*", "produce"), ("p", "alice", "transaction:a*", "produce")]
+    decider = ModelEnforcer(MODEL, rows)
+    assert decider.decide("alice", Action.PRODUCE, "trains")
+    assert decider.decide("alice", Action.PRODUCE, "transaction:apples")
+    assert not decider.decide("alice", Action.PRODUCE, "transaction:bills")
 
 
 @pytest.mark.parametrize(

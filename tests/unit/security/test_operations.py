@@ -41,6 +41,8 @@ RESOURCES = {
     On.CLUSTER: "cluster:*",
     On.GROUP: f"group:{NAME}",
     On.LISTED_GROUP: f"group:{NAME}",
+    On.TRANSACTION: f"transaction:{NAME}",
+    On.LISTED_TRANSACTION: f"transaction:{NAME}",
     On.TOPIC: NAME,
     On.SOME_TOPIC: NAME,
     On.LISTED_TOPIC: NAME,
@@ -48,7 +50,8 @@ RESOURCES = {
 EVERYTHING = (Permission("*", "*", "*"),)
 
 
-GUARDED = [operation for operation in Operation if operation.needs_permission]
+SERVED = {*OPERATIONS.values(), *(api.operation for api in APIS.values())}
+GUARDED = [each for each in Operation if each.needs_permission and each in SERVED]
 
 
 def serve(body: Callable[[Node], Awaitable[None]]) -> None:
@@ -70,6 +73,7 @@ def all_rights_but(on: On, action: Action) -> Iterator[Permission]:
     """Yield every right that must not help: all on other kinds and on other names, and the other actions on this resource."""
     resource = RESOURCES[on]
     kinds = {"cluster:*": "cluster:*", f"group:{NAME}": "group:*", NAME: "topic:*"}
+    kinds[f"transaction:{NAME}"] = "transaction:*"
     yield from (Permission("*", kind, "*") for own, kind in kinds.items() if own != resource)
     if on not in (On.CLUSTER, On.SOME_TOPIC):
         yield Permission("*", f"{resource}-*", "*")

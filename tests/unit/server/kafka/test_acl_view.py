@@ -33,6 +33,10 @@ def group(operation: AclOperation, name: str = "workers") -> Acl:
     return Acl(AclResource.GROUP, name, Pattern.LITERAL, "User:alice", operation)
 
 
+def transaction(operation: AclOperation, pattern: Pattern = Pattern.LITERAL) -> Acl:
+    return Acl(AclResource.TRANSACTIONAL_ID, "app", pattern, "User:alice", operation)
+
+
 def cluster(operation: AclOperation) -> Acl:
     return Acl(AclResource.CLUSTER, CLUSTER_NAME, Pattern.LITERAL, "User:alice", operation)
 
@@ -59,6 +63,10 @@ ADMINISTERED = [
         (
             [topic(AclOperation.READ, prefixed=True), group(AclOperation.READ)],
             {("orders*", "consume"), ("group:workers", "consume")},
+        ),
+        (
+            [transaction(AclOperation.WRITE, Pattern.PREFIXED), transaction(AclOperation.DESCRIBE)],
+            {("transaction:app*", "produce"), ("transaction:app", "describe")},
         ),
         (ADMINISTERED, {("orders", "administer")}),
         ([topic(AclOperation.ALL, "*")], {("topic:*", "*")}),
@@ -96,6 +104,7 @@ def test_acls_become_equivalent_rules(asked: list[Acl], rules: set[tuple[str, st
                 (group(AclOperation.ALL, ""), "the name is empty"),
                 (topic(AclOperation.ALL, "cluster:"), "a topic must be a name"),
                 (topic(AclOperation.ALL, "group:"), "a topic must be a name"),
+                (topic(AclOperation.ALL, "transaction:"), "a topic must be a name"),
                 (topic(AclOperation.ALL, "topic:"), "a topic must be a name"),
             )
         ),
@@ -103,14 +112,14 @@ def test_acls_become_equivalent_rules(asked: list[Acl], rules: set[tuple[str, st
         (cluster(AclOperation.IDEMPOTENT_WRITE), "leave out --idempotent"),
         (
             topic(AclOperation.READ)._replace(resource=AclResource.TRANSACTIONAL_ID),
-            "no transactions",
+            "there are All, Write, Describe",
         ),
         (topic(AclOperation.READ)._replace(principal="Group:x"), "User:NAME"),
         (topic(AclOperation.READ)._replace(principal="User:"), "a subject must be"),
         (topic(AclOperation.READ)._replace(principal="User:writers"), "name Role:writers"),
         (topic(AclOperation.READ)._replace(principal="Role:alice"), "there is no role alice"),
         (topic(AclOperation.READ)._replace(pattern=Pattern.MATCH), "literal or prefixed"),
-        (topic(AclOperation.READ)._replace(resource=99), "topics, groups and the cluster"),
+        (topic(AclOperation.READ)._replace(resource=99), "transactional ids and the cluster"),
     ],
 )
 def test_unsupported_acl_is_refused_with_remedy(acl: Acl, problem: str) -> None:
