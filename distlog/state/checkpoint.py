@@ -13,6 +13,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import IntEnum
 from typing import NamedTuple
 
 import google_crc32c
@@ -64,6 +65,9 @@ ROW_SIZE = struct.Struct("<I")
 # Section kinds: consumer groups, their committed offsets, users, settings of topics, and the lifetime of offsets.
 GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS, OFFSET_LIFETIME = 1, 2, 4, 5, 6
 SECTIONS = (GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS, OFFSET_LIFETIME)
+# The section of hidden logs.  A row: log_id, partition_id, role; then the mark, as in PARTITION.
+HIDDEN_LOGS = 9
+HIDDEN_LOG = struct.Struct("<QQBQQqQQ")
 # Rows joined at once: about 1 MiB, so that the worker never holds the interpreter's lock for milliseconds.
 ROWS_PER_PART = 4096
 TEMPORARY_SUFFIX = ".new"
@@ -83,6 +87,26 @@ class PartitionImage(NamedTuple):
     def has_files(self) -> bool:
         """Tell whether the log has a directory.  A partition above 0 gets one with its first append."""
         return self.mark != EMPTY_MARK or self.name.partition == 0
+
+
+class Role(IntEnum):
+    """What a hidden log holds.  A partition has at most one of each role."""
+
+    # The records that compaction has kept.
+    CLEAN = 1
+    # The output of a compaction pass that has not finished.
+    CLEANING = 2
+    # Ranges of offsets that aborted transactions wrote.
+    ABORTED = 3
+
+
+class HiddenLogImage(NamedTuple):
+    """The checkpointed state of one hidden log."""
+
+    log_id: int
+    partition_id: int
+    role: Role
+    mark: LogMark
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +130,8 @@ class CheckpointImage:
     level: int = FIRST_LEVEL
     # Section kind -> rows.  Each section has at least one row.  The rows are opaque to this module.
     sections: Mapping[int, Sequence[bytes]] = field(default_factory=dict)
+    # The hidden logs of all partitions, in the order of their creation.
+    hidden_logs: tuple[HiddenLogImage, ...] = ()
     # Functions that start to sync the logs, at least up to their marks.  Call them on the event loop, a few at a time.  Each returns a
     # function that finishes the sync in a worker.  Empty in an image that was read from a file.
     syncs: Sequence[Callable[[], Callable[[], None]]] = field(default=(), compare=False, repr=False)
@@ -117,6 +143,11 @@ class CheckpointImage:
     @property
     def term(self) -> int:
         return self.last.term
+
+    def marks(self) -> dict[int, LogMark]:
+        """Return the mark of every log that has a directory, hidden or not, by log id."""
+        marks = {each.partition_id: each.mark for each in self.partitions if each.has_files}
+        return marks | {each.log_id: each.mark for each in self.hidden_logs}
 
     def sync_logs(self) -> None:
         """Make every log durable up to its mark, for callers without an event loop.  Blocks.  A failed sync must stop the process."""
@@ -209,6 +240,9 @@ def _body_parts(image: CheckpointImage) -> Iterator[bytes]:
         yield LEVEL.pack(image.level)
         for kind, rows in image.sections.items():
             yield from _section_parts(kind, rows)
+        if image.hidden_logs:
+            rows = [HIDDEN_LOG.pack(*each[:3], *each.mark) for each in image.hidden_logs]
+            yield from _section_parts(HIDDEN_LOGS, rows)
 
 
 def _section_parts(kind: int, rows: Sequence[bytes]) -> Iterator[bytes]:
@@ -278,6 +312,7 @@ def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
     policy = reader.policy()
     level = reader.level()
     sections = reader.sections()
+    hidden_logs = _decode_hidden_logs(sections.pop(HIDDEN_LOGS, ()), partitions)
     return CheckpointImage(
         previous=previous,
         last=last,
@@ -289,7 +324,26 @@ def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
         policy=policy,
         level=level,
         sections=sections,
+        hidden_logs=hidden_logs,
     )
+
+
+def _decode_hidden_logs(
+    rows: Sequence[bytes], partitions: Sequence[PartitionImage]
+) -> tuple[HiddenLogImage, ...]:
+    """Raise ValueError unless each log has an id of its own, an owner, and a role that its owner has only once."""
+    partition_ids = {each.partition_id for each in partitions}
+    found = tuple(
+        HiddenLogImage(log_id, partition_id, Role(role), LogMark(*mark))
+        for log_id, partition_id, role, *mark in map(HIDDEN_LOG.unpack, rows)
+    )
+    log_ids = {each.log_id for each in found} - partition_ids
+    places = {
+        (each.partition_id, each.role) for each in found if each.partition_id in partition_ids
+    }
+    if not len(found) == len(log_ids) == len(places):
+        raise ValueError("a hidden log appears twice, or has no partition")
+    return found
 
 
 def _check_partitions(partitions: Sequence[PartitionImage]) -> None:
@@ -384,7 +438,7 @@ class _Reader:
             if self._version < VERSION:
                 raise ValueError("bytes after its end")
             kind, zero, count, size = self.unpack(SECTION_HEAD)
-            if kind not in SECTIONS or zero:
+            if kind not in (*SECTIONS, HIDDEN_LOGS) or zero:
                 raise _Unknown(f"a section of kind {kind}")
             end = self._position + size
             found[kind] = [self.take(self.unpack(ROW_SIZE)[0]) for _ in range(count)]

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from distlog.base.disk import Disk
@@ -110,6 +110,7 @@ from distlog.state.settings import (
 )
 from distlog.state.topics import Partition, Topic, Topics, synced_log
 from distlog.storage.journal.journal import JournalEntry
+from distlog.storage.log import Log
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 
@@ -210,10 +211,10 @@ class StateMachine:
         topics = Topics(disk, topics_path)
         if image is None:
             _require_all_entries(disk, topics_path, journal_first_index)
-            topics.restore(())
+            topics.restore(None)
             topics.create(FIRST_INDEX, DEFAULT_TOPIC, DEFAULT_LIMITS, FIRST_INDEX)
             return cls(topics, ProducerTable(topics.partitions), KafkaProducerTable(), GroupTable())
-        topics.restore(image.partitions, tell)
+        topics.restore(image, tell)
         others = [row for row in image.producer_rows if not is_kafka_row(row)]
         producers = ProducerTable.restore(topics.partitions, others, image.now_ms)
         # `capture` puts the Kafka rows last.
@@ -256,6 +257,10 @@ class StateMachine:
     def partitions(self) -> Collection[Partition]:
         """Return every partition of every topic, in the order of their creation.  The collection is a live view."""
         return self._topics.partitions.values()
+
+    def logs(self) -> Mapping[int, Log]:
+        """Return every log, hidden or not, by its id.  The mapping is a live view."""
+        return self._topics.logs
 
     @property
     def partitions_seen(self) -> tuple[int, int]:
@@ -713,6 +718,7 @@ class StateMachine:
             policy=self.policy,
             level=self.level,
             sections={kind: rows for kind, rows in sections.items() if rows},
+            hidden_logs=self._topics.hidden_images(),
             syncs=syncs,
         )
 
@@ -722,7 +728,7 @@ class StateMachine:
         Returns a function that unlinks them: run it once, in a worker.  Files that a reader holds stay, and `are_files_held` becomes true.
         A later call, which may pass the same image, releases them.
         """
-        return self._topics.checkpointed(image.raft_index, image.partitions)
+        return self._topics.checkpointed(image)
 
     @property
     def are_files_held(self) -> bool:

@@ -5,6 +5,9 @@ is a different topic.  Deleting or trimming a topic only hides its name or offse
 need them is durable.  Until then a crash would restore the older state, which needs them.
 
 A partition above 0 gets its directory with its first append, so that one entry can create thousands of partitions.
+
+A partition may also own *hidden logs*, which clients cannot name.  Each has an id and a directory like a partition's own log, so
+checkpoints, copying and scrubbing treat all logs alike.
 """
 
 from __future__ import annotations
@@ -13,11 +16,12 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
 
 from distlog.base.disk import Disk
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
-from distlog.state.checkpoint import PartitionImage
+from distlog.state.checkpoint import CheckpointImage, HiddenLogImage, PartitionImage, Role
 from distlog.state.settings import (
     NO_SETTINGS,
     TopicConfiguration,
@@ -74,6 +78,27 @@ class Partition:
     log: Log
     # The cached image for checkpoints; None if the partition has changed since the last capture.
     image: PartitionImage | None = None
+    hidden: dict[Role, HiddenLog] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
+class HiddenLog:
+    """A further log of a partition.  It has the topic's segment limits, and is deleted with the topic."""
+
+    # Unique among partitions and hidden logs.
+    log_id: int
+    partition: Partition = field(repr=False)
+    role: Role
+    log: Log
+
+
+class _Deleted(NamedTuple):
+    """A deleted log whose files crash recovery or a reader may still need."""
+
+    raft_index: int
+    log_id: int
+    topic: str
+    log: Log
 
 
 class Topics:
@@ -90,19 +115,21 @@ class Topics:
         self.by_name: dict[str, Topic] = {}
         self.partitions: dict[int, Partition] = {}
         self.partitions_by_name: dict[TopicPartition, Partition] = {}
-        # Partition id -> raft index of the log's last change.  Invariant: every log not here is durable up to its mark.
+        # Both by log id.  `logs` has the partitions' own logs and the hidden ones.
+        self.hidden: dict[int, HiddenLog] = {}
+        self.logs: dict[int, Log] = {}
+        # Log id -> raft index of the log's last change.  Invariant: every log not here is durable up to its mark.
         self._dirty: dict[int, int] = {}
         # Ids of the partitions that have grown or were deleted since `take_changed`.
         self._changed_ids: set[int] = set()
-        # (raft index of the deletion, partition) for deleted partitions whose files crash recovery or a reader may still need.
-        self._deleted: list[tuple[int, Partition]] = []
+        self._deleted: list[_Deleted] = []
         # True if the last `checkpointed` had to keep obsolete files because a reader held them.
         self.are_files_held = False
         # Raft index at which a log directory was last created, if the parent directory still needs a sync; otherwise 0.
         self._created_at = 0
 
     def restore(
-        self, images: Sequence[PartitionImage], tell: Callable[[str], None] = lambda _words: None
+        self, checkpoint: CheckpointImage | None, tell: Callable[[str], None] = lambda _words: None
     ) -> None:
         """Open the topics of a checkpoint, and cut their logs back to it.  Remove the files of all other logs.
 
@@ -111,7 +138,8 @@ class Topics:
         Raises CorruptBatch if a log's last segment does not match the checkpoint.  The log sets aside earlier segments that are missing or
         cut short.
         """
-        kept = {image.partition_id for image in images if image.has_files}
+        images = checkpoint.partitions if checkpoint else ()
+        kept = checkpoint.marks() if checkpoint else {}
         for name in self._disk.list_directory(self._path):
             if LOG_NAME.fullmatch(name) and int(name) not in kept:
                 remove_log(self._disk, f"{self._path}/{name}")
@@ -123,6 +151,10 @@ class Topics:
             else:
                 log = self._log_without_files(image.partition_id, image.limits)
             self._restore(image, log)
+        for log_id, partition_id, role, mark in checkpoint.hidden_logs if checkpoint else ():
+            partition, path = self.partitions[partition_id], self._log_path(log_id)
+            log = Log.open_at(self._disk, path, partition.topic.limits, mark, self._cache)
+            self._add_hidden(HiddenLog(log_id, partition, role, log))
 
     def _restore(self, image: PartitionImage, log: Log) -> None:
         name, number = image.name
@@ -205,6 +237,8 @@ class Topics:
         for partition in topic.partitions:
             if limits != topic.limits:
                 partition.log.limit(limits)
+                for hidden in partition.hidden.values():
+                    hidden.log.limit(limits)
             partition.image = None
         topic.limits, topic.retention, topic.settings = limits, retention, settings
 
@@ -213,9 +247,14 @@ class Topics:
         del self.by_id[topic.topic_id], self.by_name[topic.name]
         for partition in topic.partitions:
             del self.partitions[partition.partition_id], self.partitions_by_name[partition.name]
-            self._dirty.pop(partition.partition_id, None)
             self._changed_ids.add(partition.partition_id)
-            self._deleted.append((raft_index, partition))
+            self._delete_log(partition.partition_id, topic, raft_index)
+            for hidden in list(partition.hidden.values()):
+                self.delete_hidden(hidden, raft_index)
+
+    def _delete_log(self, log_id: int, topic: Topic, raft_index: int) -> None:
+        self._dirty.pop(log_id, None)
+        self._deleted.append(_Deleted(raft_index, log_id, topic.name, self.logs.pop(log_id)))
 
     def take_changed(self) -> set[int]:
         """Return the ids of the partitions that have grown or were deleted since the last call."""
@@ -224,7 +263,7 @@ class Topics:
 
     def last_name(self, partition_id: int) -> str:
         """Return the topic's name for a deleted partition, or "id N" once its files are released.  The name may be in use again."""
-        names = (each.name.topic for _, each in self._deleted if each.partition_id == partition_id)
+        names = (each.topic for each in self._deleted if each.log_id == partition_id)
         return next(names, f"id {partition_id}")
 
     def _add_topic(self, topic: Topic) -> None:
@@ -234,6 +273,7 @@ class Topics:
         name = TopicPartition(topic.name, topic.partition_count)
         partition = Partition(partition_id, topic, name, log)
         self.partitions[partition_id] = self.partitions_by_name[name] = partition
+        self.logs[partition_id] = log
         topic.partitions.append(partition)
         return partition
 
@@ -258,6 +298,49 @@ class Topics:
         """Tell whether a checkpoint is due because too many unsynced logs need open files."""
         return self._cache.is_short
 
+    # --- Hidden logs -----------------------------------------------------------------------------
+
+    def create_hidden(
+        self, partition: Partition, role: Role, log_id: int, raft_index: int, start_offset: int = 0
+    ) -> HiddenLog:
+        """Give a partition an empty hidden log.  The id and the role must be unused.  As `create`, this syncs nothing."""
+        path, limits = self._log_path(log_id), partition.topic.limits
+        log = Log.create(
+            self._disk, path, limits, self._cache, durable=False, start_offset=start_offset
+        )
+        self._created_at = self._dirty[log_id] = raft_index
+        return self._add_hidden(HiddenLog(log_id, partition, role, log))
+
+    def _add_hidden(self, hidden: HiddenLog) -> HiddenLog:
+        assert hidden.role not in hidden.partition.hidden, "a partition has one log of each role"
+        self.hidden[hidden.log_id] = hidden.partition.hidden[hidden.role] = hidden
+        self.logs[hidden.log_id] = hidden.log
+        return hidden
+
+    def append_hidden(
+        self, hidden: HiddenLog, block: Block, *, timestamp_ms: int, raft_index: int, term: int
+    ) -> int:
+        """Append a block to a hidden log, and return its base offset: see `Log.append`."""
+        self._dirty[hidden.log_id] = raft_index
+        return hidden.log.append(block, timestamp_ms=timestamp_ms, raft_index=raft_index, term=term)
+
+    def trim_hidden(self, hidden: HiddenLog, start_offset: int, raft_index: int) -> None:
+        """Make the records of a hidden log before `start_offset` unreadable."""
+        hidden.log.trim(start_offset)
+        self._dirty[hidden.log_id] = raft_index
+
+    def delete_hidden(self, hidden: HiddenLog, raft_index: int) -> None:
+        """Delete a hidden log; the files stay until `checkpointed`, and while a read holds them."""
+        del self.hidden[hidden.log_id], hidden.partition.hidden[hidden.role]
+        self._delete_log(hidden.log_id, hidden.partition.topic, raft_index)
+
+    def hidden_images(self) -> tuple[HiddenLogImage, ...]:
+        """Return the images of all hidden logs.  The syncs of `capture` cover them."""
+        return tuple(
+            HiddenLogImage(each.log_id, each.partition.partition_id, each.role, each.log.mark())
+            for each in self.hidden.values()
+        )
+
     # --- Checkpoint ------------------------------------------------------------------------------
 
     def capture(
@@ -270,7 +353,7 @@ class Topics:
         self._cache.begin_checkpoint()
         partitions = self.partitions
         syncs: list[Callable[[], Callable[[], None]]] = [
-            partitions[partition_id].log.begin_sync for partition_id in self._dirty
+            self.logs[log_id].begin_sync for log_id in self._dirty
         ]
         if self._created_at:
             syncs.append(lambda: partial(self._disk.sync_directory, self._path))
@@ -288,37 +371,38 @@ class Topics:
             images.append(image)
         return tuple(images), syncs
 
-    def checkpointed(self, raft_index: int, images: Sequence[PartitionImage]) -> Callable[[], None]:
-        """Release obsolete files, now that the checkpoint with `images` at `raft_index` is durable.
+    def checkpointed(self, image: CheckpointImage) -> Callable[[], None]:
+        """Release obsolete files, now that the checkpoint `image` is durable.
 
         Returns a function that unlinks them: run it once, in a worker.  Files that a reader holds stay, and `are_files_held` becomes true.
-        A later call, which may pass the same images, releases them.
+        A later call, which may pass the same image, releases them.
         """
         unlinks: list[Callable[[], None]] = []
         self.are_files_held = False
-        for image in images:
-            start_offset = image.mark.start_offset
+        raft_index = image.raft_index
+        for log_id, mark in image.marks().items():
+            start_offset = mark.start_offset
             if start_offset > 0:
-                partition = self.partitions.get(image.partition_id)
-                if partition is not None and partition.log.has_trimmed(start_offset):
-                    unlinks.append(partition.log.begin_remove_trimmed(start_offset))
-                    self.are_files_held |= partition.log.has_trimmed(start_offset)
+                log = self.logs.get(log_id)
+                if log is not None and log.has_trimmed(start_offset):
+                    unlinks.append(log.begin_remove_trimmed(start_offset))
+                    self.are_files_held |= log.has_trimmed(start_offset)
         self._dirty = {
-            partition_id: changed_at
-            for partition_id, changed_at in self._dirty.items()
+            log_id: changed_at
+            for log_id, changed_at in self._dirty.items()
             if changed_at > raft_index
         }
         if self._created_at <= raft_index:
             self._created_at = 0
-        kept: list[tuple[int, Partition]] = []
-        for deleted_at, partition in self._deleted:
-            if deleted_at > raft_index:
-                kept.append((deleted_at, partition))
-            elif partition.log.discard():
-                if partition.log.has_files:
-                    unlinks.append(partial(remove_log, self._disk, partition.log.path))
+        kept: list[_Deleted] = []
+        for deleted in self._deleted:
+            if deleted.raft_index > raft_index:
+                kept.append(deleted)
+            elif deleted.log.discard():
+                if deleted.log.has_files:
+                    unlinks.append(partial(remove_log, self._disk, deleted.log.path))
             else:
-                kept.append((deleted_at, partition))
+                kept.append(deleted)
                 self.are_files_held = True
         self._deleted = kept
 
@@ -330,12 +414,11 @@ class Topics:
 
     def close(self) -> None:
         """Close every log.  Entries after the last checkpoint are applied again at the next start."""
-        logs = [partition.log for partition in self.partitions.values()]
-        logs.sort(key=lambda log: log.spare_size, reverse=True)
+        logs = sorted(self.logs.values(), key=lambda log: log.spare_size, reverse=True)
         for number, log in enumerate(logs):
             log.close(gives_back=number < GIVING_BACK_MAX)
-        for _, partition in self._deleted:
-            partition.log.discard()
+        for deleted in self._deleted:
+            deleted.log.discard()
 
 
 def synced_log(disk: Disk, path: str) -> str | None:

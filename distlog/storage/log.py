@@ -94,6 +94,7 @@ class Log:
         cache: SegmentCache | None = None,
         *,
         durable: bool = True,
+        start_offset: int = 0,
     ) -> Log:
         """Create an empty log in a new or empty directory.  It is durable when this returns.
 
@@ -101,16 +102,17 @@ class Log:
         crash before that may leave any part of its names.
         """
         cache = SegmentCache() if cache is None else cache
+        mark = LogMark(start_offset, start_offset, 0, start_offset, 0)
         if not durable:
             disk.make_directory(path, durable=False)
-            recovered = Recovery(disk, path, limits, cache).recover(EMPTY_MARK)
+            recovered = Recovery(disk, path, limits, cache).recover(mark)
             return cls._recovered(disk, path, limits, cache, recovered, MarkFile.absent(disk, path))
         disk.make_directory(path)
         marks = MarkFile.create(disk, path)
-        marks.write(EMPTY_MARK)
+        marks.write(mark)
         # First, because a directory with segments and no mark is taken for one of the seed.
         disk.sync_directory(path)
-        recovered = Recovery(disk, path, limits, cache).recover(EMPTY_MARK)
+        recovered = Recovery(disk, path, limits, cache).recover(mark)
         disk.sync_directory(path)
         recovered.names_changed = False
         return cls._recovered(disk, path, limits, cache, recovered, marks)

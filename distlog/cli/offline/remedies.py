@@ -86,10 +86,8 @@ def _restore(fault: Fault, directory_survey: DirectorySurvey) -> str:
 def _is_sealed(fault: Fault, directory_survey: DirectorySurvey) -> bool:
     """Tell whether a fault is in a segment that the node no longer writes to."""
     folder, _, name = fault.path.rpartition("/")
-    partitions = (
-        directory_survey.checkpoint.partitions if directory_survey.checkpoint is not None else ()
-    )
-    marks = {f"{partition.partition_id:020d}": partition.mark for partition in partitions}
+    known = directory_survey.checkpoint.marks() if directory_survey.checkpoint is not None else {}
+    marks = {f"{log_id:020d}": mark for log_id, mark in known.items()}
     mark, digits = marks.get(folder.rpartition("/")[2]), os.path.splitext(name)[0]
     return mark is not None and digits.isdecimal() and int(digits) < mark.segment_base_offset
 

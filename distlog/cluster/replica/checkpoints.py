@@ -320,8 +320,8 @@ def recover(
         problem = f"corrupt at byte {error.position} ({error.problem}), in the active segment"
         raise CorruptCheckpoint(path=error.path, problem=problem) from error
     notes = list(journal.recovery)
-    for partition in state_machine.partitions():
-        notes += partition.log.recovery
+    for log in state_machine.logs().values():
+        notes += log.recovery
     return Recovered(journal, state_machine, image, tuple(notes))
 
 

@@ -197,12 +197,10 @@ class FileChannel:
         replica = self._replica()
         return replica.raft.last_applied if replica is not None else 0
 
-    def _own_mark(self, partition_id: int) -> LogMark | None:
+    def _own_mark(self, log_id: int) -> LogMark | None:
         replica = self._replica()
-        partition = (
-            replica.state_machine.partition_by_id(partition_id) if replica is not None else None
-        )
-        return partition.log.mark() if partition is not None else None
+        log = replica.state_machine.logs().get(log_id) if replica is not None else None
+        return log.mark() if log is not None else None
 
     def _checkpoint_index(self) -> int:
         replica = self._replica()

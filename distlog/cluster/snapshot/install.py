@@ -61,10 +61,9 @@ def put_in_place(
     disk = incoming.disk
     for partition_id, segments in listings.items():
         _require_all(incoming, partition_id, segments)
-    for partition in image.partitions:
-        # A partition without records has nothing to copy.  A log of this node may have a name that is not synced yet.
-        if partition.has_files:
-            disk.make_directory(incoming.own_path(partition.partition_id), durable=False)
+    for log_id in image.marks():
+        # A log without records has nothing to copy.  A log of this node may have a name that is not synced yet.
+        disk.make_directory(incoming.own_path(log_id), durable=False)
     disk.sync_directory(incoming.topics_path)
     image = replace(image, durable_sequence=durable_sequence, syncs=())
     disk.make_directory(incoming.path)

@@ -228,8 +228,8 @@ def force_new_cluster(disk: Disk, path: str, *, random: Random, now: str) -> New
             journal_file_size_max=FILE_SIZE_MAX,
             disk=disk,
         )
-        partitions = recovered.state_machine.partitions()
-        segments = [segment for partition in partitions for segment in partition.log.describe()]
+        logs = recovered.state_machine.logs().values()
+        segments = [segment for log in logs for segment in log.describe()]
         damaged = tuple(
             f"{segment.path}: offsets {segment.base_offset} to {segment.next_offset - 1}"
             for segment in segments

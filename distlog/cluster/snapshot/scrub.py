@@ -55,7 +55,7 @@ class ScrubSettings:
 class _Target:
     """A segment at the time when it was chosen."""
 
-    partition_id: int
+    log_id: int
     base_offset: int
     next_offset: int
     store_size: int
@@ -140,13 +140,13 @@ class Scrub:
     def _targets(self, paths: set[str] | None = None) -> Iterator[_Target]:
         """Yield all segments, or only those with these stores."""
         machine = self._state_machine()
-        for partition in list(machine.partitions()) if machine is not None else ():
-            described = partition.log.describe()
+        for log_id, log in list(machine.logs().items()) if machine is not None else ():
+            described = log.describe()
             for segment in described:
                 is_wanted = paths is None or segment.path in paths
                 if is_wanted and (segment.batch_count or segment.problem):
                     yield _Target(
-                        partition.partition_id,
+                        log_id,
                         segment.base_offset,
                         segment.next_offset,
                         segment.store_size,
@@ -162,7 +162,7 @@ class Scrub:
         if machine is None or machine is self._checked_machine:
             return
         self._checked_machine = machine
-        if not any(partition.log.has_set_aside for partition in machine.partitions()):
+        if not any(log.has_set_aside for log in machine.logs().values()):
             return
         for target in self._targets():
             if target.set_aside:
@@ -279,10 +279,10 @@ class Scrub:
 
     async def _replace(self, fetch: SegmentFetcher, target: _Target) -> None:
         machine = self._state_machine()
-        partition = machine.partition_by_id(target.partition_id) if machine is not None else None
-        if machine is None or partition is None:
+        log = machine.logs().get(target.log_id) if machine is not None else None
+        if machine is None or log is None:
             return
-        log, end = partition.log, target.next_offset
+        end = target.next_offset
         has, take_place = fetch.incoming.has, fetch.incoming.take_place
         # A mark as if the log ended with this segment.
         mark = LogMark(target.base_offset, end, 0, end, 0)
@@ -291,18 +291,18 @@ class Scrub:
             if target not in self._targets({target.path}):
                 # It was removed before.
                 return
-            listings = await fetch.listing_of(target.partition_id, mark)
+            listings = await fetch.listing_of(target.log_id, mark)
             expected = (target.base_offset, end, target.store_size, target.batch_count)
             is_same = [listing[:4] for listing in listings] == [expected]
             if not (log.can_replace(listings) if target.set_aside else is_same):
                 raise fetch.nonsense("a list with other segments than this node has there")
             for listing in listings:
-                if not await self._check_worker.submit(has, target.partition_id, listing):
-                    await fetch.segment(target.partition_id, listing)
+                if not await self._check_worker.submit(has, target.log_id, listing):
+                    await fetch.segment(target.log_id, listing)
             if self._state_machine() is not machine or self._is_transferring():
                 return
             for listing in listings:
-                if not await fetch.write_worker.submit(take_place, target.partition_id, listing):
+                if not await fetch.write_worker.submit(take_place, target.log_id, listing):
                     return
             if target.set_aside:
                 log.replace(listings)

@@ -228,14 +228,10 @@ class Round:
             image.raft_index,
         )
         copied = TransferredSnapshot(image)
-        for partition in image.partitions:
-            # An empty log has nothing to copy, and may have no directory.
-            if (
-                partition.mark != EMPTY_MARK
-                and self._own_mark(partition.partition_id) != partition.mark
-            ):
-                listing = await self._fetch.listing_of(partition.partition_id, partition.mark)
-                copied.listings[partition.partition_id] = listing
+        for log_id, mark in image.marks().items():
+            # An empty log has nothing to copy.
+            if mark != EMPTY_MARK and self._own_mark(log_id) != mark:
+                copied.listings[log_id] = await self._fetch.listing_of(log_id, mark)
         wanted = {
             partition_id: {listing.base_offset for listing in listings}
             for partition_id, listings in copied.listings.items()

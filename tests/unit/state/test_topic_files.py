@@ -8,12 +8,13 @@ from random import Random
 import pytest
 
 from distlog.records.block import Block
-from distlog.state.checkpoint import write_checkpoint
+from distlog.state.checkpoint import CheckpointImage, write_checkpoint
 from distlog.state.commands import Append, CreateTopic, DeleteTopic, TrimTopic
 from distlog.state.topics import Topics
+from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.simulated_disk import SimulatedDisk
-from tests.support.states import CHECKPOINT, Replica
+from tests.support.states import CHECKPOINT, CONFIGURATION, Replica
 
 SMALL = SegmentLimits(store_size_max=4 << 10, row_count_max=16)
 RECORD = Block.from_records([b"x" * 1_000])
@@ -113,9 +114,11 @@ def test_too_many_open_topics_make_checkpoint_due() -> None:
     assert len(syncs) == 30 + 1, "the logs, and the names of their directories"
     for begin in syncs:
         begin()()
-    topics.checkpointed(50, images)()
+    last = JournalEntry(b"", 50, 1)
+    image = CheckpointImage(last, last, CONFIGURATION, 0, 0, images, ())
+    topics.checkpointed(image)()
     survivor = Topics(disk.crash(Random(1)), "topics")
-    survivor.restore(images)
+    survivor.restore(image)
     assert [topic.log.next_offset for topic in survivor.partitions.values()] == [2] * 30
 
 
