@@ -4,8 +4,8 @@
 #     seq 1000 | docker compose --file deploy/docker/compose.yaml run --rm --no-TTY client produce -
 #     docker compose --file deploy/docker/compose.yaml run --rm client consume --from start --count 3
 #
-# All nodes start with the same settings.  Three empty nodes form a cluster once, and rejoin it at every later start.  Clients reach the
-# nodes by name, so they must run in the same network, as `client` does.  No port is published.
+# All nodes start with the same settings.  Three empty nodes form a cluster once, and rejoin it at every later start.  Clients in this
+# network reach the nodes by name, as `client` does; Kafka clients use n1:9092.  Kafka clients on the host use 127.0.0.1:19092.
 #
 # This network has no encryption and no access control.  For production, see docs/operate/deploy.md.
 name: distlog
@@ -31,24 +31,35 @@ x-settings: &settings
   DISTLOG_JOIN: n1:8400,n2:8400,n3:8400
   DISTLOG_EXPECT: "3"
   DISTLOG_INSECURE: "true"
+  # One listener for this network, and one for the published port.
+  DISTLOG_KAFKA_LISTEN: 0.0.0.0:9092,0.0.0.0:19092
 
 services:
   n1:
     <<: *node
     command: [serve, --node-id, n1, --advertise, "n1:8400", --peer-advertise, "n1:8401"]
-    environment: *settings
+    environment:
+      <<: *settings
+      DISTLOG_KAFKA_ADVERTISE: n1:9092,127.0.0.1:19092
+    ports: ["127.0.0.1:19092:19092"]
     volumes: ["n1:/var/lib/distlog"]
 
   n2:
     <<: *node
     command: [serve, --node-id, n2, --advertise, "n2:8400", --peer-advertise, "n2:8401"]
-    environment: *settings
+    environment:
+      <<: *settings
+      DISTLOG_KAFKA_ADVERTISE: n2:9092,127.0.0.1:19093
+    ports: ["127.0.0.1:19093:19092"]
     volumes: ["n2:/var/lib/distlog"]
 
   n3:
     <<: *node
     command: [serve, --node-id, n3, --advertise, "n3:8400", --peer-advertise, "n3:8401"]
-    environment: *settings
+    environment:
+      <<: *settings
+      DISTLOG_KAFKA_ADVERTISE: n3:9092,127.0.0.1:19094
+    ports: ["127.0.0.1:19094:19092"]
     volumes: ["n3:/var/lib/distlog"]
 
   # distlog's commands: docker compose run --rm client COMMAND ...

@@ -61,26 +61,24 @@ class KafkaPort:
         )
 
     async def start(self, network: Network) -> str:
-        """Listen; return the advertised address, "" if there is none.
+        """Listen; return the advertised addresses, separated by commas; "" if there is none.
 
         Raises AddressUnavailable if the operator asked for an address that is not available.
         """
         listen = self._config.kafka_listen
-        if listen is None:
-            return ""
         try:
-            port = await self.listener.start(network, listen.host, listen.port)
+            ports = [await self.listener.start(network, *each) for each in listen]
         except AddressUnavailable as error:
             if listen is not KAFKA_LISTEN_DEFAULT:
                 raise
             logger.warning(
                 "this node serves no Kafka clients because the port is taken: set --kafka-listen to another address, or to none "
                 "address=%s problem=%s",
-                listen,
+                listen[0],
                 error.problem,
             )
             return ""
-        return str(advertised(self._config, listen, port))
+        return ",".join(str(advertised(self._config, *each)) for each in enumerate(ports))
 
     async def stop(self, timeout_s: float) -> None:
         """Answer the requests that have begun, and close all connections, within `timeout_s`."""
@@ -88,10 +86,11 @@ class KafkaPort:
         self._worker.close()
 
 
-def advertised(config: ServeConfig, listen: Address, port: int) -> Address:
-    """Return where Kafka clients connect to a node that listens at `port`."""
+def advertised(config: ServeConfig, listener: int, port: int) -> Address:
+    """Return where Kafka clients connect to the listener with this number, which listens at `port`."""
     if config.kafka_advertise is not None:
-        return config.kafka_advertise
+        return config.kafka_advertise[listener]
+    listen = config.kafka_listen[listener]
     # The name for gRPC clients is right for Kafka clients, too, unless only this machine can reach the port.
     named = config.advertise if not listen.is_loopback else None
     return Address(named.host if named else listen.host, port)

@@ -424,9 +424,8 @@ def make_authorization(
             is_strict=config.acl_replicated,
             administrators=config.acl_administrators,
             node_name=config.tls_peer_name if config.tls_peer_ca is None else "",
-            is_reachable=not (
-                config.listen.is_loopback
-                and (config.kafka_listen is None or config.kafka_listen.is_loopback)
+            is_reachable=not all(
+                each.is_loopback for each in (config.listen, *config.kafka_listen)
             ),
             is_encrypted=config.tls_cert is not None,
             allows_anonymous=config.allow_anonymous,
@@ -465,8 +464,8 @@ def time_text(milliseconds: int) -> str:
 def reached_by(config: ServeConfig) -> str:
     """Return what limits access to the ports for clients and nodes, as one word for the log."""
     if config.tls_cert is not None:
-        is_open = config.kafka_listen is not None and config.kafka_client_certificates != REQUIRED
+        is_open = bool(config.kafka_listen) and config.kafka_client_certificates != REQUIRED
         return "passwords" if is_open or config.client_certificates != REQUIRED else "certificates"
-    interfaces = (config.listen, config.peer_listen, config.kafka_listen)
-    is_here = all(address is None or address.is_loopback for address in interfaces)
+    interfaces = (config.listen, config.peer_listen, *config.kafka_listen)
+    is_here = all(address.is_loopback for address in interfaces)
     return "loopback" if is_here else "anybody"

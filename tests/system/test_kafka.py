@@ -25,7 +25,7 @@ from tests.support.kafka_clients import (
 )
 from tests.support.kafka_protocol import Key, fetch_values
 from tests.support.kafka_server import Client as RawClient
-from tests.support.process_cluster import ProcessCluster, until
+from tests.support.process_cluster import ProcessCluster, free_ports, until
 from tests.system.conftest import MakeCluster
 from tests.system.kafka_tools import in_cluster, needs_java, tool
 
@@ -251,3 +251,24 @@ def test_kafka_console_tools_write_and_read(make_cluster: MakeCluster) -> None:
         assert read == data
 
     in_cluster(make_cluster, story)
+
+
+def test_each_listener_names_its_own_addresses_of_all_nodes(cluster: ProcessCluster) -> None:
+    async def story() -> None:
+        outside = [f"{node.host}:{free_ports(node.host, 1)[0]}" for node in cluster]
+        for node, address in zip(cluster, outside, strict=True):
+            node.arguments += ["--kafka-listen", f"{node.kafka_address},{address}"]
+        cluster.start()
+        await cluster.leader()
+        for addresses in (outside, [node.kafka_address for node in cluster]):
+            admin = AdminClient({"bootstrap.servers": addresses[0], "log_level": 0})
+
+            async def names_all(admin=admin, addresses=addresses) -> bool:
+                brokers = (await asyncio.to_thread(admin.list_topics, timeout=TIMEOUT_S)).brokers
+                told = {f"{each.host}:{each.port}" for each in brokers.values()}
+                assert told <= set(addresses)
+                return len(told) == len(addresses)
+
+            await until(names_all, "the node has connected to the others")
+
+    asyncio.run(story())

@@ -25,6 +25,10 @@ tls:
 # No encryption and no access control: every pod that reaches the ports may do everything.
 insecure: false
 
+# For Kafka clients outside Kubernetes: the HOST:PORT that they are told, with $(NODE_ID) for the name of the pod, for example
+# $(NODE_ID).kafka.example.com:9094.  Route each of these addresses to port 9094 of its pod.  Empty: no such listener.
+kafkaExternalAddress: ""
+
 # More flags for `distlog serve`, for example ["--durability=os"].
 extraArgs: []
 # More environment variables, in Kubernetes' format, for example for OpenTelemetry (docs/operate/monitoring.md#traces):

@@ -211,7 +211,7 @@ class KnownNode(NamedTuple):
     is_leader: bool
     # Whether the answering node has a connection to it; True for itself.
     connected: bool
-    # HOST:PORT for Kafka clients; "" if the member has none, or this node has not learned it.
+    # HOST:PORT of each listener for Kafka clients, separated by commas; "" if the member has none, or this node has not learned it.
     kafka_address: str
 
 

@@ -62,6 +62,8 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     kafka_address: NameOrNone = ""
     # It sends and accepts ClockReport.  Nodes of versions 0.1 and 0.2 do not.
     reports_clock: bool = False
+    # HOST:PORT of its further listeners for Kafka clients, in their order.
+    more_kafka_addresses: Annotated[tuple[Name, ...], msgspec.Meta(max_length=255)] = ()
 
 
 class Greeting(msgspec.Struct, frozen=True, tag_field="kind", tag="greeting"):

@@ -17,6 +17,7 @@ from distlog.cluster.discovery.backend import Backend
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 VOTER_COUNT_MAX = 15
 NAME_COUNT_MAX = 100
+LISTENER_COUNT_MAX = 8
 SUBJECT = re.compile(r"(?=.{1,255}\Z)\S+(?: \S+)*")
 PEER_NAME = re.compile(r"(URI|DNS|EMAIL|OU|CN):\S+")
 LOG_LEVELS_KNOWN = ("debug", "info", "warning", "error")
@@ -110,14 +111,26 @@ def parse_peers(value: object) -> dict[str, Address]:
 
 def parse_addresses(value: object) -> tuple[Address, ...]:
     """Parse HOST:PORT,... or, from a file, a list of "HOST:PORT"."""
+    addresses = tuple(dict.fromkeys(_address_list(value)))
+    if not 1 <= len(addresses) <= VOTER_COUNT_MAX or not all(each.port for each in addresses):
+        raise ValueError(f"must be 1 to {VOTER_COUNT_MAX} of HOST:PORT,...")
+    return addresses
+
+
+def parse_listeners(value: object) -> tuple[Address, ...]:
+    """Parse one address for each listener, in their order."""
+    addresses = _address_list(value)
+    if not 1 <= len(addresses) <= LISTENER_COUNT_MAX:
+        raise ValueError(f"must be 1 to {LISTENER_COUNT_MAX} of HOST:PORT,...")
+    return addresses
+
+
+def _address_list(value: object) -> tuple[Address, ...]:
     if isinstance(value, str):
         parts: list[object] = [part.strip() for part in value.split(",") if part.strip()]
     else:
         parts = list(value) if isinstance(value, list) else []
-    addresses = tuple(dict.fromkeys(parse_address(part) for part in parts))
-    if not 1 <= len(addresses) <= VOTER_COUNT_MAX or not all(each.port for each in addresses):
-        raise ValueError(f"must be 1 to {VOTER_COUNT_MAX} of HOST:PORT,...")
-    return addresses
+    return tuple(parse_address(part) for part in parts)
 
 
 def parse_discovery(value: object) -> DiscoveryChoice:
@@ -258,6 +271,12 @@ ADDRESS_OR_NONE = ValueSyntax(
 LOG_LEVELS = ValueSyntax("LEVEL[,PACKAGE=LEVEL...]", parse_log_levels)
 PEERS = ValueSyntax("ID=HOST:PEERPORT,...", parse_peers)
 ADDRESSES = ValueSyntax("HOST:PORT,...", parse_addresses)
+LISTENERS = ValueSyntax("HOST:PORT,...", parse_listeners)
+LISTENERS_OR_NONE = ValueSyntax(
+    "HOST:PORT,...|none",
+    lambda value: () if value == "none" else parse_listeners(value),
+    lambda addresses: ",".join(map(str, addresses)) or "none",
+)
 DISCOVERY = ValueSyntax("gossip|static|dns://NAME:PORT|serf|serf://HOST:PORT", parse_discovery)
 BYTES = ValueSyntax("BYTES", parse_bytes, show_bytes)
 NUMBER = ValueSyntax("NUMBER", parse_number)

@@ -154,7 +154,7 @@ def _check(config: ServeConfig, given: Iterable[str]) -> ServeConfig:
         ("--listen", config.listen),
         ("--peer-listen", config.peer_listen),
         ("--http-listen", config.http_listen),
-        ("--kafka-listen", config.kafka_listen),
+        *(("--kafka-listen", each) for each in config.kafka_listen),
     ):
         if address is None or address.is_loopback:
             continue
@@ -182,20 +182,26 @@ def _check(config: ServeConfig, given: Iterable[str]) -> ServeConfig:
 
 
 def _check_kafka(config: ServeConfig, given: Iterable[str]) -> None:
-    """Raise ConfigurationInvalid if there is no address for Kafka clients, but other settings need one."""
+    """Raise ConfigurationInvalid if the addresses for Kafka clients do not fit each other or other settings."""
     listen, advertise = config.kafka_listen, config.kafka_advertise
-    if listen is None and advertise is not None:
+    if not listen and advertise:
         raise ConfigurationInvalid("--kafka-advertise", "has no effect with --kafka-listen none")
-    if listen is None and "kafka_create_topics" in given:
+    if not listen and "kafka_create_topics" in given:
         raise ConfigurationInvalid(
             "--kafka-create-topics", "has no effect with --kafka-listen none"
         )
-    if advertise is not None and (advertise.is_wildcard or not advertise.port):
-        problem = f"clients cannot connect to {advertise}"
+    if advertise and len(advertise) != len(listen):
+        problem = f"needs one address for each of --kafka-listen, in the same order: {len(listen)}, not {len(advertise)}"
         raise ConfigurationInvalid("--kafka-advertise", problem)
-    if listen is not None and listen.is_wildcard and not (advertise or config.advertise):
-        problem = f"is required because clients cannot connect to --kafka-listen {listen}"
-        raise ConfigurationInvalid("--kafka-advertise", problem)
+    for each in advertise or ():
+        if each.is_wildcard or not each.port:
+            raise ConfigurationInvalid("--kafka-advertise", f"clients cannot connect to {each}")
+    for each in listen:
+        if each.port and listen.count(each) > 1:
+            raise ConfigurationInvalid("--kafka-listen", f"names {each} twice")
+        if each.is_wildcard and not (advertise or config.advertise):
+            problem = f"is required because clients cannot connect to --kafka-listen {each}"
+            raise ConfigurationInvalid("--kafka-advertise", problem)
 
 
 def _check_serf(config: ServeConfig, given: Iterable[str]) -> None:

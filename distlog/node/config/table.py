@@ -17,6 +17,8 @@ from distlog.node.config.kinds import (
     FILE,
     GIB,
     KIB,
+    LISTENERS,
+    LISTENERS_OR_NONE,
     LOG_LEVELS,
     MIB,
     NAMES,
@@ -41,7 +43,7 @@ ENVIRONMENT_PREFIX = "DISTLOG_"
 REQUIRED, OPTIONAL, NONE = "required", "optional", "none"
 # The usual port of Kafka.  If it is taken, a node runs without Kafka, unless the user has set an address.  `ServeConfig.kafka_listen` is
 # this very object if the user has not.
-KAFKA_LISTEN_DEFAULT = Address("127.0.0.1", 9092)
+KAFKA_LISTEN_DEFAULT = (Address("127.0.0.1", 9092),)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,15 +133,15 @@ class ServeConfig:
     advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)
         ADDRESS, None, "address at which clients reach this node", derived="--listen"
     )
-    kafka_listen: Address | None = setting(  # noqa: RUF009 (its values are immutable)
-        ADDRESS_OR_NONE,
+    kafka_listen: tuple[Address, ...] = setting(
+        LISTENERS_OR_NONE,
         KAFKA_LISTEN_DEFAULT,
-        "address for Kafka clients; none: no Kafka. Without this flag, the node also starts if the port is taken",
+        "addresses for Kafka clients; none: no Kafka. Without this flag, the node also starts if the port is taken",
     )
-    kafka_advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)
-        ADDRESS,
+    kafka_advertise: tuple[Address, ...] | None = setting(
+        LISTENERS,
         None,
-        "address at which Kafka clients reach this node",
+        "for each address of --kafka-listen, the address at which its clients reach this node",
         derived="--kafka-listen, with the host of --advertise if other machines can reach that",
     )
     kafka_create_topics: bool = setting(

@@ -66,7 +66,7 @@ class EmbeddedNode:
     @classmethod
     async def _start(cls, path: str, durability: str) -> EmbeddedNode:
         config = ServeConfig(
-            data_dir=path, durability=durability, http_listen=None, kafka_listen=None
+            data_dir=path, durability=durability, http_listen=None, kafka_listen=()
         )
         worker = ThreadWorker("distlog-embedded")
         try:

@@ -51,7 +51,7 @@ class KnownPeers:
         self.found: Callable[[str], Addresses] = lambda _node_id: NOWHERE
         # The address of this node for clients.
         self.client_address = ""
-        # The address of this node for Kafka clients; "": none.
+        # The addresses of this node for Kafka clients, separated by commas; "": none.
         self.kafka_address = ""
         self._is_listening = False
         # The members of the last committed configuration that was applied here.
@@ -92,6 +92,7 @@ class KnownPeers:
         base, replica = self._formation.configuration, self._replica()
         agreement = self._formation.agreement if base is None else None
         addresses = self._own_addresses()
+        kafka_address, *more_kafka_addresses = self.kafka_address.split(",")
         return Hello(
             node_id=self._settings.node_id,
             directory_id=self._directory_id,
@@ -109,7 +110,8 @@ class KnownPeers:
             gossips=self._settings.discovery.backend is Backend.GOSSIP,
             level=HIGHEST_LEVEL,
             reports_clock=True,
-            kafka_address=self.kafka_address,
+            kafka_address=kafka_address,
+            more_kafka_addresses=tuple(more_kafka_addresses),
         )
 
     def _own_addresses(self) -> Addresses:
@@ -233,11 +235,13 @@ class KnownPeers:
                 self.peers.refuse(node_id, _too_old(hello, replica.level.reached))
 
     def kafka_address_of(self, node_id: str) -> str:
-        """Return the address of a node for Kafka clients; "" if it has none or is not connected."""
+        """Return the addresses of a node for Kafka clients, separated by commas; "" if it has none or is not connected."""
         if node_id == self._settings.node_id:
             return self.kafka_address
-        is_connected = node_id in self.peers.connected_ids
-        return self.peers.connected_hello(node_id).kafka_address if is_connected else ""
+        if node_id not in self.peers.connected_ids:
+            return ""
+        hello = self.peers.connected_hello(node_id)
+        return ",".join((hello.kafka_address, *hello.more_kafka_addresses))
 
     def invite(self, node_id: str, peer_address: str) -> None:
         """Connect to a node that should join.  Raises InvalidRequest for an invalid address."""

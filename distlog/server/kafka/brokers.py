@@ -54,19 +54,23 @@ class Brokers:
         return Code.LEADER_NOT_AVAILABLE if self.leader_id == NO_BROKER_ID else Code.NONE
 
 
-def brokers_of(nodes: ClusterNodes, node_id: str) -> Brokers:
+def brokers_of(nodes: ClusterNodes, node_id: str, listener: int = 0) -> Brokers:
     """Return the members of a cluster as brokers.
 
     node_id: this node.  Other nodes with the same address listen on the loopback of their own machines, so the client cannot
     reach them.
+    listener: the position of the client's listener.  The client gets the address at that position from every node.
     """
     ids = broker_ids(node.node_id for node in nodes.members)
-    own = [node.kafka_address for node in nodes.members if node.node_id == node_id]
+    addresses = {
+        node.node_id: "".join(node.kafka_address.split(",")[listener : listener + 1])
+        for node in nodes.members
+    }
     reachable = []
-    for node in nodes.members:
-        address = host_and_port(node.kafka_address)
-        if address is not None and (node.node_id == node_id or node.kafka_address not in own):
-            reachable.append(Broker(ids[node.node_id], *address))
+    for name, text in addresses.items():
+        address = host_and_port(text)
+        if address is not None and (name == node_id or text != addresses.get(node_id)):
+            reachable.append(Broker(ids[name], *address))
     leader_id = ids.get(nodes.leader_id, NO_BROKER_ID)
     return Brokers(
         tuple(reachable),
@@ -95,10 +99,13 @@ def broker_ids(node_ids: Iterable[str]) -> dict[str, int]:
     return dict(zip(names, numbers, strict=True))
 
 
-def known_brokers(context: KafkaContext) -> Brokers:
-    """Return the members as this node knows them; none while it has no state."""
+def known_brokers(context: KafkaContext, listener: int = 0) -> Brokers:
+    """Return the members as this node knows them; none while it has no state.
+
+    Pass `request.caller.listener` if the response contains addresses or the leader.
+    """
     try:
-        return brokers_of(context.log.nodes(), context.node_id)
+        return brokers_of(context.log.nodes(), context.node_id, listener)
     except DistlogError:
         return Brokers((), (), (), NO_BROKER_ID, 0)
 

@@ -47,8 +47,10 @@ class Login:
 class Caller:
     """The client of one connection."""
 
-    def __init__(self, gate: Gate, transport: asyncio.BaseTransport) -> None:
+    def __init__(self, gate: Gate, transport: asyncio.BaseTransport, listener: int = 0) -> None:
         self._gate = gate
+        # The position in --kafka-listen of the address at which the client came in.
+        self.listener = listener
         peer = transport.get_extra_info("peername")
         self.address = f"{peer[0]}:{peer[1]}" if peer else "an unknown address"
         encrypted = transport.get_extra_info("ssl_object")

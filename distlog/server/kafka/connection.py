@@ -71,8 +71,9 @@ class Connections:
 class KafkaConnection(asyncio.BufferedProtocol):
     """The connection of one client."""
 
-    def __init__(self, context: KafkaContext, connections: Connections) -> None:
+    def __init__(self, context: KafkaContext, connections: Connections, listener: int = 0) -> None:
         self._context = context
+        self._listener = listener
         self._connections = connections
         self._limits, self._stats = context.limits, context.stats
         self._budget, self._scratch = connections.budget, connections.scratch
@@ -125,7 +126,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # With 0, `resume_writing` is called when everything is sent, and not as soon as there is space for more.
         self._transport.set_write_buffer_limits(JOINED_SIZE_MAX, 0)
         self._tls = transport.get_extra_info("ssl_object")
-        self._caller = Caller(self._context.gate, transport)
+        self._caller = Caller(self._context.gate, transport, self._listener)
         limit = self._limits.connection_count_max
         if len(self._connections.open) < limit:
             self._connections.add(self)

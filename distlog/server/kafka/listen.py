@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from distlog.base.addresses import address_text
@@ -29,7 +30,7 @@ STOP_TIMEOUT_S = 4.0
 
 
 class KafkaListener:
-    """Serves a replicated log to Kafka's clients at one address."""
+    """Serves a replicated log to Kafka's clients at one or more addresses, which share all limits."""
 
     def __init__(
         self,
@@ -67,7 +68,7 @@ class KafkaListener:
         log.on_role_change(self._context.role_changed)
         self.stats = self._context.stats
         self._connections = Connections(budget)
-        self._server: asyncio.AbstractServer | None = None
+        self._servers: list[asyncio.AbstractServer] = []
         self._checking: asyncio.Task[None] | None = None
 
     @property
@@ -75,24 +76,26 @@ class KafkaListener:
         return len(self._connections.open)
 
     async def start(self, network: Network, host: str, port: int) -> int:
-        """Listen; return the port, which the system chooses if it was 0.  Raises AddressUnavailable."""
+        """Listen at one more address; return the port, which the system chooses if it was 0.  Raises AddressUnavailable."""
+        connect = partial(KafkaConnection, self._context, self._connections, len(self._servers))
         # localhost can be two addresses, and each would have its own port.
         name = "127.0.0.1" if host == "localhost" else host
         try:
-            self._server = await network.listen(self._connect, name, port)
+            server = await network.listen(connect, name, port)
         except OSError as error:
             problem = error.strerror or str(error)
             address = address_text(host, port)
             raise AddressUnavailable(address, problem, "--kafka-listen") from None
-        self._checking = asyncio.get_running_loop().create_task(self._check_timeouts())
-        sockets: Any = getattr(self._server, "sockets", ())
+        self._servers.append(server)
+        if self._checking is None:
+            self._checking = asyncio.get_running_loop().create_task(self._check_timeouts())
+        sockets: Any = getattr(server, "sockets", ())
         return int(sockets[0].getsockname()[1])
 
     async def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
         """Read no more requests, respond to those that have arrived within `timeout_s`, and close all connections."""
-        if self._server is None:
-            return
-        self._server.close()
+        for server in self._servers:
+            server.close()
         self._context.stop()
         for connection in tuple(self._connections.open):
             connection.end()
@@ -112,6 +115,3 @@ class KafkaListener:
             now_s = loop.time()
             for connection in tuple(self._connections.open):
                 connection.check_timeouts(now_s)
-
-    def _connect(self) -> KafkaConnection:
-        return KafkaConnection(self._context, self._connections)

@@ -52,6 +52,7 @@ CASES = (
             "tls.secretName=distlog-tls",
             *CERTIFICATES_OF_EACH,
             "replicas=5",
+            "kafkaExternalAddress=$(NODE_ID).kafka.example.com:9094",
             "image.repository=registry.example.com/distlog",
             "image.tag=1.2.3",
             "imagePullSecrets[0].name=registry",

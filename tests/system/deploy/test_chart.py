@@ -173,8 +173,8 @@ def test_named_ports_exist_in_container(case: Case) -> None:
     assert ports["peer"] == config.peer_listen.port
     assert config.http_listen is not None
     assert ports["http"] == config.http_listen.port
-    assert config.kafka_listen is not None
-    assert ports["kafka"] == config.kafka_listen.port
+    kafka_ports = [port for name, port in ports.items() if name.startswith("kafka")]
+    assert kafka_ports == [each.port for each in config.kafka_listen]
     scheme = "HTTP" if config.tls_cert is None else "HTTPS"
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert container[probe]["httpGet"]["port"] == "http"

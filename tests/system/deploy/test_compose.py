@@ -54,10 +54,21 @@ def test_each_node_has_own_data_volume() -> None:
     assert sorted(compose["volumes"]) == sorted(NODES)
 
 
-def test_services_are_confined_and_publish_no_port() -> None:
+def test_host_is_told_the_published_port() -> None:
+    for name, run in NODES.items():
+        config = read_settings(run)
+        inside, outside = config.kafka_advertise
+        assert (inside, outside.host) == ((name, config.kafka_listen[0].port), "127.0.0.1")
+        assert (
+            read_compose()["services"][name]["ports"][0]
+            == f"{outside}:{config.kafka_listen[1].port}"
+        )
+
+
+def test_services_are_confined_and_publish_only_on_loopback() -> None:
     for service in read_compose()["services"].values():
         assert "user" not in service
-        assert "ports" not in service
+        assert all(each.startswith("127.0.0.1:") for each in service.get("ports", ()))
         assert (service["read_only"], service["cap_drop"]) == (True, ["ALL"])
         assert "no-new-privileges:true" in service["security_opt"]
 

@@ -76,7 +76,7 @@ def test_variables_and_ports_match_settings() -> None:
         IMAGE.run("n1", ["serve", "--advertise", "n1:8400", "--insecure"], IMAGE.variables)
     )
     assert config.data_dir == "/var/lib/distlog"
-    addresses = (config.listen, config.peer_listen, config.http_listen, config.kafka_listen)
+    addresses = (config.listen, config.peer_listen, config.http_listen, *config.kafka_listen)
     assert IMAGE.ports == [str(each.port) for each in addresses if each is not None]
     assert all(each is not None and each.is_wildcard for each in addresses)
 

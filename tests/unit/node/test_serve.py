@@ -44,8 +44,11 @@ def test_largest_record_fits_entry_and_frame(record_size_max: int) -> None:
         ({"insecure": True}, "loopback"),
         ({"insecure": True, "listen": Address("10.0.0.1", 8400)}, "anybody"),
         ({"insecure": True, "peer_listen": Address("10.0.0.1", 8401)}, "anybody"),
-        ({"insecure": True, "kafka_listen": Address("10.0.0.1", 9092)}, "anybody"),
-        ({"kafka_listen": None}, "loopback"),
+        (
+            {"insecure": True, "kafka_listen": (Address("::1", 1), Address("10.0.0.1", 9092))},
+            "anybody",
+        ),
+        ({"kafka_listen": ()}, "loopback"),
         ({"tls_cert": "n1.pem", "listen": Address("10.0.0.1", 8400)}, "certificates"),
     ],
 )

@@ -81,7 +81,12 @@ spec:
             - --listen=0.0.0.0:8400
             - --peer-listen=0.0.0.0:8401
             - --http-listen=0.0.0.0:8404
+            {{- with .Values.kafkaExternalAddress }}
+            - --kafka-listen=0.0.0.0:9092,0.0.0.0:9094
+            - --kafka-advertise=$(NODE_ID).{{ include "distlog.nodes" $ }}.{{ $.Release.Namespace }}.svc:9092,{{ . }}
+            {{- else }}
             - --kafka-listen=0.0.0.0:9092
+            {{- end }}
             - --advertise=$(NODE_ID).{{ include "distlog.nodes" . }}.{{ .Release.Namespace }}.svc:8400
             - --peer-advertise=$(NODE_ID).{{ include "distlog.nodes" . }}.{{ .Release.Namespace }}.svc:8401
             # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
@@ -115,6 +120,10 @@ spec:
               containerPort: 8404
             - name: kafka
               containerPort: 9092
+            {{- if .Values.kafkaExternalAddress }}
+            - name: kafka-external
+              containerPort: 9094
+            {{- end }}
           # Recovery can take long on a large disk, so allow 10 minutes for a start.
           startupProbe:
             httpGet:

@@ -28,7 +28,7 @@ async def describe_cluster(
         return DescribeClusterResponse(
             error_code=request.note(code), error_message=ONLY_BROKERS, cluster_id=""
         )
-    brokers = known_brokers(context)
+    brokers = known_brokers(context, request.caller.listener)
     described = [
         DescribeClusterBroker(
             broker_id=each.broker_id,

@@ -38,7 +38,7 @@ async def describe_topic_partitions(
     topics = [each for each in topics if (each.name or "") >= start.topic_name]
     for topic in topics:
         request.note(topic.code)
-    partition = _partition(known_brokers(context))
+    partition = _partition(known_brokers(context, request.caller.listener))
     count_left = max(1, min(body.response_partition_limit, PARTITION_COUNT_MAX))
     page, cursor = [], None
     for topic in topics:

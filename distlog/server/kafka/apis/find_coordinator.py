@@ -27,7 +27,7 @@ NO_BROKER = Broker(NO_BROKER_ID, "", -1)
 async def find_coordinator(
     context: KafkaContext, request: Request, body: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
-    code, problem, broker = _coordinator(context, body.key_type)
+    code, problem, broker = _coordinator(context, request, body.key_type)
     found: dict[str, Any] = {
         "error_code": request.note(code),
         "error_message": problem,
@@ -40,13 +40,15 @@ async def find_coordinator(
     return FindCoordinatorResponse(coordinators=coordinators, **found)
 
 
-def _coordinator(context: KafkaContext, key_type: int) -> tuple[int, str | None, Broker]:
+def _coordinator(
+    context: KafkaContext, request: Request, key_type: int
+) -> tuple[int, str | None, Broker]:
     """Return an error code, its text, and the coordinator."""
     if key_type == TRANSACTION:
         return Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS, NO_BROKER
     if key_type != GROUP:
         return Code.INVALID_REQUEST, NO_SUCH_KIND, NO_BROKER
-    brokers = known_brokers(context)
+    brokers = known_brokers(context, request.caller.listener)
     for broker in brokers.reachable:
         if broker.broker_id == brokers.leader_id:
             return Code.NONE, None, broker

@@ -40,7 +40,7 @@ async def metadata(
         names = dict.fromkeys(each.name for each in body.topics)
         may_create = context.creates_topics and body.allow_auto_topic_creation
         topics = await named_topics(context, request, names, may_create=may_create)
-    brokers, cluster_id = known_brokers(context), cluster_id_of(context)
+    brokers, cluster_id = known_brokers(context, request.caller.listener), cluster_id_of(context)
     counts = {each.partition_count for each in topics}
     rows = _partitions(request, brokers, max(counts, default=0))
     partitions = {count: encode_array(rows[:count], request.is_flexible) for count in counts}

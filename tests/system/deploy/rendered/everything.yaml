@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 7c4ed6dbd4df2b15412c2ed4900c35a0b8e27827b642c2d521f58a0603bbf3b1
+# By Helm from the chart with the digest abc90e93d6596dc7ee7d20677a818b97a444a6ebabe3c52b7d5fa89c0d19be5e
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -180,7 +180,8 @@ spec:
             - --listen=0.0.0.0:8400
             - --peer-listen=0.0.0.0:8401
             - --http-listen=0.0.0.0:8404
-            - --kafka-listen=0.0.0.0:9092
+            - --kafka-listen=0.0.0.0:9092,0.0.0.0:9094
+            - --kafka-advertise=$(NODE_ID).distlog-nodes.default.svc:9092,$(NODE_ID).kafka.example.com:9094
             - --advertise=$(NODE_ID).distlog-nodes.default.svc:8400
             - --peer-advertise=$(NODE_ID).distlog-nodes.default.svc:8401
             # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
@@ -213,6 +214,8 @@ spec:
               containerPort: 8404
             - name: kafka
               containerPort: 9092
+            - name: kafka-external
+              containerPort: 9094
           # Recovery can take long on a large disk, so allow 10 minutes for a start.
           startupProbe:
             httpGet:

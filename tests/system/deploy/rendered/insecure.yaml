@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 7c4ed6dbd4df2b15412c2ed4900c35a0b8e27827b642c2d521f58a0603bbf3b1
+# By Helm from the chart with the digest abc90e93d6596dc7ee7d20677a818b97a444a6ebabe3c52b7d5fa89c0d19be5e
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1

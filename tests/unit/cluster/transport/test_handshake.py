@@ -50,9 +50,9 @@ OLD_GREETING = (
 GOLDEN = [
     (
         Greeting(1, 2, HELLO),
-        b"\x27\x01\x00\x00\xbc\xcf\x16\xf6\x00\x00\x00\x00\x00\x00\x00\x00"
-        + OLD_GREETING.replace(b"hello\x8f", b"hello\xde\x00\x12")
-        + b"\xa5level\x02\xadkafka_address\xa3h:3\xadreports_clock\xc3",
+        b"\x3d\x01\x00\x00\xd7\xe4\xe9\xbf\x00\x00\x00\x00\x00\x00\x00\x00"
+        + OLD_GREETING.replace(b"hello\x8f", b"hello\xde\x00\x13")
+        + b"\xa5level\x02\xadkafka_address\xa3h:3\xadreports_clock\xc3\xb4more_kafka_addresses\x90",
     ),
     (
         Accepted(),

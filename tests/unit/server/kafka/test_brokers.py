@@ -67,3 +67,11 @@ def test_remote_loopback_is_not_advertised() -> None:
         brokers = brokers_of(everybody_on_loopback, node_id)
         assert [each.broker_id for each in brokers.reachable] == [broker_id]
         assert brokers.leader_id == leader_id
+
+
+def test_client_gets_the_addresses_of_its_listener():
+    cluster = nodes("a1:1,b1:2", "a2:1", "a3:1,b3:2", leader="n2")
+    first, second = (brokers_of(cluster, "n1", listener) for listener in (0, 1))
+    assert ([each.host for each in first.reachable], first.leader_id) == (["a1", "a2", "a3"], 2)
+    assert [each.host for each in second.reachable] == ["b1", "b3"]
+    assert second.leader_id == NO_BROKER_ID

@@ -10,7 +10,7 @@ import pytest
 
 from distlog.base.runtime import Network, TcpNetwork
 from distlog.base.tracing.spans import NO_TRACER
-from distlog.errors import AddressUnavailable
+from distlog.errors import AddressUnavailable, ConfigurationInvalid
 from distlog.node.config import Address, ServeConfig, load
 from distlog.node.kafka_port import KafkaPort, advertised, kafka_limits
 from distlog.node.monitoring.collector import MetricSamples, _kafka
@@ -46,8 +46,29 @@ MIB = 1 << 20
 )
 def test_advertised_address_is_usable(flags: dict[str, str], address: str) -> None:
     config = load({"insecure": "true", **flags}, {})
-    assert config.kafka_listen is not None
-    assert str(advertised(config, config.kafka_listen, config.kafka_listen.port)) == address
+    assert str(advertised(config, 0, config.kafka_listen[0].port)) == address
+
+
+@pytest.mark.parametrize(
+    ("flags", "problem"),
+    [
+        ({"kafka_listen": "127.0.0.1:1,127.0.0.1:2", "kafka_advertise": "a:1"}, "2, not 1"),
+        ({"kafka_listen": "127.0.0.1:1,127.0.0.1:1"}, "names 127.0.0.1:1 twice"),
+        ({"kafka_listen": "127.0.0.1:1,10.0.0.1:2"}, "other machines can reach 10.0.0.1:2"),
+        (
+            {"kafka_listen": "127.0.0.1:1,0.0.0.0:2", "insecure": "true"},
+            "connect to --kafka-listen 0",
+        ),
+        (
+            {"kafka_listen": "127.0.0.1:1,127.0.0.1:2", "kafka_advertise": "a:1,b:0"},
+            "connect to b:0",
+        ),
+        ({"kafka_listen": ",".join(["127.0.0.1:0"] * 9)}, "must be 1 to 8"),
+    ],
+)
+def test_every_listener_is_checked(flags, problem):
+    with pytest.raises(ConfigurationInvalid, match=problem):
+        load(flags, {})
 
 
 def test_largest_grpc_record_fits_kafka_limit() -> None:
@@ -109,7 +130,7 @@ def test_kafka_port_can_be_disabled() -> None:
 
 
 def test_port_0_picks_a_free_port() -> None:
-    config = dataclasses.replace(ServeConfig(), kafka_listen=Address("localhost", 0))
+    config = dataclasses.replace(ServeConfig(), kafka_listen=(Address("localhost", 0),))
     host, _, port = start(config, TcpNetwork()).partition(":")
     assert host == "localhost"
     assert int(port) > 0
