@@ -35,6 +35,8 @@ CODES: dict[type[DistlogError], grpc.StatusCode] = {
     errors.NotAuthorized: grpc.StatusCode.PERMISSION_DENIED,
     errors.NotAuthenticated: grpc.StatusCode.UNAUTHENTICATED,
     errors.OffsetOutOfRange: grpc.StatusCode.OUT_OF_RANGE,
+    # Not OUT_OF_RANGE, which a reader takes for the end of the log.
+    errors.OffsetInGap: grpc.StatusCode.NOT_FOUND,
     errors.OffsetMismatch: grpc.StatusCode.FAILED_PRECONDITION,
     errors.NotLeader: grpc.StatusCode.FAILED_PRECONDITION,
     errors.NoLeader: grpc.StatusCode.UNAVAILABLE,

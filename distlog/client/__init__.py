@@ -28,7 +28,7 @@ Invariants
 - An error states the outcome of the record: after OutcomeUnknown the log may hold it; after any other error it does not.
 - The acknowledged records of a Producer are always a prefix of the records that it took for a partition.  It stops for good at the first
   record that it cannot deliver, and writes nothing behind that record.
-- A Consumer returns every offset of each partition once, without a gap, or raises.
+- A Consumer returns every record of each partition once, or raises.  It skips only offsets that a batch shows to have no record.
 - A GroupConsumer gives up a partition only after the current record is processed and committed.
 - Callers can ignore partitions: a record with a key goes where Kafka's clients would send it, and a consumer reads all partitions.
   Nodes without partitions answer for partition 0, so the client checks the partition of every response.

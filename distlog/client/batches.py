@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from itertools import count
 from typing import TypeVar
@@ -23,6 +24,7 @@ from distlog.records.block import (
     split_exactly,
 )
 from distlog.records.kafka import BatchRefused, KafkaRecord, records_of
+from distlog.records.kafka.reading import has_gaps, is_gap, kafka_batches
 from distlog.records.kafka.records import Headers as KafkaHeaders
 
 Read = TypeVar("Read")
@@ -42,6 +44,7 @@ class Batch:
     # The address of the node that sent the batch.
     source: str
     base_offset: int
+    # The number of offsets.  It includes gaps, which compaction and aborted transactions leave; see `offsets`.
     record_count: int
     # Bit 0: the records are `log.v1.Record` messages instead of plain values.  Bit 1: each frame is a Kafka record batch.
     attributes: int
@@ -58,12 +61,28 @@ class Batch:
 
     @property
     def next_offset(self) -> int:
-        """One past the last record."""
+        """One past the last offset."""
         return self.base_offset + self.record_count
 
     def from_offset(self, offset: int) -> Batch:
         """Return the batch with only the records from `offset` on requested."""
         return replace(self, wanted=range(offset, self.wanted.stop))
+
+    @property
+    def is_gap(self) -> bool:
+        """Whether none of the requested offsets has a record.  Consumers never yield such a batch."""
+        if not self.attributes & ATTRIBUTE_KAFKA:
+            return not self.wanted
+        with self._refusals():
+            if not is_gap(self, self.wanted):
+                return False
+        # Raises if the frames do not cover the offsets, so that no reader skips them.
+        return not self.values()
+
+    def offsets(self) -> Sequence[int]:
+        """Return the offsets of the requested records, in the order of `values`: `wanted` without its gaps."""
+        with self._refusals():
+            return self._read_kafka(lambda record: record.offset) if has_gaps(self) else self.wanted
 
     def values(self) -> list[bytes]:
         """Return the values of the requested records.  Raises AnswerInvalid if the frames are malformed."""
@@ -122,15 +141,24 @@ class Batch:
 
     def _read_kafka(self, form: Callable[[KafkaRecord], Read]) -> list[Read]:
         """Apply `form` to all requested records, so that a malformed batch fails before the first record is used."""
-        try:
+        with self._refusals():
             # Keeps no KafkaRecord: the garbage collector would spend more time on them than everything else takes.
             found = [form(record) for record in records_of(self, self.wanted)]
+            if len(found) != len(self.wanted):
+                # Records may be missing only in gaps, which the Kafka batches cover.
+                covered = sum(end - first for first, end, _, _ in kafka_batches(self))
+                if covered != self.record_count:
+                    raise self._malformed()
+        return found
+
+    @contextmanager
+    def _refusals(self) -> Iterator[None]:
+        """Raise AnswerInvalid for a malformed Kafka batch."""
+        try:
+            yield
         except BatchRefused as error:
             problem = f"sent a Kafka batch that no client reads ({error})"
             raise AnswerInvalid(self.source, problem) from None
-        if len(found) != len(self.wanted):
-            raise self._malformed()
-        return found
 
     def _data(self) -> list[bytes]:
         try:

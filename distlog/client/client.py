@@ -522,7 +522,7 @@ class Client:
 
         local: answer from the node's own log.  Otherwise the node asks the leader before it answers that the record does not exist.
         min_offset: wait until the node has this offset, for example to read your own writes.
-        Raises OffsetOutOfRange if the record does not exist.
+        Raises OffsetOutOfRange for an offset outside the log, and OffsetInGap if its record was compacted or aborted.
         """
         consistency = log_pb2.CONSISTENCY_LOCAL if local else log_pb2.CONSISTENCY_LINEARIZABLE
         request = log_pb2.ConsumeRequest(

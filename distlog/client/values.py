@@ -182,7 +182,7 @@ class TopicRange:
 
     @property
     def record_count(self) -> int:
-        """The number of readable records in all partitions."""
+        """The number of readable offsets in all partitions.  After compaction or aborted transactions there are fewer records."""
         return sum(each.high_watermark - each.start_offset for each in self.partitions)
 
 

@@ -80,6 +80,17 @@ class OffsetOutOfRange(DistlogError):
 
 
 @dataclass(eq=False)
+class OffsetInGap(DistlogError):
+    """The offset has no record: compaction removed it, or its transaction was aborted. Continue at `next_offset`."""
+
+    reason = "OFFSET_IN_GAP"
+    text = "offset {offset} has no record, because it was compacted or its transaction was aborted: continue at offset {next_offset}"
+    offset: int
+    # No record lies before it.  It may be the end of the log.
+    next_offset: int
+
+
+@dataclass(eq=False)
 class OffsetMismatch(DistlogError):
     """The log does not end at the expected offset, because somebody else wrote to it.
 

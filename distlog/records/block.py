@@ -33,6 +33,8 @@ ATTRIBUTE_STRUCTURED = 1
 # Attribute bit 1: each frame is a Kafka record batch of magic 2.
 ATTRIBUTE_KAFKA = 2
 ATTRIBUTES_KNOWN = ATTRIBUTE_STRUCTURED | ATTRIBUTE_KAFKA
+# Bit 2 is never stored.  In `ConsumeBatchRequest.attributes_known` it says that the client reads Kafka batches with gaps.
+KNOWS_GAPS = 4
 # Limit of the offsets in joined blocks, because a row of a batch table counts them in 32 bits.
 RECORD_COUNT_MAX = (1 << 32) - 1
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-from distlog.records.block import crc32c
+from distlog.records.block import Block, crc32c
 from distlog.records.kafka import header
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
 
@@ -30,3 +30,17 @@ def control_batch(offset_count: int) -> bytes:
     return sparse_batch(
         {offset_count - 1: marker}, offset_count, header.CONTROL | header.TRANSACTIONAL
     )
+
+
+def numbered_block(first: int, layout: Sequence[str]) -> Block:
+    """Return Kafka batches from offset `first` on, one for each text.  The value of a record is its offset.
+
+    A text has a character for each offset: "r" for a record, "-" for a compacted one, and only "x" for a control batch.
+    """
+    blocks = []
+    for text in layout:
+        records = {at: (b"k", b"%d" % (first + at)) for at, kind in enumerate(text) if kind == "r"}
+        batch = control_batch(len(text)) if "x" in text else sparse_batch(records, len(text))
+        blocks.append(Block.from_kafka(batch))
+        first += len(text)
+    return Block.join(blocks)

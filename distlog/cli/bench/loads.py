@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from distlog.cli.bench.samples import LoadSamples
 from distlog.errors import InvalidRequest, ProducerStopped, Unreachable
-from distlog.records.block import PREFIX_SIZE
+from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE
 
 if TYPE_CHECKING:
     from distlog.client import Client, Consumer, Producer
@@ -169,19 +169,20 @@ async def _read_records(consumer: Consumer, end: int, samples: LoadSamples) -> b
             left -= 1
             if not left:
                 break
-        samples.add(began_at, count, size)
+        samples.add(began_at, count - left, size)
     return True
 
 
 async def _read_lists(consumer: Consumer, _end: int, samples: LoadSamples) -> bool:
     began_at = samples.now()
     async for batch in consumer.batches():
-        if not samples.take(len(batch.wanted)):
+        count = len(batch.offsets())
+        if not samples.take(count):
             return False
         size = 0
         for record in batch.records():
             size += len(record.value)
-        samples.add(began_at, len(batch.wanted), size)
+        samples.add(began_at, count, size)
         began_at = samples.now()
     return True
 
@@ -189,10 +190,13 @@ async def _read_lists(consumer: Consumer, _end: int, samples: LoadSamples) -> bo
 async def _read_batches(consumer: Consumer, _end: int, samples: LoadSamples) -> bool:
     began_at = samples.now()
     async for batch in consumer.batches():
-        if not samples.take(len(batch.wanted)):
+        count = len(batch.offsets())
+        if not samples.take(count):
             return False
-        size = len(batch.frames) - PREFIX_SIZE * batch.record_count
-        samples.add(began_at, len(batch.wanted), size * len(batch.wanted) // batch.record_count)
+        size = len(batch.frames)
+        if not batch.attributes & ATTRIBUTE_KAFKA:
+            size -= PREFIX_SIZE * batch.record_count
+        samples.add(began_at, count, size * len(batch.wanted) // batch.record_count)
         began_at = samples.now()
     return True
 

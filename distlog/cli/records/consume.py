@@ -14,7 +14,9 @@ import asyncio
 import logging
 import math
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
 from functools import cache
@@ -213,20 +215,37 @@ async def last_of(
     topic = await client.describe_topic(namespace.topic)
     partitions = chosen(topic, namespace.partition)
     ends = {each.partition: each.high_watermark for each in partitions}
-    starts = {
-        each.partition: max(each.start_offset, each.high_watermark - namespace.last)
-        for each in partitions
-    }
     found: list[tuple[int, bytes]] = []
-    consumer = client.consume(
-        namespace.topic, partition=namespace.partition, start=starts, end=ends
-    )
-    async with consumer, aclosing(consumer.batches()) as batches:
-        async for batch in batches:
-            found += [(batch.timestamp_ms, line) for line in lines_of(batch)]
+    for each in await asyncio.gather(
+        *(last_in(client, namespace, each, lines_of) for each in partitions)
+    ):
+        found += each
     found.sort(key=lambda timed: timed[0])
     lines = [line for _, line in found[-namespace.last :]] if namespace.last else []
     return lines, ends, None if namespace.follow else ends
+
+
+async def last_in(
+    client: Client,
+    namespace: argparse.Namespace,
+    partition: PartitionRange,
+    lines_of: Callable[[Batch], list[bytes]],
+) -> list[tuple[int, bytes]]:
+    """Return time and line of the last records of a partition.  Because of gaps, it may have to go back several times."""
+    found: list[tuple[int, bytes]] = []
+    end, step = partition.high_watermark, namespace.last
+    while len(found) < namespace.last and end > partition.start_offset:
+        start = max(partition.start_offset, end - step)
+        earlier = deque[tuple[int, bytes]](maxlen=min(namespace.last - len(found), end - start))
+        consumer = client.consume(
+            namespace.topic, partition=partition.partition, start=start, end=end
+        )
+        async with consumer, aclosing(consumer.batches()) as batches:
+            async for batch in batches:
+                earlier += [(batch.timestamp_ms, line) for line in lines_of(batch)]
+        found[:0] = earlier
+        end, step = start, 4 * step
+    return found
 
 
 async def first_of(client: Client, topic: str, partition: PartitionRange, timestamp_ms: int) -> int:
@@ -312,17 +331,21 @@ class PartLines:
 
     def __init__(self, lines_of: Callable[[Batch], list[bytes]]) -> None:
         self._lines_of = lines_of
-        # The frames of the current batch, and its lines from `_offset` on.
+        # The frames of the current batch, and the lines and offsets of its records.
         self._frames: memoryview | None = None
         self._lines: list[bytes] = []
-        self._offset = 0
+        self._offsets: Sequence[int] = ()
 
     def lines_of(self, part: Batch) -> list[bytes]:
         start, stop = part.wanted.start, part.wanted.stop
         if part.frames is not self._frames:
-            self._frames, self._offset = part.frames, start
-            self._lines = self._lines_of(replace(part, wanted=range(start, part.next_offset)))
-        return self._lines[start - self._offset : stop - self._offset]
+            rest = replace(part, wanted=range(start, part.next_offset))
+            self._frames, self._offsets, self._lines = (
+                part.frames,
+                rest.offsets(),
+                self._lines_of(rest),
+            )
+        return self._lines[bisect_left(self._offsets, start) : bisect_left(self._offsets, stop)]
 
 
 class GroupWarnings(logging.Handler):

@@ -1,4 +1,4 @@
-"""A consumer reads the records of one topic from an offset on, without a gap, and in order within each partition.
+"""A consumer reads the records of one topic from an offset on, each once, and in order within each partition.
 
 It starts with partition 0, the only one of most topics.  If the topic has more partitions, the node reports their number, and the consumer
 reads all of them concurrently, one batch at a time.
@@ -117,8 +117,8 @@ class Consumer:
         if record is None:
             if self._next_batch is None:
                 return None
-            self._batch, self._next_batch = self._next_batch, None
-            self._records = self._batch.records()
+            batch, self._next_batch = self._next_batch, None
+            self._records, self._batch = batch.records(), batch
             record = next(self._records)
         self._last = record
         return record
@@ -127,9 +127,10 @@ class Consumer:
         """Return the next batch, or the rest of the current one, if it has arrived; None: call `wait`."""
         batch, self._next_batch = self._next_batch, None
         if batch is None and self._batch is not None:
-            offset = self.positions[self._batch.partition]
-            if offset in self._batch.wanted:
-                batch = self._batch.from_offset(offset)
+            batch = self._batch.from_offset(self.positions[self._batch.partition])
+            if batch.is_gap:
+                self._hand_out(batch)
+                return None
         if batch is not None:
             self._hand_out(batch)
         return batch
@@ -156,7 +157,8 @@ class Consumer:
     async def _take(self) -> Batch | None:
         """Return the batch with the next record; None at the end."""
         FORKS.check()
-        self._hand_out(None)
+        # After the last record of a batch, the position also passes the gap behind that record.
+        self._hand_out(self._batch if next(self._records, None) is None else None)
         try:
             if not self.is_closed:
                 await self._begin()
@@ -164,10 +166,13 @@ class Consumer:
                 found = await self._next_of_any()
                 if self.is_closed:
                     break
-                if not isinstance(found, PartitionCount):
+                if isinstance(found, PartitionCount):
+                    self._read_all(found)
+                elif found is not None and found.is_gap:
+                    self._hand_out(found)
+                else:
                     self._has_ended = found is None
                     return found
-                self._read_all(found)
         except DistlogError:
             # Closing fails the calls that another task waits for.
             if not self.is_closed:

@@ -16,9 +16,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.consumer import LATEST, PREFETCH_SIZE_MIN, closed_before_end
@@ -37,6 +38,7 @@ logger = logging.getLogger("distlog.client.group_session")
 HANDLER_CHECK_INTERVAL_S = 0.25
 # The pause before another attempt to open partitions.
 RETRY_INTERVAL_S = 1.0
+NO_RECORDS: Iterator[Record] = iter(())
 
 
 @dataclass(slots=True, eq=False)
@@ -69,7 +71,19 @@ class Hand:
     taken: int
     # Whether a loop took them, as opposed to a single call of `next`.
     is_in_loop: bool = False
-    records: Iterator[Record] = field(default_factory=lambda: iter(()))
+    # The records from `taken` on; NO_RECORDS until they are decoded.
+    records: Iterator[Record] = NO_RECORDS
+    # The offsets of all records of the batch, once it is handed out in parts.
+    offsets: Sequence[int] = ()
+
+    def next_part(self, record_count_max: int | None) -> Batch:
+        """Return the batch from `taken` on, with at most `record_count_max` records."""
+        stop = self.batch.wanted.stop
+        if record_count_max is not None and stop - self.taken > record_count_max:
+            self.offsets = offsets = self.offsets or self.batch.offsets()
+            end = bisect_left(offsets, self.taken) + record_count_max
+            stop = offsets[end] if end < len(offsets) else stop
+        return replace(self.batch, wanted=range(self.taken, stop))
 
 
 class GroupSession:
@@ -166,7 +180,7 @@ class GroupSession:
         hand = self._hand
         if hand is None or not hand.is_in_loop or hand.share.position in (None, hand.taken):
             return
-        hand.taken = hand.share.position
+        hand.records, hand.taken = NO_RECORDS, hand.share.position
         logger.warning(
             "a new loop repeats the record at which the previous loop stopped: if that record was processed, call commit() between the "
             "loops group=%r topic=%s partition=%d offset=%d",
@@ -184,13 +198,19 @@ class GroupSession:
         share.position = taken = hand.taken
         if share.is_leaving or self._failure is not None:
             return None
-        record = next(hand.records, None)
-        if record is None or record.offset != taken:
+        # If Ctrl-C interrupts the next lines, the next call decodes the records again, and loses none.
+        records, hand.records = hand.records, NO_RECORDS
+        record = next(records, None)
+        if record is None:
             if taken >= hand.batch.wanted.stop:
                 return None
-            hand.records = hand.batch.from_offset(taken).records()
-            record = next(hand.records)
-        hand.taken, hand.is_in_loop = record.offset + 1, is_in_loop
+            records = hand.batch.from_offset(taken).records()
+            record = next(records, None)
+            if record is None:
+                # The batch ends with a gap.
+                share.position = hand.taken = hand.batch.wanted.stop
+                return None
+        hand.taken, hand.is_in_loop, hand.records = record.offset + 1, is_in_loop, records
         return record
 
     def take_batch(
@@ -201,9 +221,12 @@ class GroupSession:
         hand = self._hand
         if hand is None or hand.share.is_leaving or self._failure is not None:
             return None
-        wanted = range(hand.taken, hand.batch.wanted.stop)[:record_count_max]
-        hand.taken, hand.is_in_loop = wanted.stop, is_in_loop
-        return replace(hand.batch, wanted=wanted) if wanted else None
+        part = hand.next_part(record_count_max)
+        if part.is_gap:
+            hand.share.position = hand.taken = part.wanted.stop
+            return None
+        hand.records, hand.taken, hand.is_in_loop = NO_RECORDS, part.wanted.stop, is_in_loop
+        return part
 
     def check_complete(self, *, is_client_closed: bool = False) -> None:
         """Raise InvalidRequest if the client was closed before the program reached the end that it asked for."""

@@ -1,7 +1,8 @@
-"""Reads one partition in whole batches, without a gap, from any node.
+"""Reads one partition in whole batches, from any node.
 
 It reads from one node until that fails, and then continues at the next node, at the offset after the last returned batch.  It checks that
-every batch contains this offset, so it never skips or repeats a record.
+every batch contains this offset, so it never skips or repeats a record.  Batches also cover the offsets that have no record, so a batch may
+be nothing but a gap.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from distlog.errors import (
     ShuttingDown,
     Unreachable,
 )
-from distlog.records.block import ATTRIBUTE_KAFKA
+from distlog.records.block import ATTRIBUTE_KAFKA, KNOWS_GAPS
 
 logger = logging.getLogger("distlog.client.partition_reader")
 
@@ -89,7 +90,7 @@ class PartitionReader:
             consistency=log_pb2.CONSISTENCY_LOCAL
             if settings.local
             else log_pb2.CONSISTENCY_LINEARIZABLE,
-            attributes_known=ATTRIBUTE_KAFKA,
+            attributes_known=ATTRIBUTE_KAFKA | KNOWS_GAPS,
             counts_partitions=counts_partitions,
         )
         self._stream: BatchStream | None = None

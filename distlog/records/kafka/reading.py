@@ -86,12 +86,22 @@ def records_of(stored: StoredRecords, offsets: range | None = None) -> Iterator[
 
 def has_gaps(stored: StoredRecords) -> bool:
     """Tell whether a stored batch has an offset without a record.  Reads only the headers of its Kafka batches."""
-    if not stored.attributes & ATTRIBUTE_KAFKA:
-        return False
-    return any(
+    return bool(stored.attributes & ATTRIBUTE_KAFKA) and any(
         _record_count(HEADER.unpack_from(stored.frames, start)) != end - first
         for first, end, start, _ in kafka_batches(stored)
     )
+
+
+def is_gap(stored: StoredRecords, offsets: range) -> bool:
+    """Tell whether none of `offsets`, which are in `stored`, has a record.  Unpacks only if the headers leave that open."""
+    if not offsets or not stored.attributes & ATTRIBUTE_KAFKA:
+        return not offsets
+    for first, end, start, _ in kafka_batches(stored):
+        shared = range(max(first, offsets.start), min(end, offsets.stop))
+        missing_count = end - first - _record_count(HEADER.unpack_from(stored.frames, start))
+        if len(shared) > missing_count:
+            return False
+    return next(records_of(stored, offsets), None) is None
 
 
 class ReadRecords(NamedTuple):

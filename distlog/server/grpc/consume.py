@@ -12,15 +12,22 @@ A log holds only committed records, so a tail sends them without asking the lead
 that an offset does not exist.
 
 Kafka clients write Kafka batches.  Clients that read single records, or do not know Kafka batches, get the records in them.
+
+Compaction and aborted transactions leave *gaps*: offsets of a Kafka batch that have no record.  ConsumeStream skips them.  Consume fails
+there, because a loop that adds 1 to its offset would get the next record again and again.  ConsumeBatch sends them only to clients that
+know them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from dataclasses import replace
+from itertools import chain, takewhile
+from operator import attrgetter
 from typing import Any, NamedTuple, NoReturn
 
 from google.protobuf.message import DecodeError
@@ -30,17 +37,25 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
 from distlog.cluster.replica.replicated_log import ReplicatedLog, not_found
 from distlog.cluster.replica.status import Consistency
-from distlog.errors import InvalidRequest, OffsetOutOfRange, TopicNotFound
-from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, PREFIX, PREFIX_SIZE, Block
+from distlog.errors import InvalidRequest, OffsetInGap, OffsetOutOfRange, TopicNotFound
+from distlog.records.block import (
+    ATTRIBUTE_KAFKA,
+    ATTRIBUTE_STRUCTURED,
+    KNOWS_GAPS,
+    PREFIX,
+    PREFIX_SIZE,
+    Block,
+    crc32c,
+)
 from distlog.records.kafka import KafkaRecord, is_large
-from distlog.records.kafka.reading import records_from
+from distlog.records.kafka.reading import ReadRecords, has_gaps, records_from
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import read_deadline
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.read_budget import ReadBudget, Reader
 from distlog.server.grpc.requests import partition_of
-from distlog.storage.stored_batch import StoredBatch
+from distlog.storage.stored_batch import StoredBatch, StoredFrame
 
 CONSISTENCIES = {
     log_pb2.CONSISTENCY_LINEARIZABLE: Consistency.LINEARIZABLE,
@@ -57,6 +72,8 @@ BLOCK_SIZE_MAX = 1 << 20
 # Unpacked Kafka batches that are kept for clients that read record by record.
 KEPT_COUNT_MAX = 8
 KEPT_SIZE_MAX = 4 << 20
+# Consume searches this many batches for the end of a gap.
+GAP_BATCH_COUNT_MAX = 100
 FRAMES_FIELD = log_pb2.ConsumeBatchResponse.FRAMES_FIELD_NUMBER
 
 
@@ -89,10 +106,29 @@ class ConsumeCalls:
             batch, *_ = await self._log.read(
                 name, offset, size_max=ONE_BATCH, consistency=consistency
             )
-        if batch.attributes & ATTRIBUTE_KAFKA:
-            record = await self._kafka.read_one(name, batch, offset)
-            return kafka_response(record, request.partition)
-        return next(responses_from(batch, offset, request.partition))
+            if not batch.attributes & ATTRIBUTE_KAFKA:
+                return next(responses_from(batch, offset, request.partition))
+            record = await self._kafka.first_from(name, batch, offset)
+            if record is None:
+                raise OffsetInGap(offset, await self._end_of_gap(name, batch.next_offset))
+        if record.offset != offset:
+            raise OffsetInGap(offset, record.offset)
+        return kafka_response(record, request.partition)
+
+    async def _end_of_gap(self, name: TopicPartition, offset: int) -> int:
+        """Return the offset of the first record from `offset` on; without one, the offset at which the search ended."""
+        for _attempt in range(GAP_BATCH_COUNT_MAX):
+            if offset >= self._log.extent(name).high_watermark:
+                break
+            batch, *_ = await self._log.read(
+                name, offset, size_max=ONE_BATCH, consistency=Consistency.LOCAL
+            )
+            if not batch.attributes & ATTRIBUTE_KAFKA:
+                break
+            if record := await self._kafka.first_from(name, batch, offset):
+                return record.offset
+            offset = batch.next_offset
+        return offset
 
     async def consume_stream(self, request: log_pb2.ConsumeRequest, context: Any) -> None:
         """Send all records from an offset on."""
@@ -170,7 +206,7 @@ class Rendered(NamedTuple):
     next_offset: int
 
 
-# render(batches, offset) returns messages for one or more records from `offset` on, which is in the first batch.
+# render(batches, offset) returns messages for one or more offsets from `offset` on, which is in the first batch.
 Render = Callable[[Sequence[StoredBatch], int], Awaitable[Rendered]]
 
 
@@ -234,9 +270,12 @@ async def tail_records(
     async def render(batches: Sequence[StoredBatch], offset: int) -> Rendered:
         first = batches[0]
         if first.attributes & ATTRIBUTE_KAFKA:
-            records, size = await kafka.read(first, offset)
+            records, size, next_offset = await kafka.read(first, offset)
+            if not records:
+                # Nothing is written in a gap, so nothing else lets other tasks run.
+                await asyncio.sleep(0)
             messages = (kafka_response(record, partition) for record in records)
-            return Rendered(messages, size, records[-1].offset + 1)
+            return Rendered(messages, size, next_offset)
         batches = before_kafka(batches)
         responses = (
             responses_from(each, max(offset, each.base_offset), partition) for each in batches
@@ -272,8 +311,9 @@ class BatchTail:
         if self._request.counts_partitions:
             await self._tell_partition_count()
             wait = self._wait
-        knows_kafka = self._request.attributes_known & ATTRIBUTE_KAFKA
-        render = self._as_stored if knows_kafka else self._converted
+        needed = ATTRIBUTE_KAFKA | KNOWS_GAPS
+        knows_all = self._request.attributes_known & needed == needed
+        render = self._as_stored if knows_all else self._for_older_client
         await tail_rendered(
             self._log,
             self._name,
@@ -291,13 +331,23 @@ class BatchTail:
         messages = (serialized(batch, partition) for batch in batches)
         return Rendered(messages, frames_size(batches), end_of(batches))
 
+    async def _for_older_client(self, batches: Sequence[StoredBatch], offset: int) -> Rendered:
+        batches = before_gap(batches, offset)
+        if not batches:
+            problem = (
+                f"upgrade it to distlog 0.3 or later: it cannot skip the gaps that compaction or an aborted transaction left in "
+                f"partition {self._name.partition} at or after offset {offset} (bit 2 of attributes_known)"
+            )
+            raise InvalidRequest("client", problem)
+        knows_kafka = self._request.attributes_known & ATTRIBUTE_KAFKA
+        return await (self._as_stored if knows_kafka else self._converted)(batches, offset)
+
     async def _converted(self, batches: Sequence[StoredBatch], offset: int) -> Rendered:
         first = batches[0]
         if not first.attributes & ATTRIBUTE_KAFKA:
             return await self._as_stored(before_kafka(batches), offset)
-        records, size = await self._kafka.read(first, offset)
-        messages = self._blocks(records, first.timestamp_ms)
-        return Rendered(messages, size, records[-1].offset + 1)
+        records, size, next_offset = await self._kafka.read(first, offset)
+        return Rendered(self._blocks(records, first.timestamp_ms), size, next_offset)
 
     def _blocks(self, records: Sequence[KafkaRecord], timestamp_ms: int) -> Iterator[bytes]:
         for block, offset in kafka_blocks(records):
@@ -337,6 +387,29 @@ def before_kafka(batches: Sequence[StoredBatch]) -> Sequence[StoredBatch]:
         if batch.attributes & ATTRIBUTE_KAFKA:
             return batches[:number]
     return batches
+
+
+def before_gap(batches: Sequence[StoredBatch], offset: int) -> Sequence[StoredBatch]:
+    """Return the batches from `offset` on, up to the first Kafka batch with a gap; none if `offset` is in that one."""
+    if whole := list(takewhile(lambda batch: not has_gaps(batch), batches)):
+        return whole
+    # A stored batch may join the Kafka batches of several producers, and only some of them were aborted.
+    stored = batches[0]
+    parts = (_part_of(stored, frame) for frame in stored.split() if frame.next_offset > offset)
+    return list(takewhile(lambda part: not has_gaps(part), parts))
+
+
+def _part_of(batch: StoredBatch, frame: StoredFrame) -> StoredBatch:
+    """Return one frame as a batch of its own."""
+    frames = batch.frames[frame.position : frame.end_position]
+    count = frame.next_offset - frame.base_offset
+    return replace(
+        batch,
+        base_offset=frame.base_offset,
+        record_count=count,
+        data_crc32c=crc32c(frames),
+        frames=frames,
+    )
 
 
 def frames_size(batches: Sequence[StoredBatch]) -> int:
@@ -417,24 +490,28 @@ class KafkaRecords:
             OrderedDict()
         )
 
-    async def read(self, batch: StoredBatch, offset: int) -> tuple[Sequence[KafkaRecord], int]:
-        """Return records from `offset` on, at least one, and their size in bytes."""
+    async def read(self, batch: StoredBatch, offset: int) -> ReadRecords:
+        """Return the records of one or more offsets from `offset` on."""
         if self._worker is None or not _is_slow(batch):
-            return records_from(batch, offset, READ_SIZE)[:2]
-        return (await self._worker.submit(records_from, batch, offset, READ_SIZE))[:2]
+            return records_from(batch, offset, READ_SIZE)
+        return await self._worker.submit(records_from, batch, offset, READ_SIZE)
 
-    async def read_one(self, name: TopicPartition, batch: StoredBatch, offset: int) -> KafkaRecord:
-        """Return one record, and keep the next ones for a while: clients often ask for them next."""
+    async def first_from(
+        self, name: TopicPartition, batch: StoredBatch, offset: int
+    ) -> KafkaRecord | None:
+        """Return the first record of `batch` from `offset` on, if it has one.  Keep the next ones: clients often ask for them next."""
         key = (name, batch.base_offset, batch.data_crc32c)
         records = self._kept.pop(key, ())
         if not (records and records[0].offset <= offset <= records[-1].offset):
-            records, size = await self.read(batch, offset)
-            if size > KEPT_SIZE_MAX:
-                return records[0]
+            records, size, next_offset = (), 0, offset
+            while not records and next_offset < batch.next_offset:
+                records, size, next_offset = await self.read(batch, next_offset)
+            if not records or size > KEPT_SIZE_MAX:
+                return next(iter(records), None)
         self._kept[key] = records
         if len(self._kept) > KEPT_COUNT_MAX:
             self._kept.popitem(last=False)
-        return records[offset - records[0].offset]
+        return records[bisect_left(records, offset, key=attrgetter("offset"))]
 
 
 def _is_slow(batch: StoredBatch) -> bool:

@@ -131,6 +131,7 @@ CODES: dict[type[DistlogError], ErrorRow] = {
     ),
     errors.NotAuthenticated: ErrorRow(Code.SASL_AUTHENTICATION_FAILED),
     errors.OffsetOutOfRange: ErrorRow(Code.OFFSET_OUT_OF_RANGE),
+    errors.OffsetInGap: NEVER,
     errors.OffsetMismatch: NEVER,
     errors.NotLeader: NOT_LEADER,
     errors.NoLeader: NOT_LEADER,

@@ -78,7 +78,8 @@ class LogServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Consume(self, request, context):
-        """Read the record at one offset.  OUT_OF_RANGE only when the node has proof that there is none.
+        """Read the record at one offset.  OUT_OF_RANGE only when the node has proof that there is none.  Compaction and aborted transactions
+        leave gaps: there the call fails with NOT_FOUND, and the reason OFFSET_IN_GAP names the next offset.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -93,7 +94,7 @@ class LogServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ConsumeStream(self, request, context):
-        """Read from an offset on, then wait for what is appended; the stream ends only with an error (or the caller's cancel).
+        """Read from an offset on, then wait for what is appended; the stream ends only with an error (or the caller's cancel).  It skips gaps.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

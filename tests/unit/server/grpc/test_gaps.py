@@ -1,0 +1,118 @@
+"""Each gRPC call skips gaps or names them, and released clients stop there."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import sys
+from pathlib import Path
+
+import pytest
+
+from distlog import Client
+from distlog.api.log.v1 import log_pb2
+from distlog.cli.records import consume
+from distlog.errors import OffsetInGap
+from tests.support.commands import environment, parsed
+from tests.support.gaps import numbered_block
+from tests.support.grpc_server import Serving, serve
+from tests.support.released import RELEASES, variables
+
+# The stored batches; see `numbered_block`.
+LAYOUT = (["rr"], ["r", "xx", "rr"], ["--r-r"], ["xxx"], ["---"], ["--r"], ["r", "xx"], ["x"])
+KINDS = "".join(map("".join, LAYOUT))
+OFFSETS = [offset for offset, kind in enumerate(KINDS) if kind == "r"]
+
+
+def fill(server: Serving) -> str:
+    """Write LAYOUT, and return the server's address."""
+    for layout in LAYOUT:
+        first = server.fake.topics["default"].high_watermark
+        server.fake.append_block(numbered_block(first, layout))
+    return f"127.0.0.1:{server.port}"
+
+
+def test_read_in_gap_names_next_offset() -> None:
+    async def body(server: Serving) -> None:
+        async with Client(fill(server)) as client:
+            for offset in (*range(len(KINDS)), *reversed(range(len(KINDS)))):
+                if offset in OFFSETS:
+                    assert (await client.read(offset)).value == b"%d" % offset
+                    continue
+                with pytest.raises(OffsetInGap) as raised:
+                    await client.read(offset)
+                following = min(each for each in (*OFFSETS, len(KINDS)) if each > offset)
+                assert raised.value.next_offset == following
+
+    serve(body)
+
+
+def test_stream_skips_gaps() -> None:
+    async def body(server: Serving) -> None:
+        fill(server)
+        last = server.fake.append(b"last")
+        for start in range(last):
+            stream = server.log.ConsumeStream(log_pb2.ConsumeRequest(offset=start))
+            wanted = [each for each in (*OFFSETS, last) if each >= start]
+            assert [(await stream.read()).offset for _ in wanted] == wanted
+            stream.cancel()
+
+    serve(body)
+
+
+def test_command_counts_records_not_offsets() -> None:
+    async def body(server: Serving) -> None:
+        address = fill(server)
+        for arguments, offsets in {
+            "": OFFSETS,
+            "--last 1": OFFSETS[-1:],
+            "--last 4": OFFSETS[-4:],
+            "--last 99": OFFSETS,
+            "--from 3 -n 3": [5, 6, 9],
+            "--from 22": [],
+        }.items():
+            output = io.BytesIO()
+            await consume.consume(
+                parsed(consume, None, *arguments.split(), "--server", address), output
+            )
+            assert output.getvalue() == b"".join(b"%d\n" % each for each in offsets)
+
+    serve(body)
+
+
+RELEASED_READER = """
+import asyncio, sys
+from distlog.client import Client
+from distlog.errors import InvalidRequest
+
+async def main():
+    async with Client([sys.argv[1]]) as client:
+        for start in 0, 5, 21:
+            try:
+                async with client.consume(start=start) as records:
+                    async for record in records:
+                        print(record.offset, record.value.decode(), sep="=", end=" ")
+            except InvalidRequest as error:
+                print(str(error).partition(" or later")[0])
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", RELEASES)
+def test_released_client_is_told_to_upgrade(version: str, tmp_path: Path) -> None:
+    source = RELEASES[version].unpack(tmp_path)
+
+    async def body(server: Serving) -> None:
+        reader = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-c", RELEASED_READER, fill(server)),
+            env=environment(**variables(source)),
+            stdout=asyncio.subprocess.PIPE,
+        )
+        output, _ = await reader.communicate()
+        advice = "client: upgrade it to distlog 0.3"
+        read = ("0=0 1=1 2=2", "5=5 6=6", "21=21")
+        assert output.decode().splitlines() == [f"{each} {advice}" for each in read]
+
+    serve(body)
