@@ -374,6 +374,28 @@ class GroupRebalancing(DistlogError):
     group: str
 
 
+# --- Kafka's transactions -------------------------------------------------------------------------
+
+
+@dataclass(eq=False)
+class TransactionNotFound(DistlogError):
+    """The transactional id was never used, has expired, or belongs to another producer id. Nothing was written."""
+
+    reason = "TRANSACTION_NOT_FOUND"
+    text = "transactional id {transactional_id!r} is unknown, or belongs to another producer"
+    transactional_id: str
+
+
+@dataclass(eq=False)
+class TransactionStateInvalid(DistlogError):
+    """The request does not fit the state of the transaction. Nothing was written."""
+
+    reason = "TRANSACTION_STATE_INVALID"
+    text = "transactional id {transactional_id!r}: {problem}"
+    transactional_id: str
+    problem: str
+
+
 # --- Members of the cluster -----------------------------------------------------------------------
 
 

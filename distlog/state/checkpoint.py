@@ -64,7 +64,16 @@ SECTION_HEAD = struct.Struct("<HHIQ")
 ROW_SIZE = struct.Struct("<I")
 # Section kinds: consumer groups, their committed offsets, users, settings of topics, and the lifetime of offsets.
 GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS, OFFSET_LIFETIME = 1, 2, 4, 5, 6
-SECTIONS = (GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS, OFFSET_LIFETIME)
+# Kafka's transactions: their ids, the offsets that open ones have written, the aborted ranges, and the staged offsets of groups.
+TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES, STAGED_OFFSETS = TRANSACTION_SECTIONS = range(11, 15)
+SECTIONS = (
+    GROUPS,
+    COMMITTED_OFFSETS,
+    USERS,
+    TOPIC_SETTINGS,
+    OFFSET_LIFETIME,
+    *TRANSACTION_SECTIONS,
+)
 # The section of hidden logs.  A row: log_id, partition_id, role; then the mark, as in PARTITION.
 HIDDEN_LOGS = 9
 HIDDEN_LOG = struct.Struct("<QQBQQqQQ")

@@ -55,6 +55,12 @@ from distlog.state.settings import (
     encode_settings,
     encode_settings_change,
 )
+from distlog.state.transactions.commands import (
+    TRANSACTION_KINDS,
+    TransactionCommand,
+    decode_transaction_command,
+    encode_transaction_command,
+)
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
@@ -73,6 +79,8 @@ FIRST_LEVEL, HIGHEST_LEVEL = 1, 4
 GROUP_LIFETIME_LEVEL = 4
 # From this level on, committed offsets can be negative.
 NEGATIVE_OFFSETS_LEVEL = 4
+# From this level on, Kafka's producers have transactions.
+TRANSACTIONS_LEVEL = 4
 # From this level on, topics have configs, such as those of compaction.
 TOPIC_CONFIGS_LEVEL = 4
 
@@ -86,7 +94,9 @@ SET_TOPIC_SETTINGS = 15
 EXPIRE_GROUPS, SET_OFFSET_LIFETIME = 16, 17
 # The append carries a producer stamp.
 FLAG_PRODUCER = 1
-# The append carries an expected offset.  (Bit 1 is reserved for transactions.)
+# The append belongs to the open transaction of a Kafka producer.
+FLAG_TRANSACTIONAL = 2
+# The append carries an expected offset.
 FLAG_EXPECTED_OFFSET = 4
 # CREATE_TOPIC carries a retention; it carries a partition count other than 1.
 FLAG_RETENTION, FLAG_PARTITIONS = 1, 2
@@ -102,7 +112,7 @@ FLAG_KAFKA = 1
 FLAG_OPEN = 1
 # The flags that a command of each kind may have; there are no others.
 FLAGS = {
-    APPEND: FLAG_PRODUCER | FLAG_EXPECTED_OFFSET,
+    APPEND: FLAG_PRODUCER | FLAG_TRANSACTIONAL | FLAG_EXPECTED_OFFSET,
     CREATE_TOPIC: FLAG_RETENTION | FLAG_PARTITIONS,
     TRIM_TOPIC: 0,
     DELETE_TOPIC: 0,
@@ -119,6 +129,7 @@ FLAGS = {
     SET_TOPIC_SETTINGS: FLAG_RETENTION | FLAG_PARTITIONS | FLAG_CREATION | FLAG_CONFIGS,
     EXPIRE_GROUPS: 0,
     SET_OFFSET_LIFETIME: 0,
+    **dict.fromkeys(TRANSACTION_KINDS, 0),
 }
 
 ENTRY_HEADER = struct.Struct("<BBBHIq")
@@ -153,6 +164,7 @@ class ProducerStamp:
     # A producer of distlog numbers its appends.  A Kafka producer numbers its records, and this is the first one of the append.
     sequence: int
     is_kafka: bool = False
+    is_transactional: bool = False
 
     def next_sequence(self, record_count: int) -> int:
         """Return the sequence that follows this append of `record_count` records."""
@@ -314,7 +326,13 @@ SmallCommand = TrimTopic | DeleteTopic | OpenProducer | ConfigureTopic | RaiseLe
 GroupCommand = CommitOffsets | StoreGroup | DeleteOffsets | ExpireGroups | SetOffsetLifetime
 UserCommand = SetUser | RemoveUser
 OtherCommand = (
-    CreateTopic | SetTopicSettings | ChangePolicy | SmallCommand | GroupCommand | UserCommand
+    CreateTopic
+    | SetTopicSettings
+    | ChangePolicy
+    | SmallCommand
+    | GroupCommand
+    | UserCommand
+    | TransactionCommand
 )
 Command = Append | OtherCommand
 
@@ -358,7 +376,7 @@ def _encode_append(command: Append, parts: list[bytes | memoryview]) -> None:
     if stamp is None:
         flags, head = 0, APPEND_HEAD.pack(command.partition_id)
     else:
-        flags = FLAG_PRODUCER
+        flags = FLAG_PRODUCER | FLAG_TRANSACTIONAL * stamp.is_transactional
         head = STAMPED_APPEND_HEAD.pack(
             command.partition_id, stamp.producer_id, stamp.sequence, stamp.epoch, stamp.is_kafka
         )
@@ -408,6 +426,9 @@ def _encode_body(command: OtherCommand) -> tuple[int, int, bytes]:
             return SET_USER, 0, encode_user(user)
         case RemoveUser(name, mechanisms):
             return REMOVE_USER, 0, encode_removal(name, mechanisms)
+        case _:
+            kind, body = encode_transaction_command(command)
+            return kind, 0, body
 
 
 def _encode_create(command: CreateTopic) -> tuple[int, int, bytes]:
@@ -479,6 +500,8 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
         return ChangePolicy(*decode_change(payload[body:end], body), may_open=bool(flags)), end
     if kind in (COMMIT_OFFSETS, STORE_GROUP, DELETE_OFFSETS, EXPIRE_GROUPS, SET_OFFSET_LIFETIME):
         return _decode_group_command(kind, payload[body:end], body), end
+    if kind in TRANSACTION_KINDS:
+        return _decode_transaction_command(kind, payload[body:end], body), end
     if kind in (SET_USER, REMOVE_USER):
         return _decode_user_command(kind, payload[body:end], body), end
     return _decode_small(kind, flags, payload[body:end], body), end
@@ -486,6 +509,7 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
 
 def _decode_append(payload: bytes, start: int, end: int, flags: int) -> Append:
     stamp = expected_offset = None
+    is_transactional = bool(flags & FLAG_TRANSACTIONAL)
     has_stamp, has_expected = flags & FLAG_PRODUCER, flags & FLAG_EXPECTED_OFFSET
     expected_start = start + (STAMPED_APPEND_HEAD.size if has_stamp else APPEND_HEAD.size)
     block_start = expected_start + EXPECTED_OFFSET.size * bool(has_expected)
@@ -499,9 +523,11 @@ def _decode_append(payload: bytes, start: int, end: int, flags: int) -> Append:
         )
         if kind > 1:
             raise EntryUnknown(found=f"an append by a producer of kind {kind}")
-        stamp = ProducerStamp(producer_id, epoch, sequence, is_kafka=bool(kind))
+        stamp = ProducerStamp(producer_id, epoch, sequence, bool(kind), is_transactional)
     else:
         (partition_id,) = APPEND_HEAD.unpack_from(payload, start)
+    if is_transactional and not (stamp and stamp.is_kafka):
+        raise EntryUnknown(found="a transactional append without a Kafka producer")
     try:
         block = Block.decode(memoryview(payload)[block_start:end], known=ATTRIBUTES_KNOWN)
     except InvalidRequest as error:
@@ -583,6 +609,13 @@ def _decode_group_command(kind: int, body: bytes, position: int) -> GroupCommand
         return DeleteOffsets(*decode_forgotten(body))
     except (struct.error, ValueError) as error:
         raise EntryCorrupt(position=position, problem=f"consumer group: {error}") from error
+
+
+def _decode_transaction_command(kind: int, body: bytes, position: int) -> TransactionCommand:
+    try:
+        return decode_transaction_command(kind, body)
+    except (struct.error, ValueError) as error:
+        raise EntryCorrupt(position=position, problem=f"transaction: {error}") from error
 
 
 def _decode_user_command(kind: int, body: bytes, position: int) -> UserCommand:

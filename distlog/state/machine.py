@@ -37,6 +37,7 @@ from distlog.records.block import (
     RECORD_COUNT_MAX,
     Block,
 )
+from distlog.records.kafka.control import control_batch
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, RULE_COUNT_MAX, Policy, problem_of
 from distlog.state.access import UserTable
@@ -99,6 +100,7 @@ from distlog.state.results import (
     TopicCreated,
     TopicDeleted,
     TopicTrimmed,
+    TransactionChanged,
     UsersChanged,
 )
 from distlog.state.settings import (
@@ -109,6 +111,15 @@ from distlog.state.settings import (
     decode_settings_rows,
 )
 from distlog.state.topics import Partition, Topic, Topics, synced_log
+from distlog.state.transactions.commands import (
+    BeginTransaction,
+    EndTransaction,
+    ExpireTransactionalIds,
+    OpenTransactionalProducer,
+    SpillAborted,
+    StageOffsets,
+)
+from distlog.state.transactions.table import TransactionTable
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log import Log
 from distlog.storage.retention import Retention
@@ -168,6 +179,7 @@ class StateMachine:
         self.producers = producers
         self.kafka_producers = kafka_producers
         self.groups = groups
+        self.transactions = TransactionTable(groups, topics.by_id)
         # The access policy.  Each change replaces the whole object and calls `policy_changed`.
         self.policy: Policy = NO_POLICY
         self.policy_changed: Callable[[], None] = _ignore
@@ -235,6 +247,10 @@ class StateMachine:
             machine.users = UserTable(image.sections.get(USERS, ()))
         except (struct.error, ValueError) as error:
             raise CorruptCheckpoint(topics_path, f"users: {error}") from error
+        try:
+            machine.transactions.restore(image.sections)
+        except (struct.error, ValueError) as error:
+            raise CorruptCheckpoint(topics_path, f"transactions: {error}") from error
         machine.last_applied_index, machine.last_applied_term = image.raft_index, image.term
         machine.policy = image.policy
         machine.level = image.level
@@ -279,6 +295,12 @@ class StateMachine:
     def partition_by_name(self, name: TopicPartition) -> Partition | None:
         return self._topics.partitions_by_name.get(name)
 
+    def stable_offset(self, partition: Partition) -> int:
+        """Return the last stable offset: the first record of any open transaction, or else the high watermark."""
+        first, log = self.transactions.partitions.first_open(partition.partition_id), partition.log
+        # A trim may pass an open transaction.
+        return log.next_offset if first is None else max(first, log.start_offset)
+
     # --- Check -----------------------------------------------------------------------------------
 
     def check(
@@ -309,8 +331,14 @@ class StateMachine:
                 return self._check_trim(partition_id, start_offset)
             case DeleteTopic(topic_id):
                 return self._check_delete(topic_id)
-            case RaiseLevel() | ExpireGroups():
+            case RaiseLevel() | ExpireGroups() | ExpireTransactionalIds():
                 return None
+            case (
+                OpenTransactionalProducer() | BeginTransaction() | StageOffsets() | EndTransaction()
+            ):
+                return self.transactions.check(command)
+            case SpillAborted():
+                return self.transactions.partitions.check_spill(command)
             case CommitOffsets(group, member_id, generation, offsets):
                 return self.groups.check_commit(group, member_id, generation, offsets)
             case StoreGroup(stored):
@@ -371,6 +399,8 @@ class StateMachine:
             return self.producers.check(stamp, command.partition_id, expected)
         if stamp.producer_id in self.producers:
             return ProducerUnknown(stamp.producer_id)
+        if refused := self.transactions.check_append(stamp, command.partition_id):
+            return refused
         return self.kafka_producers.check(
             stamp,
             command.partition_id,
@@ -519,6 +549,11 @@ class StateMachine:
         return AppendResult(base_offset, record_count, duplicate=False)
 
     def _record_producer(self, stamp: ProducerStamp, command: Append, base_offset: int) -> None:
+        if stamp.is_transactional:
+            end = base_offset + command.block.record_count
+            self.transactions.partitions.appended(
+                command.partition_id, stamp.producer_id, base_offset, end
+            )
         if stamp.is_kafka:
             self.kafka_producers.record(
                 stamp,
@@ -579,8 +614,12 @@ class StateMachine:
             case TrimTopic(partition_id, start_offset):
                 partition = self._topics.partitions[partition_id]
                 self._topics.trim(partition, start_offset, self.last_applied_index)
+                self.transactions.partitions.trimmed(partition_id, partition.log.start_offset)
                 return TopicTrimmed(partition.log.start_offset)
             case DeleteTopic(topic_id):
+                for partition in self._topics.by_id[topic_id].partitions:
+                    self.transactions.partitions.deleted(partition.partition_id)
+                self.transactions.staged.topic_deleted(topic_id)
                 self._topics.delete(self._topics.by_id[topic_id], self.last_applied_index)
                 self.groups.topic_deleted(topic_id)
                 return TopicDeleted(topic_id)
@@ -599,8 +638,24 @@ class StateMachine:
                 self.users.remove(name, mechanisms)
                 self.users_changed()
                 return UsersChanged()
+            case (
+                OpenTransactionalProducer() | BeginTransaction() | StageOffsets() | EndTransaction()
+            ):
+                return self.transactions.apply(command, self.producers.now_ms)
+            case SpillAborted():
+                return self._apply_spill(command)
+            case ExpireTransactionalIds():
+                self.transactions.expire(self.producers.now_ms)
+                return TransactionChanged()
             case _:
                 return self._apply_group(command)
+
+    def _apply_spill(self, command: SpillAborted) -> TransactionChanged:
+        partition = self._topics.partitions[command.partition_id]
+        offset, block = partition.log.next_offset, Block.from_kafka(control_batch(1, command.rows))
+        self._write_run(_Run(partition, offset + 1, [block]), self.producers.now_ms)
+        self.transactions.partitions.spilled(command, offset)
+        return TransactionChanged()
 
     def _apply_group(self, command: GroupCommand) -> Result:
         now_ms = self.producers.now_ms
@@ -609,12 +664,15 @@ class StateMachine:
                 # An offset's topic may have been deleted since the commit was proposed.
                 known = [each for each in offsets if each.topic_id in self._topics.partitions]
                 self.groups.commit(group, known, now_ms)
+                self.transactions.staged.supersede(group, (each[:2] for each in known))
                 return OffsetsCommitted()
             case StoreGroup(stored):
                 self.groups.store(stored, now_ms)
                 return GroupStored(stored.generation)
             case DeleteOffsets(group, partitions):
                 self.groups.forget(group, partitions)
+                staged = self.transactions.staged
+                staged.supersede(group, partitions or staged.places_of(group))
                 return OffsetsDeleted()
             case ExpireGroups(groups):
                 self.groups.expire(groups, now_ms)
@@ -662,8 +720,8 @@ class StateMachine:
         return bool(self.policy.rules or len(self.users))
 
     def take_changed(self) -> set[int]:
-        """Return the ids of the partitions that have grown or were deleted since the last call."""
-        return self._topics.take_changed()
+        """Return the ids of the partitions that have grown, were deleted, or have a new stable offset since the last call."""
+        return self._topics.take_changed() | self.transactions.partitions.take_changed()
 
     def close_idle_files(self) -> None:
         """Close idle files when the process runs out of descriptors.  Any thread may call this."""
@@ -706,6 +764,7 @@ class StateMachine:
             USERS: self.users.rows(),
             TOPIC_SETTINGS: self._topics.settings_rows(),
             OFFSET_LIFETIME: self.groups.setting_rows(),
+            **self.transactions.capture(),
         }
         return CheckpointImage(
             previous=previous,

@@ -100,6 +100,11 @@ class OffsetLifetimeSet:
 
 
 @dataclass(frozen=True, slots=True)
+class TransactionChanged:
+    """A command for transactions has taken effect, now or in an earlier attempt."""
+
+
+@dataclass(frozen=True, slots=True)
 class UsersChanged:
     """The user was added, changed or removed."""
 
@@ -118,6 +123,7 @@ Result = (
     | GroupStored
     | OffsetsDeleted
     | OffsetLifetimeSet
+    | TransactionChanged
     | UsersChanged
     | DistlogError
 )

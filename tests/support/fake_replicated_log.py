@@ -443,6 +443,7 @@ class FakeReplicatedLog:
         *,
         size_max: int,
         consistency: Consistency = Consistency.LINEARIZABLE,
+        uncommitted: bool = False,
     ) -> Sequence[StoredBatch]:
         self._ask("read")
         found = self._partition(partition)
@@ -470,7 +471,9 @@ class FakeReplicatedLog:
         self._ask("wait_for")
         await self._wait({self._partition(partition).name: offset})
 
-    async def wait_for_any(self, offsets: Mapping[TopicPartition, int]) -> None:
+    async def wait_for_any(
+        self, offsets: Mapping[TopicPartition, int], *, uncommitted: bool = False
+    ) -> None:
         self._ask("wait_for_any")
         await self._wait(
             {self._partition(partition).name: offset for partition, offset in offsets.items()}

@@ -22,6 +22,7 @@ from distlog.state.commands import (
     GROUP_LIFETIME_LEVEL,
     NEGATIVE_OFFSETS_LEVEL,
     TOPIC_CONFIGS_LEVEL,
+    TRANSACTIONS_LEVEL,
     AddPartitions,
     Append,
     ChangePolicy,
@@ -39,6 +40,7 @@ from distlog.state.commands import (
 )
 from distlog.state.machine import StateMachine
 from distlog.state.settings import NO_SETTINGS
+from distlog.state.transactions.commands import TransactionCommand
 
 
 class Need(NamedTuple):
@@ -62,6 +64,7 @@ NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to 
 TRANSACTION_RULES = Need(4, "Rules for transactional ids")
 USERS = Need(3, "Users with passwords")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
+TRANSACTIONS = Need(TRANSACTIONS_LEVEL, "Kafka's transactions")
 NEGATIVE_OFFSETS = Need(NEGATIVE_OFFSETS_LEVEL, "Negative committed offsets")
 
 
@@ -100,7 +103,8 @@ def need_of(command: Command) -> Need:
         case SetUser() | RemoveUser():
             return USERS
         case _:
-            return NOTHING_NEW
+            # A transactional append needs an open transaction, so the cluster has the level by then.
+            return TRANSACTIONS if isinstance(command, TransactionCommand) else NOTHING_NEW
 
 
 def _is_for_transactions(rule: Rule) -> bool:

@@ -397,6 +397,30 @@ class GroupCoordinator:
         """Start an offset commit.  Return an error or None for each partition, in order, and a future for the accepted offsets.
 
         The future is None if no offset was accepted.  The caller must cancel it when giving up, and pass its errors to `confirmed_refusal`.
+        Raises as `check_offsets` does.
+        """
+        refusals, command = self.check_offsets(
+            name,
+            offsets,
+            member_id=member_id,
+            instance_id=instance_id,
+            generation=generation,
+            any_offset=any_offset,
+        )
+        return refusals, None if command is None else self._gather(command)
+
+    def check_offsets(
+        self,
+        name: str,
+        offsets: Sequence[NewOffset],
+        *,
+        member_id: str = "",
+        instance_id: str = "",
+        generation: int = OUTSIDE,
+        any_offset: bool = False,
+    ) -> tuple[list[DistlogError | None], CommitOffsets | None]:
+        """Check a member and its offsets.  Return an error or None for each partition, and the command for the accepted ones, if any.
+
         A commit without a member comes from outside the group, and only an empty group accepts it.
         any_offset: accept negative offsets and those beyond the end, as Kafka does.
 
@@ -431,11 +455,10 @@ class GroupCoordinator:
                 found = [error or each for error, each in zip(refused, found, strict=True)]
         # The last offset of a repeated partition counts.
         known = {each[:2]: each for each in found if isinstance(each, CommittedOffset)}
-        committed = None
-        if known:
-            command = CommitOffsets(name, member_id, generation, tuple(known.values()))
-            committed = self._gather(command)
-        return [None if isinstance(each, CommittedOffset) else each for each in found], committed
+        command = (
+            CommitOffsets(name, member_id, generation, tuple(known.values())) if known else None
+        )
+        return [None if isinstance(each, CommittedOffset) else each for each in found], command
 
     async def committed(
         self, name: str, partitions: Sequence[TopicPartition] | None = None
@@ -459,6 +482,18 @@ class GroupCoordinator:
                     found[partition] = offset
         return found
 
+    def unstable(self, name: str) -> set[TopicPartition]:
+        """Return the partitions for which an open transaction has staged an offset.  Call it in the same step as `committed` returns.
+
+        A consumer that resumed there would repeat the work of that transaction, if it commits.
+        """
+        state = self._known_state
+        return {
+            TopicPartition(topic.name, number)
+            for topic_id, number in state.transactions.staged.places_of(name)
+            if (topic := state.topic_by_id(topic_id))
+        }
+
     async def begin_at_end(
         self, name: str, topics: Iterable[str], *, member_id: str, generation: int
     ) -> None:
@@ -478,10 +513,9 @@ class GroupCoordinator:
                 if topic is None:
                     raise TopicNotFound(each)
                 if topic.topic_id not in known:
-                    logs = [partition.log for partition in topic.partitions]
                     ends += [
-                        CommittedOffset(topic.topic_id, number, log.next_offset)
-                        for number, log in enumerate(logs)
+                        CommittedOffset(topic.topic_id, number, state.stable_offset(partition))
+                        for number, partition in enumerate(topic.partitions)
                     ]
             if ends:
                 try:

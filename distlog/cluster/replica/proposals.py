@@ -47,6 +47,8 @@ from distlog.errors import (
     StorageFull,
     TopicExists,
     TopicNotFound,
+    TransactionNotFound,
+    TransactionStateInvalid,
     UpgradeNeeded,
     UserNotFound,
 )
@@ -68,6 +70,7 @@ from distlog.state.kafka_producers import BATCH_COUNT
 from distlog.state.machine import StateMachine
 from distlog.state.producers import WINDOW_SEQUENCE_COUNT
 from distlog.state.results import AppendResult, Result
+from distlog.state.transactions.commands import EndTransaction
 
 # A step packs the waiting commands into entries of about this size.  One large entry would delay the entries after it.
 ENTRY_SIZE_TARGET = 1 << 20
@@ -81,8 +84,8 @@ GATHER_PAUSE_S = 0.001
 GATHER_TIME_MAX_S = 0.005
 
 # Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
-# could free space.
-FREEING = (TrimTopic, DeleteTopic)
+# could free space.  Ending a transaction frees none, but it writes to no log, and readers wait for it.
+FREEING = (TrimTopic, DeleteTopic, EndTransaction)
 
 
 # Receives the outcome of a command: a future, or a callback that gets the result or the error.
@@ -513,6 +516,8 @@ STALE_IF_DEPOSED = (
     GroupNotEmpty,
     GroupNotFound,
     UserNotFound,
+    TransactionNotFound,
+    TransactionStateInvalid,
 )
 # (producer id, epoch, partition id)
 WindowKey = tuple[int, int, int]

@@ -6,6 +6,8 @@ OutcomeUnknown.  Appends and reads are never forwarded to another node.
 
 Any node serves the records that it has at once, because logs hold only committed records.  It reports a record as missing only after a read
 index has confirmed that.  So a read is linearizable unless the caller asks for LOCAL.
+
+Readers see no records of open or aborted transactions, unless they ask for `uncommitted`.  For them a log ends at its stable offset.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.retention import Trimmer
+from distlog.cluster.replica.spills import Spills
 from distlog.cluster.replica.status import (
     ClusterNodes,
     Consistency,
@@ -39,6 +42,7 @@ from distlog.cluster.replica.status import (
     readiness_of,
 )
 from distlog.cluster.replica.tails import Tails
+from distlog.cluster.replica.transaction_coordinator import TransactionCoordinator
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -84,6 +88,7 @@ from distlog.state.settings import (
     TopicSettings,
 )
 from distlog.state.topics import Partition, Topic
+from distlog.state.transactions.aborted import Aborted, committed_batches
 from distlog.storage.journal.durability import Durability
 from distlog.storage.log import StoredBatch
 from distlog.storage.retention import KEEP_ALL, Retention
@@ -148,6 +153,15 @@ class ReplicatedLog:
             leading_term=self._leading_term,
             learn=self.confirm,
         )
+        self.transactions = TransactionCoordinator(
+            clock=self.clock,
+            state=lambda: self._state,
+            random=lambda: self._replica.random,
+            propose=self._propose,
+            settled=self._settled,
+            leading_term=self._leading_term,
+        )
+        self._spills = Spills(read_worker)
         # A progress message while this node opens its files; otherwise "".
         self.opening = ""
 
@@ -423,6 +437,7 @@ class ReplicatedLog:
         self._trimmer.tick()
         if self.is_leader:
             self.groups.tick()
+            self.transactions.tick()
 
     def _refusal(self) -> DistlogError:
         """Return the error for a write while this node is stopping or is not a ready leader.  Nothing was written."""
@@ -460,6 +475,8 @@ class ReplicatedLog:
             cause = "leadership was lost before the append was committed"
             self.proposals.abandon(cause, self._refusal)
             self.groups.abandon(self._refusal())
+        elif self.is_leader:
+            self.transactions.lead()
         for callback in self._role_callbacks:
             callback()
 
@@ -468,7 +485,10 @@ class ReplicatedLog:
     def extent(self, partition: TopicPartition) -> LogExtent:
         """Return the readable range of a partition as this node has applied it.  Raises TopicNotFound."""
         found = self._partition(partition)
-        return LogExtent(found.log.start_offset, found.log.next_offset, found.partition_id)
+        first_open = self._state.transactions.partitions.first_open(found.partition_id)
+        return LogExtent(
+            found.log.start_offset, found.log.next_offset, found.partition_id, first_open
+        )
 
     def record_size_max(self, name: str) -> int:
         """Return the record size limit of a topic; 0 if the topic uses the node's limit, or does not exist."""
@@ -569,36 +589,60 @@ class ReplicatedLog:
         *,
         size_max: int,
         consistency: Consistency = Consistency.LINEARIZABLE,
+        uncommitted: bool = False,
     ) -> list[StoredBatch]:
         """Return whole batches, starting with the one that holds `offset`: at least one, and about `size_max` bytes.
 
+        Control batches replace aborted ones, unless `uncommitted` is set.
         Unless `consistency` is LOCAL, a read index confirms that the topic or the offset does not exist yet.  Raises OffsetOutOfRange,
         TopicNotFound, CorruptBatch, and NoLeader if no leader can confirm the read.  The caller must set a timeout.
         """
         found = self._state.partition_by_name(partition)
         if consistency is Consistency.LINEARIZABLE and (
-            found is None or offset >= found.log.next_offset
+            found is None or offset >= self._end(found, uncommitted)
         ):
             await self._replica.reads.wait()
             found = self._state.partition_by_name(partition)
         if found is None:
             raise not_found(partition)
-        if offset < found.log.start_offset or offset >= found.log.next_offset:
+        end = self._end(found, uncommitted)
+        if offset < found.log.start_offset or offset >= end:
             raise OffsetOutOfRange(
                 offset=offset,
                 start_offset=found.log.start_offset,
-                high_watermark=found.log.next_offset,
+                high_watermark=end,
             )
         plan = found.log.plan_read(offset, size_max)
+        # Take the ranges before the read: a trim or a compaction may drop them while it waits.
+        ranges = self._state.transactions.partitions.aborted(found.partition_id)
+        is_filtered = not uncommitted and (ranges is not None or end < found.log.next_offset)
         batches = await self._run(plan.run, plan.blocking)
+        if is_filtered:
+            aborted = Aborted(ranges, batches[0].base_offset, batches[-1].next_offset)
+            if not await self._spills.complete(found, aborted):
+                return await self.read(
+                    partition, offset, size_max=size_max, consistency=consistency
+                )
+            batches = committed_batches(batches, aborted, end)
         self.served.add(batches)
         return batches
+
+    async def aborted(self, partition: Partition, first: int, end: int) -> Aborted:
+        """Return the aborted ranges between two offsets below the stable offset.  Raises CorruptBatch."""
+        while True:
+            ranges = self._state.transactions.partitions.aborted(partition.partition_id)
+            aborted = Aborted(ranges, first, end)
+            if await self._spills.complete(partition, aborted):
+                return aborted
+
+    def _end(self, partition: Partition, uncommitted: bool) -> int:
+        return partition.log.next_offset if uncommitted else self._state.stable_offset(partition)
 
     async def _run(self, run: Callable[[], Response], blocking: bool) -> Response:
         return await self._read_worker.submit(run) if blocking else run()
 
     async def wait_for(self, partition: TopicPartition, offset: int) -> None:
-        """Wait until the high watermark of the log exceeds `offset`.  Waiting uses no CPU.
+        """Wait until the stable offset of the log exceeds `offset`.  Waiting uses no CPU.
 
         Raises TopicNotFound, ShuttingDown if this node stops, and Overloaded if too many readers wait.
         """
@@ -606,30 +650,34 @@ class ReplicatedLog:
         if found is None:
             await self._replica.reads.wait()
             found = self._partition(partition)
-        if found.log.next_offset > offset:
-            return
-        if self._closing:
-            raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
         try:
-            await self.tails.wait(found.partition_id, offset)
+            await self._wait({found.partition_id: offset}, uncommitted=False)
         except TopicNotFound:
             # `Tails` knows only the partition's id, so raise the error again with the name.
             raise not_found(partition) from None
 
-    async def wait_for_any(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """Wait until the high watermark of any of the partitions exceeds its offset.
+    async def wait_for_any(
+        self, offsets: Mapping[TopicPartition, int], *, uncommitted: bool = False
+    ) -> None:
+        """Wait until the stable offset of any of the partitions exceeds its offset; if `uncommitted`, its high watermark.
 
         Raises as `wait_for` does, for any of the partitions.
         """
-        waiting = {}
-        for name, offset in offsets.items():
-            partition = self._partition(name)
-            if partition.log.next_offset > offset:
-                return
-            waiting[partition.partition_id] = offset
-        if self._closing:
-            raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
-        await self.tails.wait_for_any(waiting)
+        by_id = {self._partition(name).partition_id: offset for name, offset in offsets.items()}
+        await self._wait(by_id, uncommitted=uncommitted)
+
+    async def _wait(self, offsets: Mapping[int, int], *, uncommitted: bool) -> None:
+        # `Tails` knows only the high watermark.  So while a transaction is open, it wakes a reader at every change of the partition.
+        while True:
+            for partition_id, offset in offsets.items():
+                partition = self._state.partition_by_id(partition_id)
+                if partition is None:
+                    raise TopicNotFound(topic=f"id {partition_id}")
+                if self._end(partition, uncommitted) > offset:
+                    return
+            if self._closing:
+                raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
+            await self.tails.wait_for_any(offsets)
 
     def _high_watermark(self, partition_id: int) -> int | None:
         partition = self._state.partition_by_id(partition_id)

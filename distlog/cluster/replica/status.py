@@ -102,6 +102,14 @@ class LogExtent(NamedTuple):
     high_watermark: int
     # Distinguishes this partition from a deleted or recreated one with the same name.
     partition_id: int
+    # The first offset of any open transaction; None if there is none.
+    first_open: int | None = None
+
+    @property
+    def stable_offset(self) -> int:
+        """The end of the log for readers of committed records."""
+        first = self.first_open
+        return self.high_watermark if first is None else max(first, self.start_offset)
 
 
 @dataclass(frozen=True, slots=True)

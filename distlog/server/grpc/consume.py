@@ -118,7 +118,7 @@ class ConsumeCalls:
     async def _end_of_gap(self, name: TopicPartition, offset: int) -> int:
         """Return the offset of the first record from `offset` on; without one, the offset at which the search ended."""
         for _attempt in range(GAP_BATCH_COUNT_MAX):
-            if offset >= self._log.extent(name).high_watermark:
+            if offset >= self._log.extent(name).stable_offset:
                 break
             batch, *_ = await self._log.read(
                 name, offset, size_max=ONE_BATCH, consistency=Consistency.LOCAL
@@ -233,7 +233,7 @@ async def tail_rendered(
         extent = log.extent(name)
         if extent.partition_id != partition_id:
             raise not_found(name)
-        if extent.high_watermark <= offset:
+        if extent.stable_offset <= offset:
             await (log.wait_for(name, offset) if wait is None else wait(offset))
             continue
         await reader.room_for(expected_size)

@@ -58,7 +58,11 @@ class Code(IntEnum):
     UNSUPPORTED_FOR_MESSAGE_FORMAT = 43
     OUT_OF_ORDER_SEQUENCE_NUMBER = 45
     INVALID_PRODUCER_EPOCH = 47
+    INVALID_TXN_STATE = 48
+    INVALID_PRODUCER_ID_MAPPING = 49
+    INVALID_TRANSACTION_TIMEOUT = 50
     TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53
+    OPERATION_NOT_ATTEMPTED = 55
     KAFKA_STORAGE_ERROR = 56
     SASL_AUTHENTICATION_FAILED = 58
     UNKNOWN_PRODUCER_ID = 59
@@ -71,6 +75,8 @@ class Code(IntEnum):
     FENCED_INSTANCE_ID = 82
     GROUP_SUBSCRIBED_TO_TOPIC = 86
     INVALID_RECORD = 87
+    UNSTABLE_OFFSET_COMMIT = 88
+    PRODUCER_FENCED = 90
     RESOURCE_NOT_FOUND = 91
     DUPLICATE_RESOURCE = 92
     UNACCEPTABLE_CREDENTIAL = 93
@@ -161,6 +167,8 @@ CODES: dict[type[DistlogError], ErrorRow] = {
     errors.GroupGenerationOld: ErrorRow(Code.ILLEGAL_GENERATION),
     errors.PartitionNotAssigned: ErrorRow(Code.ILLEGAL_GENERATION),
     errors.GroupRebalancing: ErrorRow(Code.REBALANCE_IN_PROGRESS),
+    errors.TransactionNotFound: ErrorRow(Code.INVALID_PRODUCER_ID_MAPPING),
+    errors.TransactionStateInvalid: ErrorRow(Code.INVALID_TXN_STATE),
     errors.MemberNotFound: NEVER,
     errors.MemberExists: NEVER,
     errors.MemberNotAdded: NEVER,

@@ -347,12 +347,21 @@ class GroupTable:
         return None
 
     def check_commit(
-        self, name: str, member_id: str, generation: int, offsets: Sequence[CommittedOffset]
+        self,
+        name: str,
+        member_id: str,
+        generation: int,
+        offsets: Sequence[CommittedOffset],
+        *,
+        is_transactional: bool = False,
     ) -> DistlogError | None:
-        """Return why a commit is refused, or None."""
+        """Return why a commit is refused, or None.
+
+        is_transactional: accept a commit from outside although the group has members.  Some clients never name the member.
+        """
         limits, found = self._limits, self._groups.get(name)
         if generation == OUTSIDE:
-            if found is not None and found.member_ids:
+            if found is not None and found.member_ids and not is_transactional:
                 return GroupNotEmpty(name, len(found.member_ids))
         elif found is None or member_id not in found.member_ids:
             return GroupMemberUnknown(name, member_id)

@@ -1,0 +1,44 @@
+"""Finds the aborted ranges for a read, including those that were spilled to the log."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from distlog.base.runtime import Worker
+from distlog.state.topics import Partition
+from distlog.state.transactions.aborted import Aborted, AbortedRanges, spilled_ranges
+
+# Decoded spills that a node keeps.  Each takes up to about 1 MiB.
+KEPT_COUNT_MAX = 32
+# Enough for one batch: a read returns at least one.
+ONE_BATCH = 1
+
+
+class Spills:
+    """Reads spilled ranges, and keeps the most recently used."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        # By partition id and offset.
+        self._kept: OrderedDict[tuple[int, int], AbortedRanges] = OrderedDict()
+
+    async def complete(self, partition: Partition, aborted: Aborted) -> bool:
+        """Add the spills that `aborted` lacks.  Raises CorruptBatch.
+
+        Returns False if a trim or a compaction has removed one meanwhile.  It has also removed the batches that the spill describes.
+        """
+        while aborted.unread:
+            offset = aborted.unread.pop()
+            key = partition.partition_id, offset
+            ranges = self._kept.pop(key, None)
+            if ranges is None:
+                if offset < partition.log.start_offset:
+                    return False
+                plan = partition.log.plan_read(offset, ONE_BATCH)
+                batches = await self._worker.submit(plan.run) if plan.blocking else plan.run()
+                ranges = await self._worker.submit(spilled_ranges, batches[0], offset)
+            self._kept[key] = ranges
+            if len(self._kept) > KEPT_COUNT_MAX:
+                self._kept.popitem(last=False)
+            aborted.add(ranges)
+        return True

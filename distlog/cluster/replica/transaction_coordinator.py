@@ -1,0 +1,228 @@
+"""Coordinates Kafka's transactions on the leader: it proposes their commands, times them out, and keeps their tables small.
+
+The replicated state decides everything (distlog/state/transactions).  The leader keeps only timers, and the order of connections.
+
+A client that gets no response sends its request again on a new connection.  The first copy may arrive much later, during the next
+transaction, and Kafka's protocol does not say which transaction it belongs to.  It would commit half of that transaction, or abort it.
+So the leader refuses a request on a connection that is older than the last one of its id, or older than the leader's term.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import islice
+from random import Random
+from typing import Any
+
+from distlog.base.runtime import Clock
+from distlog.errors import DistlogError, TransactionNotFound, TransactionStateInvalid
+from distlog.state.commands import Command, CommitOffsets
+from distlog.state.kafka_producers import new_producer_id
+from distlog.state.machine import StateMachine
+from distlog.state.results import ProducerOpened
+from distlog.state.transactions.commands import (
+    BeginTransaction,
+    EndTransaction,
+    ExpireTransactionalIds,
+    OpenTransactionalProducer,
+    ProducerCommand,
+    StageOffsets,
+    TransactionalProducer,
+)
+from distlog.state.transactions.table import Transaction, TransactionState, TransactionTable
+
+logger = logging.getLogger("distlog.consensus.transaction_coordinator")
+
+# The interval between checks for timeouts, spills and expired ids.  A timer starts with the first check after its transaction began.
+CHECK_INTERVAL_S = 0.25
+# One check proposes at most this many aborts, and this many spills.
+ABORTS_AT_ONCE_COUNT, SPILLS_AT_ONCE_COUNT = 1000, 16
+# The leader remembers this many connections.  Then it forgets all, and their clients connect again.
+CONNECTION_COUNT_MAX = 200_000
+
+
+class ConnectionOutdated(Exception):
+    """A request may be the late copy of one that its client has repeated.  Nothing was written.  Close the connection."""
+
+
+class TransactionCoordinator:
+    """The transactions of one cluster, on one node."""
+
+    def __init__(
+        self,
+        *,
+        clock: Clock,
+        state: Callable[[], StateMachine],
+        random: Callable[[], Random],
+        propose: Callable[[Command], asyncio.Future[Any]],
+        settled: Callable[[Callable[[], Command]], Awaitable[Any]],
+        leading_term: Callable[[], int],
+    ) -> None:
+        """state() raises NoLeader while this node has none.  `GroupCoordinator` describes the other functions."""
+        self._clock = clock
+        self._state = state
+        self._random = random
+        self._propose = propose
+        self._settled = settled
+        self._leading_term = leading_term
+        # The last term in which this node led.
+        self._term = 0
+        # Connections are numbered from 1 as they are accepted.  Those up to `_outdated` are older than this term.
+        self._connection_count = self._outdated = 0
+        # The newest connection of each transactional id.  Clients stage offsets on a separate one, which has the key (id, True).
+        self._connections: dict[tuple[str, bool], int] = {}
+        # (producer id, number) of each open transaction -> its deadline on the monotonic clock.
+        self._deadlines: dict[tuple[int, int], float] = {}
+        self._check_at_s = 0.0
+        # The proposals of `tick` that have no result yet.  It waits for them, so that it proposes nothing twice.
+        self._proposed: set[asyncio.Future[Any]] = set()
+        # Transactions that this node has aborted after their timeout, since it started.
+        self.timed_out_count = 0
+
+    @property
+    def table(self) -> TransactionTable:
+        """The transactions as this node has applied them.  Raises NoLeader while it has no state."""
+        return self._state().transactions
+
+    def connected(self) -> int:
+        """Return the number of a client's new connection."""
+        self._connection_count += 1
+        return self._connection_count
+
+    # --- Producers -------------------------------------------------------------------------------
+    #
+    # Each method raises ConnectionOutdated, the errors of `TransactionTable`, and as `ReplicatedLog.propose_append` and its future do.
+    # This node has confirmed its leadership before it raises an error that depends on its state.
+
+    async def open_producer(
+        self, producer: TransactionalProducer, timeout_ms: int, connection: int
+    ) -> ProducerOpened:
+        """Abort the open transaction of an id, fence its earlier instances, and return the new one."""
+        self.lead()
+        command = OpenTransactionalProducer(producer, timeout_ms, new_producer_id(self._random()))
+        opened: ProducerOpened = await self._run(command, connection)
+        return opened
+
+    async def begin(self, producer: TransactionalProducer, connection: int) -> None:
+        """Open a transaction, unless one is open."""
+        self.lead()
+        command, row = BeginTransaction(producer), self.table.find(producer.transactional_id)
+        if row is not None and row.producer == producer and row.state is TransactionState.OPEN:
+            # A deposed leader may answer this wrongly.  That is harmless, because every write is checked again.
+            self._check_connection(command, connection)
+        else:
+            await self._run(command, connection)
+
+    async def stage(
+        self, producer: TransactionalProducer, commit: CommitOffsets, connection: int
+    ) -> None:
+        """Add offsets, which `GroupCoordinator.check_offsets` has accepted, to the open transaction."""
+        self.lead()
+        fields = commit.group, commit.member_id, commit.generation, commit.offsets
+        await self._run(StageOffsets(producer, *fields), connection)
+
+    async def end(self, producer: TransactionalProducer, connection: int, *, commit: bool) -> None:
+        """Commit or abort the open transaction.  The same call again succeeds, until the next transaction begins."""
+        self.lead()
+        await self._run(EndTransaction(producer, commit), connection)
+
+    async def _run(self, command: ProducerCommand, connection: int) -> Any:
+        def checked() -> Command:
+            # This runs in the same step as the proposal, so the journal has the commands in the order of these checks.
+            if refused := self.table.check(command):
+                raise refused
+            self._check_connection(command, connection)
+            return command
+
+        return await self._settled(checked)
+
+    def _check_connection(self, command: ProducerCommand, connection: int) -> None:
+        if len(self._connections) >= CONNECTION_COUNT_MAX:
+            self._forget_connections()
+        key = command.producer.transactional_id, isinstance(command, StageOffsets)
+        if connection <= self._outdated or connection < self._connections.get(key, 0):
+            raise ConnectionOutdated
+        self._connections[key] = connection
+
+    def _forget_connections(self) -> None:
+        self._connections, self._outdated = {}, self._connection_count
+
+    # --- Operators -------------------------------------------------------------------------------
+
+    async def abort(self, transactional_id: str) -> None:
+        """Abort the open transaction of an id, and fence its producer.
+
+        Raises TransactionNotFound, TransactionStateInvalid, and as `ReplicatedLog.propose_append` and its future do.
+        """
+
+        def command() -> Command:
+            row = self.table.find(transactional_id)
+            if row is None:
+                raise TransactionNotFound(transactional_id[: self.table.limits.id_size_max])
+            if row.state is not TransactionState.OPEN:
+                raise TransactionStateInvalid(transactional_id, "no transaction is open")
+            return _forced_abort(row)
+
+        await self._settled(command)
+        logger.warning("an operator aborted a transaction transactional_id=%r", transactional_id)
+
+    # --- Leading ---------------------------------------------------------------------------------
+
+    def lead(self) -> None:
+        """Raise unless this node is the leader.  In a new term, start all timers again."""
+        term = self._leading_term()
+        if term != self._term:
+            self._term, self._deadlines = term, {}
+            self._forget_connections()
+
+    def tick(self) -> None:
+        """Propose the aborts, spills and expiries that are due.  Call it often while this node leads."""
+        self.lead()
+        now_s, table = self._clock.monotonic(), self.table
+        if now_s < self._check_at_s or self._proposed:
+            return
+        self._check_at_s = now_s + CHECK_INTERVAL_S
+        # Replicated time would not do: it stands still in an idle cluster, and after a leader with a wrong clock.
+        known, self._deadlines, overdue = self._deadlines, {}, []
+        for row in table.open_rows():
+            key = row.producer_id, row.number
+            deadline_s = self._deadlines[key] = known.get(key, now_s + row.timeout_ms / 1000)
+            if deadline_s <= now_s:
+                overdue.append(row)
+        for row in overdue[:ABORTS_AT_ONCE_COUNT]:
+            self._propose_own(_forced_abort(row), partial(self._timed_out, row))
+        for spill in list(islice(table.partitions.due_spills(), SPILLS_AT_ONCE_COUNT)):
+            self._propose_own(spill)
+        if next(table.expired(self._clock.wall_ms()), None):
+            self._propose_own(ExpireTransactionalIds())
+
+    def _propose_own(self, command: Command, applied: Callable[[], None] = lambda: None) -> None:
+        """Propose a command without a client.  If it fails, a later check proposes it again."""
+        try:
+            proposed = self._propose(command)
+        except DistlogError:
+            return
+
+        def settled(done: asyncio.Future[Any]) -> None:
+            self._proposed.discard(done)
+            if done.exception() is None:
+                applied()
+
+        self._proposed.add(proposed)
+        proposed.add_done_callback(settled)
+
+    def _timed_out(self, row: Transaction) -> None:
+        self.timed_out_count += 1
+        logger.warning(
+            "aborted a transaction after its timeout: check its producer, or raise transaction.timeout.ms "
+            "transactional_id=%r timeout_ms=%d",
+            row.transactional_id,
+            row.timeout_ms,
+        )
+
+
+def _forced_abort(row: Transaction) -> EndTransaction:
+    return EndTransaction(row.producer, is_commit=False, forced_number=row.number)

@@ -1,0 +1,16 @@
+"""The replicated state of Kafka's transactions (docs/decisions/0044-transactions-without-markers.md).
+
+    commands      open a producer, begin, stage offsets, end, spill and expire, and their encoding
+    table         one row for each transactional id; checks and applies the commands
+      staged      the offsets that open transactions will commit
+      partitions  for each partition, the records of open transactions and the aborted ranges
+        aborted   finds aborted batches, and removes them from a read
+    limits        the limits of all these tables
+
+Invariants
+- One command ends a transaction, in all its partitions and groups.  It writes to no log, and no limit can refuse it.
+- A record of a transaction is in an open range until the transaction ends, and then in an aborted range unless it was committed.
+- Only a client's `BeginTransaction` opens a transaction.  An append never does.
+
+Deliberately absent: markers in the logs, and the states in which Kafka writes them.
+"""

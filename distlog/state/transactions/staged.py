@@ -1,0 +1,124 @@
+"""The offsets that open transactions have staged.  A commit publishes them, and an abort drops them.
+
+Offsets take effect in the order in which they were sent, as in Kafka.  So a committed offset supersedes all that were staged before it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from distlog.errors import DistlogError, Overloaded
+from distlog.state.groups.stored import CommittedOffset, FieldReader, encode_offset, encode_text
+from distlog.state.transactions.limits import TransactionLimits
+
+# Topic id and partition number.
+Place = tuple[int, int]
+
+
+class _Staged(NamedTuple):
+    offset: CommittedOffset
+    # The row for the checkpoint.
+    row: bytes
+
+
+class StagedOffsets:
+    """The staged offsets of all groups."""
+
+    def __init__(self, limits: TransactionLimits) -> None:
+        self._limits = limits
+        # Group -> place -> transactional id -> offset, in the order of staging.  Invariant: no dictionary is empty.
+        self._groups: dict[str, dict[Place, dict[str, _Staged]]] = {}
+        # The same offsets by transactional id.
+        self._by_id: dict[str, set[tuple[str, Place]]] = {}
+        self._count = self._size = 0
+
+    def restore(self, rows: Iterable[bytes]) -> None:
+        """Fill an empty table with the rows of `capture`.  Raises struct.error or ValueError for invalid rows."""
+        for row in rows:
+            fields = FieldReader(row)
+            self.stage(fields.text(), fields.text(), [fields.offset()])
+            fields.finish()
+
+    def capture(self) -> list[bytes]:
+        return [
+            staged.row
+            for _, places in sorted(self._groups.items())
+            for _, owners in sorted(places.items())
+            for staged in owners.values()
+        ]
+
+    def places_of(self, group: str) -> Iterable[Place]:
+        """Return the partitions for which a transaction may still change the group's offset."""
+        return self._groups.get(group, {}).keys()
+
+    def groups_of(self, transactional_id: str) -> list[str]:
+        """Return the groups for which a transaction has staged offsets, sorted."""
+        return sorted({group for group, _ in self._by_id.get(transactional_id, ())})
+
+    def check(
+        self, transactional_id: str, group: str, offsets: Sequence[CommittedOffset]
+    ) -> DistlogError | None:
+        limits = self._limits
+        if self._count + len(offsets) > limits.staged_count_max:
+            return Overloaded("offsets of open transactions", limits.staged_count_max)
+        size = sum(len(_row(transactional_id, group, offset)) for offset in offsets)
+        if self._size + size > limits.staged_size_max:
+            return Overloaded("bytes of the offsets of open transactions", limits.staged_size_max)
+        return None
+
+    def stage(self, transactional_id: str, group: str, offsets: Iterable[CommittedOffset]) -> None:
+        for offset in offsets:
+            place = offset.topic_id, offset.partition
+            if (group, place) in self._by_id.get(transactional_id, ()):
+                self._remove(transactional_id, group, place)
+            staged = _Staged(offset, _row(transactional_id, group, offset))
+            self._groups.setdefault(group, {}).setdefault(place, {})[transactional_id] = staged
+            self._by_id.setdefault(transactional_id, set()).add((group, place))
+            self._count += 1
+            self._size += len(staged.row)
+
+    def end(self, transactional_id: str, *, is_commit: bool) -> dict[str, list[CommittedOffset]]:
+        """Remove the offsets of a transaction.  Return those to commit, by group, in the same order on every node."""
+        committed: dict[str, list[CommittedOffset]] = {}
+        for group, place in sorted(self._by_id.get(transactional_id, ())):
+            if is_commit:
+                owners = list(self._groups[group][place])
+                for earlier in owners[: owners.index(transactional_id)]:
+                    self._remove(earlier, group, place)
+            offset = self._remove(transactional_id, group, place)
+            if is_commit:
+                committed.setdefault(group, []).append(offset)
+        return committed
+
+    def supersede(self, group: str, places: Iterable[Place]) -> None:
+        """Drop staged offsets, because a later command has committed or deleted the group's offsets for these partitions."""
+        if group in self._groups:
+            for place in list(places):
+                for owner in list(self._groups.get(group, {}).get(place, ())):
+                    self._remove(owner, group, place)
+
+    def topic_deleted(self, topic_id: int) -> None:
+        for group in list(self._groups):
+            self.supersede(group, self._places_in(group, topic_id))
+
+    def _places_in(self, group: str, topic_id: int) -> Iterator[Place]:
+        return (place for place in self._groups[group] if place[0] == topic_id)
+
+    def _remove(self, transactional_id: str, group: str, place: Place) -> CommittedOffset:
+        places, own = self._groups[group], self._by_id[transactional_id]
+        staged = places[place].pop(transactional_id)
+        own.remove((group, place))
+        if not own:
+            del self._by_id[transactional_id]
+        if not places[place]:
+            del places[place]
+        if not places:
+            del self._groups[group]
+        self._count -= 1
+        self._size -= len(staged.row)
+        return staged.offset
+
+
+def _row(transactional_id: str, group: str, offset: CommittedOffset) -> bytes:
+    return encode_text(transactional_id) + encode_text(group) + encode_offset(offset)

@@ -1,0 +1,328 @@
+"""The table of transactional ids: it fences producers, and begins and ends their transactions.
+
+    open -> EMPTY -> begin -> OPEN -> end -> COMMITTED or ABORTED -> begin -> OPEN ...
+
+A row keeps its outcome until the next transaction begins, so a producer that has lost the response can ask again.  Each row is immutable
+bytes, which the checkpoint stores unchanged (docs/change/formats.md).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter, OrderedDict
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
+from enum import IntEnum
+from itertools import islice, takewhile
+from typing import NamedTuple
+
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    Overloaded,
+    ProducerFenced,
+    TransactionNotFound,
+    TransactionStateInvalid,
+)
+from distlog.state.checkpoint import ABORTED_RANGES, OPEN_RANGES, STAGED_OFFSETS, TRANSACTIONS
+from distlog.state.commands import ProducerStamp
+from distlog.state.groups.stored import NAME, GroupTable
+from distlog.state.results import ProducerOpened, Result, TransactionChanged
+from distlog.state.transactions.commands import (
+    NONE,
+    BeginTransaction,
+    EndTransaction,
+    OpenTransactionalProducer,
+    ProducerCommand,
+    StageOffsets,
+    TransactionalProducer,
+)
+from distlog.state.transactions.limits import LIMITS, TransactionLimits
+from distlog.state.transactions.partitions import PartitionTransactions
+from distlog.state.transactions.staged import StagedOffsets
+
+# The highest epoch that a producer gets.  Kafka's epochs have 15 bits, and a forced abort needs one more.
+EPOCH_MAX = (1 << 15) - 2
+# One command drops at most this many expired ids, so that no entry costs more than a few milliseconds.
+EXPIRED_AT_ONCE_COUNT = 1000
+# The fields of `Transaction` after the id, which follows them.
+ROW_HEAD = struct.Struct("<qhiQBqqqh")
+
+
+class TransactionState(IntEnum):
+    """The state of an id's latest transaction."""
+
+    # No transaction has begun in this epoch.
+    EMPTY = 0
+    OPEN = 1
+    COMMITTED = 2
+    ABORTED = 3
+
+
+class Transaction(NamedTuple):
+    """A transactional id with its producer and its latest transaction.  Times are replicated, in milliseconds since the Unix epoch."""
+
+    transactional_id: str
+    producer_id: int
+    epoch: int
+    timeout_ms: int
+    # Counts the transactions of this id from 1.
+    number: int
+    state: TransactionState
+    began_ms: int
+    used_ms: int
+    # The instance that asked for this epoch, so that its retry gets the same answer; NONE if a new instance did.
+    previous_producer_id: int = NONE
+    previous_epoch: int = NONE
+
+    @property
+    def producer(self) -> TransactionalProducer:
+        return TransactionalProducer(self.transactional_id, self.producer_id, self.epoch)
+
+
+class TransactionTable:
+    """All transactional ids, and the rows that their transactions have for partitions and groups."""
+
+    def __init__(
+        self, groups: GroupTable, topic_ids: Container[int], limits: TransactionLimits = LIMITS
+    ) -> None:
+        assert limits.open_count_max < limits.id_count_max, "a full table can evict an id"
+        self._groups = groups
+        self._topic_ids = topic_ids
+        self.limits = limits
+        # Each id is in one of these two, in the order of its last change.  Idle ids are many, so they are kept as bytes.
+        self._idle: OrderedDict[str, bytes] = OrderedDict()
+        self._open: dict[str, Transaction] = {}
+        # Producer id -> transactional id.
+        self._ids: dict[int, str] = {}
+        self.partitions = PartitionTransactions(limits)
+        self.staged = StagedOffsets(limits)
+        # Transactions that have ended since the state was opened: "committed", "aborted" by a producer, and "forced" to abort.
+        self.ended_counts: Counter[str] = Counter()
+
+    def restore(self, sections: Mapping[int, Sequence[bytes]]) -> None:
+        """Fill an empty table from the sections of a checkpoint.  Raises struct.error or ValueError for invalid rows."""
+        for row in sections.get(TRANSACTIONS, ()):
+            self._put(_decode(row))
+        self.partitions.restore(sections.get(OPEN_RANGES, ()), sections.get(ABORTED_RANGES, ()))
+        self.staged.restore(sections.get(STAGED_OFFSETS, ()))
+
+    def capture(self) -> dict[int, list[bytes]]:
+        """Return the rows for a checkpoint, by section."""
+        open_rows, aborted_rows = self.partitions.capture()
+        return {
+            TRANSACTIONS: [*self._idle.values(), *map(_encode, self._open.values())],
+            OPEN_RANGES: open_rows,
+            ABORTED_RANGES: aborted_rows,
+            STAGED_OFFSETS: self.staged.capture(),
+        }
+
+    # --- Lookups ---------------------------------------------------------------------------------
+
+    def __len__(self) -> int:
+        return len(self._ids)
+
+    @property
+    def open_count(self) -> int:
+        return len(self._open)
+
+    def find(self, transactional_id: str) -> Transaction | None:
+        row = self._idle.get(transactional_id)
+        return self._open.get(transactional_id) if row is None else _decode(row)
+
+    def by_producer(self, producer_id: int) -> Transaction | None:
+        transactional_id = self._ids.get(producer_id)
+        return None if transactional_id is None else self.find(transactional_id)
+
+    def rows(self) -> Iterator[Transaction]:
+        """Return all ids as they are now.  The caller may yield to the event loop while it iterates."""
+        idle, opened = list(self._idle.values()), list(self._open.values())
+        return (row for rows in (map(_decode, idle), opened) for row in rows)
+
+    def open_rows(self) -> Collection[Transaction]:
+        """Return the open transactions, the oldest first.  The collection is a live view."""
+        return self._open.values()
+
+    def expired(self, now_ms: int) -> Iterator[Transaction]:
+        """Yield the ids that have been idle for too long, the oldest first."""
+        oldest_ms = now_ms - self.limits.idle_ms_max
+        return takewhile(lambda row: row.used_ms < oldest_ms, map(_decode, self._idle.values()))
+
+    # --- Check -----------------------------------------------------------------------------------
+
+    def check(self, command: ProducerCommand) -> DistlogError | None:
+        """Return why a command is refused, or None.
+
+        Only `apply` checks the state of the transaction.  An earlier attempt may still be in flight, and change it.
+        """
+        producer = command.producer
+        if not isinstance(command, OpenTransactionalProducer):
+            return self.check_producer(producer)
+        name, limits = producer.transactional_id, self.limits
+        if not NAME.fullmatch(name) or len(name.encode()) > limits.id_size_max:
+            problem = f"must be 1 to {limits.id_size_max} bytes of UTF-8 without control characters"
+            return InvalidRequest("transactional_id", problem)
+        if not 0 < command.timeout_ms <= limits.timeout_ms_max:
+            return InvalidRequest("timeout_ms", f"must be 1 to {limits.timeout_ms_max}")
+        if command.new_producer_id < 0 or command.new_producer_id in self._ids:
+            return InvalidRequest("new_producer_id", "it is negative or in use")
+        row = self.find(name)
+        if row is None or producer.producer_id == NONE or _is_retry(row, producer):
+            return None
+        return None if row.producer == producer else ProducerFenced(row.producer_id, row.epoch)
+
+    def check_producer(self, producer: TransactionalProducer) -> DistlogError | None:
+        """Return an error unless this is the current instance of its transactional id."""
+        row = self.find(producer.transactional_id)
+        if row is None or row.producer_id != producer.producer_id:
+            return TransactionNotFound(producer.transactional_id[: self.limits.id_size_max])
+        if producer.epoch != row.epoch or row.epoch > EPOCH_MAX:
+            return ProducerFenced(row.producer_id, row.epoch)
+        return None
+
+    def check_append(self, stamp: ProducerStamp, partition_id: int) -> DistlogError | None:
+        """Check the append of a Kafka producer, before its window does.
+
+        A window has its own epoch.  It would let a fenced producer write wherever its successor has not written yet.
+        """
+        row = self.by_producer(stamp.producer_id)
+        if row is None:
+            return TransactionNotFound("") if stamp.is_transactional else None
+        if stamp.epoch != row.epoch:
+            return ProducerFenced(row.producer_id, row.epoch)
+        if not stamp.is_transactional:
+            return TransactionStateInvalid(row.transactional_id, "the batch is not transactional")
+        return _check_open(row) or self.partitions.check_append(partition_id, stamp.producer_id)
+
+    # --- Apply, after `check` has returned None --------------------------------------------------
+
+    def apply(self, command: ProducerCommand, now_ms: int) -> Result:
+        """Apply a command at the replicated time `now_ms`."""
+        row = self.find(command.producer.transactional_id)
+        if isinstance(command, OpenTransactionalProducer):
+            return self._open_producer(command, row, now_ms)
+        assert row is not None, "`check` has found the producer"
+        match command:
+            case BeginTransaction():
+                refused = self._begin(row, now_ms)
+            case StageOffsets():
+                refused = self._stage(command, row)
+            case EndTransaction():
+                refused = self._end(command, row, now_ms)
+        return refused or TransactionChanged()
+
+    def _open_producer(
+        self, command: OpenTransactionalProducer, row: Transaction | None, now_ms: int
+    ) -> ProducerOpened:
+        name, *previous = command.producer
+        # Flink finds the ids that it has used by their epochs, so a new id must get epoch 0.
+        producer_id, epoch, number = command.new_producer_id, 0, 0
+        if row is None:
+            if len(self) >= self.limits.id_count_max:
+                self._drop(_decode(next(iter(self._idle.values()))))
+        elif _is_retry(row, command.producer):
+            return ProducerOpened(row.producer_id, row.epoch)
+        else:
+            if row.state is TransactionState.OPEN:
+                self._close(row, "aborted", now_ms)
+            self._drop(row)
+            number = row.number
+            if row.epoch < EPOCH_MAX:
+                producer_id, epoch = row.producer_id, row.epoch + 1
+        state, timeout_ms = TransactionState.EMPTY, command.timeout_ms
+        self._put(
+            Transaction(name, producer_id, epoch, timeout_ms, number, state, 0, now_ms, *previous)
+        )
+        return ProducerOpened(producer_id, epoch)
+
+    def _begin(self, row: Transaction, now_ms: int) -> DistlogError | None:
+        if row.state is TransactionState.OPEN:
+            return None
+        limits = self.limits
+        if len(self._open) >= limits.open_count_max:
+            return Overloaded("open transactions", limits.open_count_max)
+        if self.partitions.aborted_count >= limits.aborted_count_max:
+            return Overloaded("aborted ranges in memory", limits.aborted_count_max)
+        state, number = TransactionState.OPEN, row.number + 1
+        self._put(row._replace(state=state, number=number, began_ms=now_ms, used_ms=now_ms))
+        return None
+
+    def _stage(self, command: StageOffsets, row: Transaction) -> DistlogError | None:
+        # A topic may have been deleted since the command was proposed.
+        offsets = [each for each in command.offsets if each.topic_id in self._topic_ids]
+        # All checks happen now, so that the commit cannot fail.
+        refused = (
+            _check_open(row)
+            or self._groups.check_commit(
+                command.group, command.member_id, command.generation, offsets, is_transactional=True
+            )
+            or self.staged.check(row.transactional_id, command.group, offsets)
+        )
+        if refused is None:
+            self.staged.stage(row.transactional_id, command.group, offsets)
+        return refused
+
+    def _end(self, command: EndTransaction, row: Transaction, now_ms: int) -> DistlogError | None:
+        state = TransactionState.COMMITTED if command.is_commit else TransactionState.ABORTED
+        if command.forced_number:
+            if row.state is not TransactionState.OPEN or row.number != command.forced_number:
+                return TransactionStateInvalid(row.transactional_id, "its transaction has ended")
+            self._close(row, "forced", now_ms)
+            # Without a new epoch, the producer's next batches would begin another transaction, and it would commit only them.
+            row = row._replace(epoch=row.epoch + 1, previous_producer_id=NONE, previous_epoch=NONE)
+        elif row.state is TransactionState.OPEN:
+            self._close(row, state.name.lower(), now_ms)
+        else:
+            return None if row.state is state else _check_open(row)
+        self._put(row._replace(state=state, used_ms=now_ms))
+        return None
+
+    def _close(self, row: Transaction, outcome: str, now_ms: int) -> None:
+        """End an open transaction in its partitions and groups."""
+        is_commit = outcome == "committed"
+        self.partitions.end(row.producer_id, is_commit=is_commit)
+        for group, offsets in self.staged.end(row.transactional_id, is_commit=is_commit).items():
+            self._groups.commit(group, offsets, now_ms)
+        self.ended_counts[outcome] += 1
+
+    def expire(self, now_ms: int) -> None:
+        """Drop some of the ids that have been idle for too long."""
+        for row in list(islice(self.expired(now_ms), EXPIRED_AT_ONCE_COUNT)):
+            self._drop(row)
+
+    def _put(self, row: Transaction) -> None:
+        name = row.transactional_id
+        self._drop(row)
+        self._ids[row.producer_id] = name
+        if row.state is TransactionState.OPEN:
+            self._open[name] = row
+        else:
+            self._idle[name] = _encode(row)
+
+    def _drop(self, row: Transaction) -> None:
+        self._ids.pop(row.producer_id, None)
+        self._open.pop(row.transactional_id, None)
+        self._idle.pop(row.transactional_id, None)
+
+
+def _is_retry(row: Transaction, producer: TransactionalProducer) -> bool:
+    previous = row.previous_producer_id, row.previous_epoch
+    return producer.producer_id != NONE and (producer.producer_id, producer.epoch) == previous
+
+
+def _check_open(row: Transaction) -> TransactionStateInvalid | None:
+    if row.state is TransactionState.OPEN:
+        return None
+    problem = "no transaction is open"
+    if row.state is not TransactionState.EMPTY:
+        problem += f", and the last one was {row.state.name.lower()}"
+    return TransactionStateInvalid(row.transactional_id, problem)
+
+
+def _encode(row: Transaction) -> bytes:
+    return ROW_HEAD.pack(*row[1:]) + row.transactional_id.encode()
+
+
+def _decode(row: bytes) -> Transaction:
+    producer_id, epoch, timeout_ms, number, state, *rest = ROW_HEAD.unpack_from(row)
+    name = row[ROW_HEAD.size :].decode()
+    return Transaction(name, producer_id, epoch, timeout_ms, number, TransactionState(state), *rest)
