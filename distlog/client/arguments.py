@@ -138,6 +138,25 @@ def optional_number(name: str, value: object) -> int | None:
     return None if value is None else whole_number(name, value)
 
 
+def config_texts(
+    cleanup_policy: object, configs: Mapping[str, object] | None
+) -> dict[str, str | None]:
+    """Return settings of a topic as texts; None stays.  Raises TypeError and InvalidRequest."""
+    if not isinstance(configs, Mapping | None):
+        raise TypeError(f"configs must be a dict, not {type(configs).__name__}")
+    given = dict(configs or {})
+    if (
+        cleanup_policy is not None
+        and given.setdefault("cleanup.policy", cleanup_policy) != cleanup_policy
+    ):
+        raise InvalidRequest("cleanup_policy", "configs has another cleanup.policy: give only one")
+    for name, value in given.items():
+        if not isinstance(name, str) or not isinstance(value, str | int | float | None):
+            raise TypeError(f"a setting has a name and a text or a number, not {name!r}: {value!r}")
+        _check_text("configs", f"{name}={value}")
+    return {name: None if value is None else str(value) for name, value in given.items()}
+
+
 def seconds(name: str, value: object) -> float:
     """Return a duration in seconds.  Raises TypeError and InvalidRequest with its name."""
     if isinstance(value, bool) or not isinstance(value, int | float):

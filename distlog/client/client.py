@@ -17,6 +17,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import (
     address_texts,
     bytes_of,
+    config_texts,
     header_pairs,
     moment_ms,
     optional_number,
@@ -116,6 +117,7 @@ RECORD_SIZE_MAX = 32 << 20
 
 # Settings that nodes of the first release cannot change.
 NEW_SETTINGS = ("segment_size_max", "segment_record_count_max", "record_size_max")
+LACKS_CONFIGS = "lacks its cleanup policy and configs, since its leader runs a version that knows none: upgrade it, then set them"
 PartitionResponse = TypeVar(
     "PartitionResponse", log_pb2.ConsumeResponse, log_pb2.OffsetForTimeResponse
 )
@@ -594,33 +596,41 @@ class Client:
         self,
         topic: str,
         *,
-        partition_count: int = 1,
+        partition_count: int | None = None,
         segment_size_max: int = 0,
         segment_record_count_max: int = 0,
-        retention_size: int = 0,
-        retention_age_ms: int = 0,
+        retention_size: int | None = None,
+        retention_age_ms: int | None = None,
         record_size_max: int = 0,
+        cleanup_policy: str | None = None,
+        configs: Mapping[str, str | float | None] | None = None,
         exist_ok: bool = False,
     ) -> int:
-        """Create an empty topic; return its id.
+        """Create an empty topic; return its id.  It has one partition and keeps everything, unless the nodes have other defaults.
 
         exist_ok: return the id of an existing topic, and leave its settings unchanged.
         partition_count: several partitions spread the records by key; the order is kept within each partition.
         segment_*: the size of a full segment, in bytes and in records; 0: the default, 64 MiB or 1 Mi records.
         retention_*: keep at least this many bytes, and all records younger than this; 0: keep everything.
         record_size_max: the largest record in bytes, at most 7 MiB; 0: the limit of the nodes.
-        Raises TopicExists, InvalidRequest, and OutcomeUnknown if the topic may exist now.
+        cleanup_policy: "delete" applies the retention, "compact" keeps the last record of each key, and "compact,delete" does both.
+        configs: further settings by Kafka's names, such as {"delete.retention.ms": 3_600_000}.
+        Raises TopicExists, InvalidRequest, UpgradeNeeded, and OutcomeUnknown if the topic may exist now.
         """
+        texts = config_texts(cleanup_policy, configs)
         request = log_pb2.CreateTopicRequest(
             topic=topic_name(topic),
-            partition_count=whole_number("partition_count", partition_count),
+            partition_count=optional_number("partition_count", partition_count),
             segment_size_max=whole_number("segment_size_max", segment_size_max),
             segment_record_count_max=whole_number(
                 "segment_record_count_max", segment_record_count_max
             ),
-            retention_size=whole_number("retention_size", retention_size),
-            retention_age_ms=whole_number("retention_age_ms", retention_age_ms),
+            retention_size=optional_number("retention_size", retention_size),
+            retention_age_ms=optional_number("retention_age_ms", retention_age_ms),
+            keeps_any_size=retention_size == 0,
+            keeps_for_ever=retention_age_ms == 0,
             record_size_max=whole_number("record_size_max", record_size_max),
+            configs={name: text for name, text in texts.items() if text is not None},
         )
         try:
             response: log_pb2.CreateTopicResponse = await self._routing.write(
@@ -635,23 +645,29 @@ class Client:
                 return (await self.describe_topic(topic)).topic_id
             except TopicNotFound:
                 raise error from None
-        if max(1, response.partition_count) != max(1, request.partition_count):
+        if request.partition_count > max(1, response.partition_count):
             problem = "was created with 1 partition, since its leader runs a version that knows no others: upgrade it, then add them"
             raise AnswerInvalid(topic, problem)
         if response.record_size_max != request.record_size_max:
             problem = "was created without a limit for records, since its leader runs a version that knows none: upgrade it, then set one"
             raise AnswerInvalid(topic, problem)
+        if request.configs and not response.knows_configs:
+            raise AnswerInvalid(topic, LACKS_CONFIGS)
         return response.topic_id
 
-    async def add_partitions(self, topic: str = "", *, partition_count: int) -> int:
+    async def add_partitions(
+        self, topic: str = "", *, partition_count: int, force: bool = False
+    ) -> int:
         """Add partitions to a topic until it has `partition_count`; return their number.
 
         New records with a key may go to another partition than older ones with the same key.  Stored records do not move.
+        force: also for a compacted topic.  A key that moves then keeps its old value in its old partition.
         Raises InvalidRequest unless the number grows, and UpgradeNeeded while a node does not support partitions.
         """
         request = log_pb2.AddPartitionsRequest(
             topic=topic_name(topic),
             partition_count=whole_number("partition_count", partition_count),
+            force=bool(force),
         )
         response: log_pb2.AddPartitionsResponse | None = await self._routing.change(
             lambda node, timeout_s: node.cluster.AddPartitions(request, timeout=timeout_s),
@@ -669,11 +685,14 @@ class Client:
         segment_size_max: int | None = None,
         segment_record_count_max: int | None = None,
         record_size_max: int | None = None,
+        cleanup_policy: str | None = None,
+        configs: Mapping[str, str | float | None] | None = None,
     ) -> None:
-        """Change settings of a topic; see `create_topic`.  None: keep the setting.
+        """Change settings of a topic; see `create_topic`.  None keeps a setting.  A value of None in `configs` resets one.
 
         Raises TopicNotFound, InvalidRequest, and UpgradeNeeded while a node does not support a setting.
         """
+        texts = config_texts(cleanup_policy, configs)
         request = log_pb2.ConfigureTopicRequest(
             topic=topic_name(topic),
             retention_size=optional_number("retention_size", retention_size),
@@ -683,6 +702,8 @@ class Client:
                 "segment_record_count_max", segment_record_count_max
             ),
             record_size_max=optional_number("record_size_max", record_size_max),
+            configs={name: text for name, text in texts.items() if text is not None},
+            reset_configs=[name for name, text in texts.items() if text is None],
         )
         response: log_pb2.ConfigureTopicResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.ConfigureTopic(request, timeout=timeout_s),
@@ -691,6 +712,8 @@ class Client:
         if any(map(request.HasField, NEW_SETTINGS)) and not response.segment_size_max:
             problem = "keeps its segments and its limit for records, since its leader runs a version that cannot change them: upgrade it"
             raise AnswerInvalid(topic, problem)
+        if texts and not response.knows_configs:
+            raise AnswerInvalid(topic, LACKS_CONFIGS)
 
     async def trim_topic(self, topic: str = "", *, start_offset: int, partition: int = 0) -> int:
         """Remove the records before `start_offset`; return the first offset that is left.

@@ -50,6 +50,7 @@ def topic_range_of(topic: log_pb2.TopicStatus) -> TopicRange:
         retention_size=topic.retention_size,
         retention_age_ms=topic.retention_age_ms,
         record_size_max=topic.record_size_max,
+        configs=dict(sorted(topic.configs.items())),
         others=tuple(
             PartitionRange(
                 each.partition,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import NamedTuple
 
@@ -171,6 +171,22 @@ class TopicRange:
     others: tuple[PartitionRange, ...] = ()
     # The largest record in bytes; 0: the limit of the nodes, `Client.record_size_max`.
     record_size_max: int = 0
+    # The further settings that are set, by Kafka's names.
+    configs: Mapping[str, str] = field(default_factory=dict, hash=False)
+
+    @property
+    def cleanup_policy(self) -> str:
+        """`delete`, `compact`, or both with a comma.  The retention applies only with `delete`."""
+        return self.configs.get("cleanup.policy", "delete")
+
+    @property
+    def is_compacted(self) -> bool:
+        return "compact" in self.cleanup_policy
+
+    @property
+    def delete_retention_ms(self) -> int:
+        """How long a compacted topic keeps a tombstone at least."""
+        return int(self.configs.get("delete.retention.ms", 86_400_000))
 
     @property
     def partitions(self) -> tuple[PartitionRange, ...]:

@@ -37,7 +37,9 @@ from distlog.security.key_files import read_gossip_key, read_secret
 from distlog.server.common.limits import ServerLimits
 from distlog.state.commands import COMMAND_COUNT_MAX
 from distlog.state.machine import PARTITION_COUNT_MAX
+from distlog.state.settings import TopicDefaults
 from distlog.storage.journal.durability import Durability
+from distlog.storage.retention import Retention
 
 if TYPE_CHECKING:
     import grpc
@@ -132,6 +134,10 @@ def node_settings(config: ServeConfig) -> NodeSettings:
         replicated_log=ReplicatedLogSettings(
             journal_size_max=config.journal_size_max,
             retention_interval_s=config.retention_interval_s,
+            topic_defaults=TopicDefaults(
+                config.default_partitions,
+                Retention(config.default_retention_size, config.default_retention_age),
+            ),
         ),
         copy_rate_max=config.copy_rate_max,
         scrub=ScrubSettings(config.scrub_interval_s, config.scrub_rate_max),

@@ -20,6 +20,8 @@ REMOVED = 0xFFFF
 # Kafka's value for "no limit".
 LONG_MAX = (1 << 63) - 1
 DAY_MS = 86_400_000
+# How far a timestamp may be ahead of the leader's clock, unless the topic has its own limit.
+AHEAD_MAX_S = 3600
 
 CLEANUP_POLICY, COMPACT, DELETE = "cleanup.policy", "compact", "delete"
 # The config behind each field of `Compaction`.
@@ -53,10 +55,10 @@ class Compaction(NamedTuple):
 
 
 class TimestampLimits(NamedTuple):
-    """How far the timestamp of a Kafka record may be before and after the leader's time."""
+    """How far a timestamp that a producer gives may be before and after the leader's time."""
 
     before_ms: int = LONG_MAX
-    after_ms: int = LONG_MAX
+    after_ms: int = 1000 * AHEAD_MAX_S
 
 
 @dataclass(frozen=True)
@@ -89,13 +91,13 @@ class TopicConfigs:
         )
 
     @cached_property
-    def timestamp_limits(self) -> TimestampLimits | None:
-        """None if the topic sets no limit."""
-        both = self._number(TIMESTAMP_DIFFERENCE, LONG_MAX)
-        limits = TimestampLimits(
-            self._number(TIMESTAMP_BEFORE, both), self._number(TIMESTAMP_AFTER, both)
+    def timestamp_limits(self) -> TimestampLimits:
+        before_ms, after_ms = (
+            self._number(TIMESTAMP_DIFFERENCE, default) for default in TimestampLimits()
         )
-        return None if limits == TimestampLimits() else limits
+        return TimestampLimits(
+            self._number(TIMESTAMP_BEFORE, before_ms), self._number(TIMESTAMP_AFTER, after_ms)
+        )
 
     @cached_property
     def encoded(self) -> bytes:

@@ -107,6 +107,17 @@ class TopicConfiguration(NamedTuple):
     settings: TopicSettings = NO_SETTINGS
 
 
+class TopicDefaults(NamedTuple):
+    """What a node gives a new topic unless the request says otherwise.  It is a local setting, so `apply` never reads it."""
+
+    partition_count: int = 1
+    retention: Retention = KEEP_ALL
+
+    @property
+    def configuration(self) -> TopicConfiguration:
+        return TopicConfiguration(retention=self.retention)
+
+
 @dataclass(frozen=True, slots=True)
 class SettingsChange:
     """A change to a topic's settings.  None leaves a value unchanged."""

@@ -61,6 +61,7 @@ from distlog.state.results import (
     TopicCreated,
     TopicTrimmed,
 )
+from distlog.state.settings import TopicDefaults
 from distlog.storage.stored_batch import StoredBatch
 from tests.support.fake_groups import FakeGroups
 from tests.support.fake_users import FakeUsers
@@ -368,9 +369,14 @@ class FakeReplicatedLog:
         topic.retention = Retention(size, age_ms)
         return TopicConfigured(topic.retention)
 
-    def record_size_max(self, name: str) -> int:
+    topic_defaults = TopicDefaults()
+
+    def settings(self, name: str) -> TopicSettings:
         found = self.topics.get(name or "default")
-        return 0 if found is None else found.settings.record_size_max
+        return NO_SETTINGS if found is None else found.settings
+
+    def lacking(self, level: int) -> str:
+        return ""
 
     def configuration(self, topic: str) -> TopicConfiguration:
         found = self._find(topic)

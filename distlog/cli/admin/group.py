@@ -13,9 +13,7 @@ from distlog.cli.console.arguments import add_action, add_partition_argument
 from distlog.cli.console.connecting import ActionResult, tell
 from distlog.cli.console.terminal import UNKNOWN, cell, printable, table
 from distlog.cli.console.units import (
-    FOREVER,
     MOMENT_WORDS,
-    age_text,
     count_text,
     is_offset,
     kept_age_ms,
@@ -23,6 +21,7 @@ from distlog.cli.console.units import (
     searched_ms,
 )
 from distlog.errors import ConfigurationInvalid
+from distlog.node.config import FOREVER, age_text
 
 if TYPE_CHECKING:
     from distlog.client import Client, GroupDescription, GroupSummary

@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import re
 import sys
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -19,8 +20,6 @@ from distlog.cli.console.arguments import (
 from distlog.cli.console.connecting import ActionResult, tell
 from distlog.cli.console.terminal import is_terminal, print_error, table, write_line
 from distlog.cli.console.units import (
-    ALL,
-    FOREVER,
     MOMENT_WORDS,
     is_offset,
     kept_age_ms,
@@ -33,6 +32,7 @@ from distlog.cli.console.units import (
     time_text,
 )
 from distlog.errors import ConfigurationInvalid, InvalidRequest
+from distlog.node.config import ALL, FOREVER
 
 if TYPE_CHECKING:
     from distlog.client import Client, PartitionRange, TopicRange
@@ -46,6 +46,8 @@ SEGMENT_SIZE_RANGE = range(4 << 10, (1 << 30) + 1)
 SEGMENT_RECORD_COUNT_RANGE = range(16, (16 << 20) + 1)
 # Instead of a size: the limit of the nodes.
 USUAL = "usual"
+NODE_DEFAULT = ", unless the nodes have another default"
+POLICIES = ("delete", "compact", "compact,delete", "delete,compact")
 # The flag of each changeable setting, by the client's name for it.
 SETTINGS = {
     "retention_size": "--retention-size",
@@ -70,14 +72,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "create an empty topic",
         "distlog topic create orders",
         "distlog topic create orders --partitions 8 --retention-size 10GiB --retention-age 7d",
+        "distlog topic create users --cleanup-policy compact --set delete.retention.ms=3600000",
     )
     _add_name(create)
     _add_partitions(
         create,
-        "number of partitions. Each keeps its own order; records with the same key go to the same partition (default 1)",
+        f"number of partitions. Each keeps its own order; records with the same key go to the same partition (default 1{NODE_DEFAULT})",
     )
     _add_limits(create, 0, ("64MiB", "1048576", "the limit of the nodes"))
-    _add_retention(create, 0, (ALL, FOREVER))
+    _add_retention(create, (ALL + NODE_DEFAULT, FOREVER + NODE_DEFAULT))
+    _add_configs(create, "delete")
     describe = add_action(actions, "describe", "show one topic", "distlog topic describe orders")
     _add_name(describe, optional=True)
     configure = add_action(
@@ -89,7 +93,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     _add_name(configure)
     _add_partitions(configure, "new number of partitions; it can only grow")
     _add_limits(configure, None, ("unchanged",) * 3)
-    _add_retention(configure, None, ("unchanged", "unchanged"))
+    _add_retention(configure, ("unchanged", "unchanged"))
+    _add_configs(configure, "unchanged")
+    configure.add_argument(
+        "--unset",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="return a setting of --set to its default; may be repeated",
+    )
+    configure.add_argument(
+        "--force",
+        action="store_true",
+        help="add partitions to a compacted topic, although keys that move keep their old values in their old partitions",
+    )
     trim = add_action(
         actions,
         "trim",
@@ -160,24 +177,46 @@ def _add_limits(
     )
 
 
-def _add_retention(
-    parser: argparse.ArgumentParser, default: int | None, words: tuple[str, str]
-) -> None:
+def _add_retention(parser: argparse.ArgumentParser, words: tuple[str, str]) -> None:
     """words: the defaults of size and age."""
     parser.add_argument(
         "--retention-size",
         type=kept_size,
-        default=default,
         metavar=f"BYTES|{ALL}",
         help=f"keep at least this many bytes of the newest records (default: {words[0]})",
     )
     parser.add_argument(
         "--retention-age",
         type=kept_age_ms,
-        default=default,
         metavar=f"AGE|{FOREVER}",
         help=f"keep records at least this long: 7d, 12h, 30m, 90s (default: {words[1]})",
     )
+
+
+def _add_configs(parser: argparse.ArgumentParser, default_policy: str) -> None:
+    parser.add_argument(
+        "--cleanup-policy",
+        choices=POLICIES,
+        metavar="POLICY",
+        help="delete: apply the retention. compact: keep the last record of each key. compact,delete: both "
+        f"(default: {default_policy})",
+    )
+    parser.add_argument(
+        "--set",
+        type=config_pair,
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="a setting by Kafka's name; may be repeated. For compaction: delete.retention.ms, min.compaction.lag.ms, "
+        "max.compaction.lag.ms, min.cleanable.dirty.ratio, segment.ms",
+    )
+
+
+def config_pair(text: str) -> tuple[str, str]:
+    name, equals, value = text.partition("=")
+    if not name or not equals:
+        raise argparse.ArgumentTypeError(f"must be NAME=VALUE, not {text!r}")
+    return name, value
 
 
 def topic_name(text: str) -> str:
@@ -218,9 +257,11 @@ def partition_count(text: str) -> int:
 
 def run(namespace: argparse.Namespace) -> int:
     # Check the combination of arguments before calling the cluster.
-    if namespace.action == "configure":
-        if not namespace.partitions and not _changed_settings(namespace):
-            flags = ", ".join(SETTINGS.values())
+    if namespace.action == "create":
+        _configs(namespace)
+    elif namespace.action == "configure":
+        if not _changed_settings(namespace) and not namespace.partitions:
+            flags = ", ".join((*SETTINGS.values(), "--cleanup-policy", "--set", "--unset"))
             problem = f"nothing to change: give --partitions, {flags}"
             raise ConfigurationInvalid("distlog topic configure", problem)
     elif namespace.action == "trim":
@@ -232,12 +273,24 @@ def run(namespace: argparse.Namespace) -> int:
     return 0
 
 
-def _changed_settings(namespace: argparse.Namespace) -> dict[str, int]:
+def _changed_settings(namespace: argparse.Namespace) -> dict[str, Any]:
     """Return the settings to change, by the client's names for them."""
     values = {
         name: getattr(namespace, flag[2:].replace("-", "_")) for name, flag in SETTINGS.items()
     }
+    values["configs"] = _configs(namespace) or None
     return {name: value for name, value in values.items() if value is not None}
+
+
+def _configs(namespace: argparse.Namespace) -> dict[str, str | None]:
+    """Return the settings that are given by Kafka's names.  Raises ConfigurationInvalid if one is given twice."""
+    pairs = [*namespace.set, *((name, None) for name in getattr(namespace, "unset", ()))]
+    if namespace.cleanup_policy:
+        pairs.append(("cleanup.policy", namespace.cleanup_policy))
+    for name, count in Counter(name for name, _ in pairs).items():
+        if count > 1:
+            raise ConfigurationInvalid("--set", f"{name} is given twice")
+    return dict(pairs)
 
 
 def is_meant(name: str) -> bool:
@@ -269,12 +322,13 @@ async def list_topics(client: Client, namespace: argparse.Namespace) -> ActionRe
 async def create_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
     await client.create_topic(
         namespace.name,
-        partition_count=namespace.partitions or 1,
+        partition_count=namespace.partitions,
         segment_size_max=namespace.segment_size,
         segment_record_count_max=namespace.segment_records,
         retention_size=namespace.retention_size,
         retention_age_ms=namespace.retention_age,
         record_size_max=namespace.record_size_max,
+        configs=_configs(namespace),
     )
     return await _described(client, namespace, f"created {namespace.name}")
 
@@ -285,21 +339,31 @@ async def describe_topic(client: Client, namespace: argparse.Namespace) -> Actio
 
 
 async def configure_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    # Checked first, so that a refusal changes nothing.
+    grows = namespace.partitions and _grows(await client.describe_topic(namespace.name), namespace)
     if changed := _changed_settings(namespace):
         await client.configure_topic(namespace.name, **changed)
-    if namespace.partitions:
-        await _grow(client, namespace.name, namespace.partitions)
+    if grows:
+        await client.add_partitions(
+            namespace.name, partition_count=namespace.partitions, force=True
+        )
     return await _described(client, namespace, f"configured {namespace.name}")
 
 
-async def _grow(client: Client, name: str, partition_count: int) -> None:
-    """Add partitions up to this number.  Raises InvalidRequest if the topic has more."""
-    found = len((await client.describe_topic(name)).partitions)
-    if found > partition_count:
-        problem = f"{name} has {found}, and the number can only grow: records would be lost"
+def _grows(topic: TopicRange, namespace: argparse.Namespace) -> bool:
+    """Tell whether the topic needs more partitions.  Raises InvalidRequest if it has too many, or is compacted."""
+    found, wanted = len(topic.partitions), int(namespace.partitions)
+    if found > wanted:
+        problem = f"{topic.name} has {found}, and the number can only grow: records would be lost"
         raise InvalidRequest("--partitions", problem)
-    if found < partition_count:
-        await client.add_partitions(name, partition_count=partition_count)
+    policy = _configs(namespace).get("cleanup.policy", topic.cleanup_policy) or ""
+    if found < wanted and "compact" in policy and not namespace.force:
+        problem = (
+            f"{topic.name} is compacted, and keys that move would keep their old values in their old partitions: "
+            "give --force if you accept that"
+        )
+        raise InvalidRequest("--partitions", problem)
+    return found < wanted
 
 
 async def trim_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
@@ -360,9 +424,8 @@ def first_kept(text: str) -> int | tuple[int] | None:
 
 async def _described(client: Client, namespace: argparse.Namespace, done: str) -> ActionResult:
     topic = await client.describe_topic(namespace.name)
-    kept = retention_text(topic.retention_size, topic.retention_age_ms)
     has = f"has {len(topic.partitions)} partitions and " if topic.others else ""
-    return topic_fields(topic), f"{done}; it {has}keeps {kept}"
+    return topic_fields(topic), f"{done}; it {has}keeps {kept_text(topic)}"
 
 
 # --- The output ---
@@ -379,8 +442,18 @@ def list_cells(topic: TopicRange) -> Sequence[str]:
         end,
         size_text(topic.size),
         show_last(*topic.partitions),
-        retention_text(topic.retention_size, topic.retention_age_ms),
+        kept_text(topic),
     )
+
+
+def kept_text(topic: TopicRange) -> str:
+    """Describe what the cleanup policy and the retention keep."""
+    limits = (topic.retention_size, topic.retention_age_ms)
+    if "delete" not in topic.cleanup_policy:
+        limits = (0, 0)
+    if not topic.is_compacted:
+        return retention_text(*limits)
+    return "last record per key" + (f", {retention_text(*limits)}" if any(limits) else "")
 
 
 def description(topic: TopicRange) -> str:
@@ -398,12 +471,13 @@ def description(topic: TopicRange) -> str:
         ),
         ("size", size_text(topic.size)),
         ("last record", show_last(*topic.partitions)),
-        ("keeps", retention_text(topic.retention_size, topic.retention_age_ms)),
+        ("keeps", kept_text(topic)),
         (
             "segments",
             f"{size_text(topic.segment_size_max)} or {topic.segment_record_count_max} records",
         ),
         *([("largest record", size_text(topic.record_size_max))] if topic.record_size_max else []),
+        *(("setting", f"{name}={value}") for name, value in topic.configs.items()),
     ]
     text = "\n".join(f"{name + ':':<15} {value}" for name, value in rows)
     if not topic.others:
@@ -447,6 +521,8 @@ def topic_fields(topic: TopicRange) -> dict[str, Any]:
         "retention_size": topic.retention_size or None,
         "retention_age_ms": topic.retention_age_ms or None,
         "record_size_max": topic.record_size_max or None,
+        "cleanup_policy": topic.cleanup_policy,
+        "configs": dict(topic.configs),
     }
     if topic.others:
         fields["record_count"] = topic.record_count

@@ -6,22 +6,10 @@ import argparse
 import re
 from datetime import UTC, datetime, timedelta
 
-from distlog.node.config import parse_bytes
+from distlog.node.config import ALL, KEPT_MAX, age_text, parse_bytes, parse_kept_age
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-SECOND_MS = 1000
-# The longest first, so that an age is shown in the largest unit.
-AGE_UNITS = {
-    "d": 24 * 3600 * SECOND_MS,
-    "h": 3600 * SECOND_MS,
-    "m": 60 * SECOND_MS,
-    "s": SECOND_MS,
-    "ms": 1,
-}
 SIZE_UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
-# These words mean that retention removes nothing because of its size, or of its age.
-ALL, FOREVER = "all", "forever"
-KEPT_MAX = 1 << 62
 OFFSET_MAX = (1 << 63) - 1
 # The year 2000.
 OLDEST_MS = 946_684_800_000
@@ -46,16 +34,10 @@ def kept_size(text: str) -> int:
 
 def kept_age_ms(text: str) -> int:
     """Parse an age in milliseconds, above 0: 7d, 12h, 30m, 90s, 500ms; `forever` is 0."""
-    if text == FOREVER:
-        return 0
-    match = re.fullmatch(r"(\d{1,30})(d|h|m|s|ms)", text, re.ASCII)
-    if match is None:
-        units = "a number with d, h, m, s or ms, for example 7d"
-        raise argparse.ArgumentTypeError(f"must be {units}, or {FOREVER}, not {text!r}")
-    value = int(match[1]) * AGE_UNITS[match[2]]
-    if not 0 < value <= KEPT_MAX:
-        raise argparse.ArgumentTypeError(f"must be above 0, or {FOREVER}, not {text!r}")
-    return value
+    try:
+        return parse_kept_age(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"{error}, not {text!r}") from None
 
 
 def is_offset(text: str) -> bool:
@@ -90,12 +72,6 @@ def size_text(value: int) -> str:
     while scaled >= 1024 and unit < len(SIZE_UNITS) - 1:
         scaled, unit = scaled / 1024, unit + 1
     return f"{value} B" if unit == 0 else f"{scaled:.1f} {SIZE_UNITS[unit]}"
-
-
-def age_text(value_ms: int) -> str:
-    """Return an age in the largest unit that divides it."""
-    unit = next(unit for unit, factor in AGE_UNITS.items() if value_ms % factor == 0)
-    return f"{value_ms // AGE_UNITS[unit]}{unit}"
 
 
 def retention_text(retention_size: int, retention_age_ms: int) -> str:

@@ -85,6 +85,7 @@ from distlog.state.settings import (
     NO_SETTINGS,
     SettingsChange,
     TopicConfiguration,
+    TopicDefaults,
     TopicSettings,
 )
 from distlog.state.topics import Partition, Topic
@@ -127,6 +128,7 @@ class ReplicatedLog:
         self.clock = LeaderClock(clock)
         self._read_worker = read_worker
         self._settings = settings
+        self.topic_defaults = settings.topic_defaults
         self._durability = durability.value
         self._addresses_of = addresses_of
         self.tails = Tails(settings.waiting_reads_max)
@@ -344,7 +346,7 @@ class ReplicatedLog:
         await self._settled(command)
 
     async def create_topic_by_leader(self, name: str) -> None:
-        """Create a topic with unlimited retention through the leader, from any node.
+        """Create a topic with the default settings through the leader, from any node.
 
         Raises as `create_topic` does, and OutcomeUnknown if the leader changes.
         """
@@ -394,7 +396,8 @@ class ReplicatedLog:
             await self._settled(lambda: wanted)
             return 0
         if topic:
-            return (await self.create_topic(topic, SegmentLimits())).topic_id
+            count, retention = self.topic_defaults
+            return (await self.create_topic(topic, SegmentLimits(), retention, count)).topic_id
         return (await self.open_producer(kafka=True)).producer_id
 
     async def _settled(self, command: Callable[[], Command]) -> Any:
@@ -490,12 +493,17 @@ class ReplicatedLog:
             found.log.start_offset, found.log.next_offset, found.partition_id, first_open
         )
 
-    def record_size_max(self, name: str) -> int:
-        """Return the record size limit of a topic; 0 if the topic uses the node's limit, or does not exist."""
+    def settings(self, name: str) -> TopicSettings:
+        """Return the settings that writes to a topic are checked against; the defaults if it does not exist."""
         if self._attached is None:
-            return 0
+            return NO_SETTINGS
         topic = self._attached.state_machine.topic_by_name(name or DEFAULT_TOPIC)
-        return 0 if topic is None else topic.settings.record_size_max
+        return NO_SETTINGS if topic is None else topic.settings
+
+    def lacking(self, level: int) -> str:
+        """Return the members that keep the cluster below `level`, as this node knows them; "" if there are none."""
+        cluster_level = self._replica.level
+        return "" if cluster_level.reached >= level else cluster_level.lacking(level)
 
     def configuration(self, topic: str) -> TopicConfiguration:
         """Return all settings of a topic, as this node has applied them.  Raises TopicNotFound."""
@@ -837,6 +845,7 @@ class ReplicatedLogSettings:
     journal_size_max: int = 256 << 20
     # The interval between retention checks.
     retention_interval_s: float = 10.0
+    topic_defaults: TopicDefaults = TopicDefaults()  # noqa: RUF009 (its values are immutable)
 
 
 # --- Read counters --------------------------------------------------------------------------------

@@ -13,19 +13,33 @@ check.  Other DISTLOG_* variables may belong to other programs: a node logs that
 Deliberately absent: settings that weaken the meaning of an acknowledgement.
 """
 
-from distlog.node.config.kinds import Address, parse_address, parse_bytes
+from distlog.node.config.kinds import (
+    ALL,
+    FOREVER,
+    KEPT_MAX,
+    Address,
+    age_text,
+    parse_address,
+    parse_bytes,
+    parse_kept_age,
+)
 from distlog.node.config.load import check_environment, load, nearest, unknown_variables
 from distlog.node.config.table import SETTINGS, ServeConfig, Setting
 
 __all__ = [
+    "ALL",
+    "FOREVER",
+    "KEPT_MAX",
     "SETTINGS",
     "Address",
     "ServeConfig",
     "Setting",
+    "age_text",
     "check_environment",
     "load",
     "nearest",
     "parse_address",
     "parse_bytes",
+    "parse_kept_age",
     "unknown_variables",
 ]

@@ -15,6 +15,11 @@ from distlog.base.addresses import address_text, is_loopback, is_wildcard, split
 from distlog.cluster.discovery.backend import Backend
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+# The longest first, so that an age is shown in the largest unit.
+AGE_UNITS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
+# These words mean that retention removes nothing because of its size, or of its age.
+ALL, FOREVER = "all", "forever"
+KEPT_MAX = 1 << 62
 VOTER_COUNT_MAX = 15
 NAME_COUNT_MAX = 100
 LISTENER_COUNT_MAX = 8
@@ -163,6 +168,35 @@ def show_bytes(size: int) -> str:
     return str(size)
 
 
+def parse_kept_size(value: object) -> int:
+    """Parse how many bytes to keep; `all` is 0."""
+    if value == ALL:
+        return 0
+    size = parse_bytes(value)
+    if not 0 < size <= KEPT_MAX:
+        raise ValueError(f"must be from 1 to 2^62 bytes, or {ALL}")
+    return size
+
+
+def parse_kept_age(value: object) -> int:
+    """Parse an age in milliseconds, above 0: 7d, 12h, 30m, 90s, 500ms; `forever` is 0."""
+    if value == FOREVER:
+        return 0
+    match = re.fullmatch(r"(\d{1,30})(d|h|m|s|ms)", str(value), re.ASCII)
+    if match is None:
+        raise ValueError(f"must be a number with d, h, m, s or ms, for example 7d, or {FOREVER}")
+    age_ms = int(match[1]) * AGE_UNITS[match[2]]
+    if not 0 < age_ms <= KEPT_MAX:
+        raise ValueError(f"must be above 0, or {FOREVER}")
+    return age_ms
+
+
+def age_text(value_ms: int) -> str:
+    """Return an age in the largest unit that divides it."""
+    unit = next(unit for unit, factor in AGE_UNITS.items() if value_ms % factor == 0)
+    return f"{value_ms // AGE_UNITS[unit]}{unit}"
+
+
 def parse_number(value: object) -> int:
     """Parse a whole number that is not negative."""
     if isinstance(value, int) and not isinstance(value, bool):
@@ -279,6 +313,12 @@ LISTENERS_OR_NONE = ValueSyntax(
 )
 DISCOVERY = ValueSyntax("gossip|static|dns://NAME:PORT|serf|serf://HOST:PORT", parse_discovery)
 BYTES = ValueSyntax("BYTES", parse_bytes, show_bytes)
+KEPT_SIZE = ValueSyntax(
+    f"BYTES|{ALL}", parse_kept_size, lambda size: show_bytes(size) if size else ALL
+)
+KEPT_AGE = ValueSyntax(
+    f"AGE|{FOREVER}", parse_kept_age, lambda age: age_text(age) if age else FOREVER
+)
 NUMBER = ValueSyntax("NUMBER", parse_number)
 SECONDS = ValueSyntax("SECONDS", parse_seconds, lambda seconds: f"{seconds:.10g}")
 SWITCH = ValueSyntax("true|false", parse_switch, lambda switch: str(switch).lower())

@@ -16,6 +16,8 @@ from distlog.node.config.kinds import (
     DISCOVERY,
     FILE,
     GIB,
+    KEPT_AGE,
+    KEPT_SIZE,
     KIB,
     LISTENERS,
     LISTENERS_OR_NONE,
@@ -337,6 +339,23 @@ class ServeConfig:
         derived="64 MiB, or what the largest record needs",
         minimum=MIB,
         maximum=1024 * GIB,
+    )
+    default_partitions: int = setting(
+        NUMBER,
+        1,
+        "partitions of a new topic, unless its creator gives a number; the same on every node",
+        minimum=1,
+        maximum=1000,
+    )
+    default_retention_size: int = setting(
+        KEPT_SIZE,
+        0,
+        "bytes that each partition of a new topic keeps, unless its creator gives a size; the same on every node",
+    )
+    default_retention_age: int = setting(
+        KEPT_AGE,
+        0,
+        "how long a new topic keeps records, such as 7d, unless its creator gives an age; the same on every node",
     )
     retention_interval_s: float = setting(
         SECONDS,

@@ -31,12 +31,15 @@ from distlog.records.kafka.header import (
     SIZE_START,
     TRANSACTIONAL,
 )
+from distlog.records.kafka.packing import NO_TIME
 from distlog.records.kafka.records import ATTRIBUTES_MAX, NULL, largest_record_size, read_records
 from distlog.records.kafka.refusals import (
     BatchChanged,
     BatchFormatUnsupported,
     BatchMalformed,
     BatchTooLarge,
+    KeyMissing,
+    RecordTooOld,
     TransactionsUnsupported,
 )
 from distlog.records.kafka.unpacking import CODEC_NAMES, UNPACKED_SIZE, UNPACKED_SIZE_MAX, unpack
@@ -72,6 +75,25 @@ class CheckedBatch(NamedTuple):
     oversize: int = 0
 
 
+class RecordRules(NamedTuple):
+    """What a topic demands of each record."""
+
+    needs_key: bool = False
+    # The earliest timestamp; None: no limit.  A record without a timestamp always passes.
+    earliest_ms: int | None = None
+
+    def check(self, lacks_key: bool, least_timestamp: int | None) -> None:
+        earliest_ms = self.earliest_ms
+        if (
+            earliest_ms is not None
+            and least_timestamp is not None
+            and least_timestamp < earliest_ms
+        ):
+            raise RecordTooOld(least_timestamp, earliest_ms)
+        if self.needs_key and lacks_key:
+            raise KeyMissing
+
+
 def is_large(*batches: bytes | memoryview) -> bool:
     """Tell whether `check_batch` should run in a worker for these batches together."""
     size = 0
@@ -88,6 +110,7 @@ def check_batch(
     size_max: int,
     unpacked_size_max: int = UNPACKED_SIZE,
     record_size_max: int = 0,
+    rules: RecordRules | None = None,
 ) -> CheckedBatch:
     """Check one batch as a producer sent it, records included.  Pure: it may run in any thread.
 
@@ -124,7 +147,7 @@ def check_batch(
     if codec := attributes & CODEC_MASK:
         limit = min(unpacked_size_max, UNPACKED_SIZE_MAX)
         data, position = unpack(codec, batch[HEADER_SIZE:], limit), 0
-    greatest = _check_records(data, position, record_count, first_timestamp)
+    greatest = _check_records(data, position, record_count, first_timestamp, rules)
     if greatest != greatest_timestamp:
         # Some clients write nothing here.  Searches by time need it, so the node corrects it, as Kafka's brokers do.
         batch = _with_greatest_timestamp(batch, greatest)
@@ -149,13 +172,17 @@ def _check_attributes(attributes: int) -> None:
 
 
 def _check_records(
-    data: bytes | memoryview, position: int, record_count: int, first_timestamp: int
+    data: bytes | memoryview,
+    position: int,
+    record_count: int,
+    first_timestamp: int,
+    rules: RecordRules | None,
 ) -> int:
-    """Return the greatest timestamp of the records.  Raises BatchMalformed unless `data` is exactly these records."""
+    """Return the greatest timestamp of the records.  Raises a BatchRefused unless `data` is exactly these records, within the rules."""
     if record_count * RECORD_SIZE_MIN > len(data) - position:
         problem = f"its {len(data) - position} bytes of records cannot be {record_count} records"
         raise BatchMalformed(problem)
-    if record_count < COLUMNS_COUNT_MIN:
+    if record_count < COLUMNS_COUNT_MIN and rules is None:
         delta = greatest_delta(data, position, record_count)
         if delta is not None:
             return first_timestamp + delta
@@ -169,11 +196,20 @@ def _check_records(
             with suppress(Malformed):
                 columns = reader.read(position, count, index)
                 greatest.append(first_timestamp + int(columns.timestamp_deltas.max()))
+                if rules is not None:
+                    times = columns.timestamp_deltas + first_timestamp
+                    times = times[times != NO_TIME]
+                    rules.check(
+                        columns.key_sizes.min() < 0, int(times.min()) if len(times) else None
+                    )
                 position = columns.end
                 continue
         records_data = records_data or bytes(data)
         records, position = read_records(records_data, position, count, 0, first_timestamp, index)
         greatest.append(max(record.timestamp_ms for record in records))
+        if rules is not None:
+            given = (each.timestamp_ms for each in records if each.timestamp_ms != NO_TIME)
+            rules.check(any(each.key is None for each in records), min(given, default=None))
     if position != len(data):
         raise BatchMalformed(f"{len(data) - position} bytes follow its {record_count} records")
     return max(greatest)

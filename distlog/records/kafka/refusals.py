@@ -38,7 +38,7 @@ class BatchTooLarge(BatchRefused):
     # " unpacked", or nothing.
     when: str = ""
     # Another way out: the limit of a compressed batch grows with that of a record.
-    otherwise: str = ", or raise max.message.bytes of the topic, or --record-size-max on every node, to 32MiB at most"
+    otherwise: str = ", or raise max.message.bytes of the topic, and above 7MiB also --record-size-max on every node, to 32MiB at most"
 
 
 @dataclass(eq=False)
@@ -58,6 +58,26 @@ class TransactionsUnsupported(BatchRefused):
     reason = "KAFKA_TRANSACTIONS_UNSUPPORTED"
     text = "the record batch belongs to a transaction, and there are none here: use a producer without a transactional id"
     kafka_error = 53
+
+
+@dataclass(eq=False)
+class KeyMissing(BatchRefused):
+    """A record for a compacted topic has no key.  No client repeats it."""
+
+    reason = "KAFKA_KEY_MISSING"
+    text = "a record has no key, and the topic is compacted: give every record a key"
+    kafka_error = 87
+
+
+@dataclass(eq=False)
+class RecordTooOld(BatchRefused):
+    """A timestamp is before the earliest one that the topic accepts.  No client repeats it."""
+
+    reason = "KAFKA_RECORD_TOO_OLD"
+    text = "a record has the timestamp {timestamp_ms}, and message.timestamp.before.max.ms of the topic allows none before {earliest_ms}"
+    kafka_error = 32
+    timestamp_ms: int
+    earliest_ms: int
 
 
 @dataclass(eq=False)

@@ -16,15 +16,15 @@ from distlog.api.log.v1 import log_pb2
 from distlog.errors import InvalidRequest, RecordTooLarge
 from distlog.records.block import ATTRIBUTE_STRUCTURED, KAFKA_HEADER_SIZE, PREFIX_SIZE, Block
 from distlog.records.kafka import BatchRefused, check_batch
+from distlog.records.kafka.checking import RecordRules
 from distlog.records.kafka.packing import NO_TIME, TIME_MAX_MS, kafka_block, loose_record, stamped
-from distlog.records.kafka.refusals import BatchTooLarge
+from distlog.records.kafka.refusals import BatchTooLarge, RecordTooOld
+from distlog.state.configs import TimestampLimits
 
 # Kafka's encoding adds at most this to a record, beside its value, key and headers.
 RECORD_OVERHEAD = 64
 # The event loop converts `ProduceBatchRequest.records` one by one, so their number is limited.
 RECORD_COUNT_MAX = 1000
-# How far a record's time may be ahead of the leader's clock, as for Kafka clients.
-AHEAD_MAX_S = 3600
 
 
 class LeaderTime(NamedTuple):
@@ -32,6 +32,12 @@ class LeaderTime(NamedTuple):
 
     now_ms: int
     latest_ms: int
+    # Those of the topic.
+    limits: TimestampLimits = TimestampLimits()
+
+    @property
+    def earliest_ms(self) -> int:
+        return self.now_ms - self.limits.before_ms
 
 
 def block_of(
@@ -107,11 +113,14 @@ def _value_of(message: log_pb2.NewRecord | log_pb2.Header) -> bytes | None:
 
 
 def _check_time(timestamp_ms: int, time: LeaderTime) -> None:
-    """Raise InvalidRequest for a time that is too far in the future."""
-    ahead_s = (timestamp_ms - time.latest_ms) // 1000
-    if ahead_s > AHEAD_MAX_S:
-        problem = f"a record is {ahead_s} s ahead of the leader's clock, the limit is {AHEAD_MAX_S} s: check its unit and the clocks"
+    """Raise InvalidRequest for a time that is too far in the future, or in the past."""
+    ahead_ms, ahead_max_ms = timestamp_ms - time.latest_ms, time.limits.after_ms
+    if ahead_ms > ahead_max_ms:
+        ahead_s, limit_s = ahead_ms // 1000, ahead_max_ms // 1000
+        problem = f"a record is {ahead_s} s ahead of the leader's clock, the limit is {limit_s} s: check its unit and the clocks"
         raise InvalidRequest("timestamp_ms", problem)
+    if NO_TIME < timestamp_ms < time.earliest_ms:
+        raise InvalidRequest("timestamp_ms", str(RecordTooOld(timestamp_ms, time.earliest_ms)))
 
 
 def check_block(block: Block, record_size_max: int, batch_size_max: int) -> None:
@@ -143,6 +152,7 @@ def checked_kafka_block(
             size_max=KAFKA_HEADER_SIZE + RECORD_OVERHEAD + size_max,
             unpacked_size_max=records_size_max,
             record_size_max=record_size_max + RECORD_OVERHEAD,
+            rules=RecordRules(earliest_ms=time.earliest_ms) if time.earliest_ms > 0 else None,
         )
     except BatchTooLarge as error:
         if is_one:

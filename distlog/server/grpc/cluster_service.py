@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from typing import Any
 
@@ -14,7 +14,6 @@ from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import (
     CopyStatus,
     MemberStatus,
-    Retention,
     SegmentLimits,
     TopicDescription,
 )
@@ -22,10 +21,11 @@ from distlog.errors import InvalidRequest, NoLeader
 from distlog.server.common.deadlines import read_deadline, write_deadline
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import ServerLimits
+from distlog.server.common.topic_configs import facts_of, further_configs, with_configs
 from distlog.server.grpc.about import NOTHING_KNOWN, About
 from distlog.server.grpc.access_calls import PolicyCalls, UserCalls
 from distlog.server.grpc.requests import check_topic, partition_of
-from distlog.state.settings import NO_SETTINGS, SettingsChange, TopicSettings
+from distlog.state.settings import NO_CHANGE, SettingsChange, TopicConfiguration
 
 # Topics that are described in one step of the event loop.
 TOPICS_PER_STEP = 200
@@ -209,15 +209,18 @@ class ClusterService:
     ) -> log_pb2.CreateTopicResponse:
         """Create a topic, with the default for each missing limit."""
         check_topic(request.topic)
-        limits = SegmentLimits()
-        limits = SegmentLimits(
-            request.segment_size_max or limits.store_size_max,
-            request.segment_record_count_max or limits.row_count_max,
+        defaults = self._log.topic_defaults
+        partition_count = request.partition_count or defaults.partition_count
+        change = SettingsChange(
+            retention_size=request.retention_size or (0 if request.keeps_any_size else None),
+            retention_age_ms=request.retention_age_ms or (0 if request.keeps_for_ever else None),
+            segment_size_max=request.segment_size_max or None,
+            segment_record_count_max=request.segment_record_count_max or None,
+            record_size_max=self._checked_size(request.record_size_max) or None,
         )
-        retention = Retention(request.retention_size, request.retention_age_ms)
-        partition_count = request.partition_count or 1
-        record_size_max = self._checked_size(request.record_size_max)
-        settings = TopicSettings(record_size_max) if record_size_max else NO_SETTINGS
+        if request.configs:
+            change = await self._with_configs(change, request.configs)
+        limits, retention, settings = change.applied_to(defaults.configuration)
         async with write_deadline(self._limits.write_timeout_s):
             created = await self._log.create_topic(
                 request.topic, limits, retention, partition_count, settings
@@ -225,7 +228,20 @@ class ClusterService:
         return log_pb2.CreateTopicResponse(
             topic_id=created.topic_id,
             partition_count=partition_count,
-            record_size_max=record_size_max,
+            record_size_max=request.record_size_max,
+            knows_configs=True,
+        )
+
+    async def _with_configs(
+        self, change: SettingsChange, values: Mapping[str, str | None], topic: str | None = None
+    ) -> SettingsChange:
+        """Add settings by name to the change of a topic; None: of a new one.  Raises InvalidRequest and TopicNotFound."""
+        # The result depends on the topic and the voters, so they must be current.
+        async with read_deadline(self._limits.read_timeout_s):
+            await self._log.confirm()
+        before = TopicConfiguration() if topic is None else self._log.configuration(topic)
+        return with_configs(
+            change, values, before, facts_of(self._log, self._limits.record_size_max)
         )
 
     def _checked_size(self, record_size_max: int) -> int:
@@ -241,6 +257,10 @@ class ClusterService:
     ) -> log_pb2.AddPartitionsResponse:
         """Give a topic more partitions."""
         check_topic(request.topic)
+        is_compacted = self._log.settings(request.topic).compaction is not None
+        if is_compacted and self._log.is_leader and not request.force:
+            problem = "the topic is compacted, and keys that move would keep old values in their old partitions: pass force to accept that"
+            raise InvalidRequest("partition_count", problem)
         async with write_deadline(self._limits.write_timeout_s):
             added = await self._log.add_partitions(request.topic, request.partition_count)
         return log_pb2.AddPartitionsResponse(partition_count=added.partition_count)
@@ -248,12 +268,19 @@ class ClusterService:
     async def configure_topic(
         self, request: log_pb2.ConfigureTopicRequest, context: Any
     ) -> log_pb2.ConfigureTopicResponse:
-        """Change the retention, the segment size or the record size limit of a topic."""
+        """Change settings of a topic."""
         check_topic(request.topic)
         change = self._change_of(request)
+        values: dict[str, str | None] = dict.fromkeys(request.reset_configs)
+        if any(name in values for name in request.configs):
+            raise InvalidRequest("reset_configs", "a setting is both set and reset")
+        if values := {**values, **request.configs}:
+            change = await self._with_configs(change, values, request.topic)
         size, age_ms = change.retention_size, change.retention_age_ms
         async with write_deadline(self._limits.write_timeout_s):
-            if change == SettingsChange(size, age_ms):
+            if values and change == NO_CHANGE:
+                pass  # The settings to reset are not set.
+            elif change == SettingsChange(size, age_ms):
                 # Nodes of the first release know only this command.
                 await self._log.configure_topic(
                     request.topic, retention_size=size, retention_age_ms=age_ms
@@ -267,6 +294,7 @@ class ClusterService:
             segment_size_max=limits.store_size_max,
             segment_record_count_max=limits.row_count_max,
             record_size_max=settings.record_size_max,
+            knows_configs=True,
         )
 
     def _change_of(self, request: log_pb2.ConfigureTopicRequest) -> SettingsChange:
@@ -371,6 +399,7 @@ def topic_message(topic: TopicDescription) -> log_pb2.TopicStatus:
         retention_size=topic.retention.size,
         retention_age_ms=topic.retention.age_ms,
         record_size_max=topic.settings.record_size_max,
+        configs=further_configs(topic.settings),
         partitions=[
             log_pb2.PartitionStatus(
                 partition=each.partition,

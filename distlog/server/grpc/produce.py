@@ -102,7 +102,9 @@ class ProduceCalls:
     ) -> log_pb2.ProduceResponse:
         """Append one record; answer when it is acknowledged."""
         partition = partition_of(request)
-        block = block_of(request, self.record_size_max(partition.topic), self.time)
+        block = block_of(
+            request, self.record_size_max(partition.topic), partial(self.time, partition.topic)
+        )
         stamp = stamp_of(request)
         if self.tracer.is_on:
             note_topic(request.topic, 1)
@@ -121,11 +123,12 @@ class ProduceCalls:
 
     def record_size_max(self, topic: str) -> int:
         """Return how large a record of this topic may be: the topic says so, or the node does."""
-        own, limits = self.log.record_size_max(topic), self.limits
+        own, limits = self.log.settings(topic).record_size_max, self.limits
         return min(own, limits.topic_record_size_max) if own else limits.record_size_max
 
-    def time(self) -> LeaderTime:
-        return LeaderTime(self.log.wall_ms(), self.log.latest_ms())
+    def time(self, topic: str) -> LeaderTime:
+        limits = self.log.settings(topic).configs.timestamp_limits
+        return LeaderTime(self.log.wall_ms(), self.log.latest_ms(), limits)
 
     async def propose(
         self,
@@ -281,7 +284,11 @@ class ProduceStreamCall:
         request = parse(log_pb2.ProduceRequest, data)
         partition = partition_of(request)
         self._access.check(request.topic)
-        block = block_of(request, self._calls.record_size_max(partition.topic), self._calls.time)
+        block = block_of(
+            request,
+            self._calls.record_size_max(partition.topic),
+            partial(self._calls.time, partition.topic),
+        )
         stamp = stamp_of(request)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, 1)
@@ -344,7 +351,7 @@ class ProduceBatchCall:
         if request.records:
             if encoded:
                 raise InvalidRequest("records", "a request has records or a block, not both")
-            return block_of_records(request.records, *limits, calls.time())
+            return block_of_records(request.records, *limits, calls.time(request.topic))
         if request.HasField("expected_offset"):
             # An older node would write the block and ignore the condition.
             raise InvalidRequest("expected_offset", "needs records instead of a block")
@@ -352,7 +359,7 @@ class ProduceBatchCall:
         if not block.attributes & ATTRIBUTE_KAFKA:
             check_block(block, *limits)
             return block
-        check = partial(checked_kafka_block, block, *limits, calls.time())
+        check = partial(checked_kafka_block, block, *limits, calls.time(request.topic))
         # Unpacking takes longer than an event loop should wait.
         return check() if calls.worker is None else await calls.worker.submit(check)
 

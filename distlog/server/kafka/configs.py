@@ -1,36 +1,54 @@
-"""The settings of topics and nodes, by Kafka's names.
-
-    CONFIGS     settings that distlog has, or that have a fixed value here
-    IGNORED     settings for the insides of Kafka's brokers: the node accepts them, changes nothing, and does not show them
-
-The node refuses any other name, since it is probably a typing error.
-"""
+"""The settings of topics and nodes as Kafka's clients change and read them.  distlog/server/common/topic_configs.py has the table."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+import logging
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from enum import IntEnum
-from typing import Any, NamedTuple
+from functools import lru_cache
+from typing import NamedTuple
 
-from distlog.cluster.replica.status import SegmentLimits
+from distlog.errors import InvalidRequest, UpgradeNeeded
+from distlog.server.common import topic_configs
+from distlog.server.common.topic_configs import (
+    CONFIGS,
+    INT_MAX,
+    ClusterFacts,
+    Config,
+    ConfigKind,
+    config_named,
+    facts_of,
+    list_items,
+    value_of,
+)
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, TopicRefused
-from distlog.state.settings import (
-    STORE_SIZE_RANGE,
-    ExplicitConfigs,
-    SettingsChange,
-    TopicConfiguration,
-)
+from distlog.state.commands import TOPIC_CONFIGS_LEVEL
+from distlog.state.configs import CLEANUP_POLICY
+from distlog.state.settings import SettingsChange, TopicConfiguration
+
+logger = logging.getLogger("distlog.kafka.configs")
 
 ONLY_TOPICS = "only topics and nodes have settings here"
-# The source of a value.
-TOPIC_SOURCE, DEFAULT_SOURCE = 1, 5
-# Kafka's value for keeping everything, which is 0 in distlog.
-KEEP_ALL_TEXT = "-1"
-# Larger values keep everything, too: tools write 2^63 - 1.
-RETENTION_MAX = 1 << 62
-DEFAULT_LIMITS = SegmentLimits()
+# The source of a value: the topic, a flag of the node, or neither.
+TOPIC_SOURCE, NODE_SOURCE, DEFAULT_SOURCE = 1, 4, 5
+MINUTE_MS = 60_000
+# The names of these defaults in the settings of Kafka's brokers.
+NODE_NAMES = {
+    "compression.type": "compression.type",
+    "log.cleaner.delete.retention.ms": "delete.retention.ms",
+    "log.cleaner.max.compaction.lag.ms": "max.compaction.lag.ms",
+    "log.cleaner.min.cleanable.ratio": "min.cleanable.dirty.ratio",
+    "log.cleaner.min.compaction.lag.ms": "min.compaction.lag.ms",
+    "log.cleanup.policy": "cleanup.policy",
+    "log.message.timestamp.type": "message.timestamp.type",
+    "log.retention.bytes": "retention.bytes",
+    "log.retention.ms": "retention.ms",
+    "log.segment.bytes": "segment.bytes",
+    "message.max.bytes": "max.message.bytes",
+    "min.insync.replicas": "min.insync.replicas",
+}
 
 
 class ResourceType(IntEnum):
@@ -41,249 +59,11 @@ class ResourceType(IntEnum):
     CLIENT_METRICS = 16
 
 
-class ConfigKind(IntEnum):
-    """The type of a value, by Kafka's number."""
-
-    BOOLEAN = 1
-    STRING = 2
-    INT = 3
-    LONG = 5
-    LIST = 7
-
-
-class ClusterFacts(NamedTuple):
-    """Facts that default values depend on."""
-
-    # The largest batch that the nodes accept, and the largest that a topic may set, in bytes.
-    batch_size_max: int
-    topic_batch_size_max: int
-    voter_count: int
-
-    @property
-    def majority(self) -> int:
-        return self.voter_count // 2 + 1
-
-
 def cluster_of(context: KafkaContext) -> ClusterFacts:
-    """Return these facts as this node knows them."""
-    members, limits = context.log.status(with_topics=False).members, context.limits
-    voter_count = sum(member.is_voter for member in members)
-    return ClusterFacts(limits.batch_size_max, limits.topic_batch_size_max, max(1, voter_count))
+    return facts_of(context.log, context.limits.batch_size_max)
 
 
-@dataclass(frozen=True, slots=True)
-class Config:
-    """One setting."""
-
-    name: str
-    kind: ConfigKind
-    explicit: ExplicitConfigs
-    documentation: str
-    # Return its value in a configuration as text, and its default.
-    value_of: Callable[[TopicConfiguration, ClusterFacts], str]
-    # Returns the change for a text.  Raises ValueError with a text that continues the name.
-    change_of: Callable[[str, ClusterFacts], SettingsChange]
-    # The change back to the default.
-    reset: SettingsChange
-
-
-class ConfigEntry(NamedTuple):
-    """One setting in a response."""
-
-    name: str
-    value: str
-    default_value: str
-    is_explicit: bool
-    kind: ConfigKind
-    documentation: str
-    is_read_only: bool = False
-
-    @property
-    def source(self) -> int:
-        """Where the value comes from, by Kafka's number."""
-        return TOPIC_SOURCE if self.is_explicit else DEFAULT_SOURCE
-
-
-# --- Values ---
-
-
-def _number(text: str, allowed: range) -> int:
-    if not text.removeprefix("-").isdecimal() or len(text) > 20:
-        raise ValueError(f"is a number, not {text!r}")
-    if int(text) not in allowed:
-        raise ValueError(f"is a number from {allowed.start} to {allowed.stop - 1}, not {text}")
-    return int(text)
-
-
-def _retention(text: str) -> int:
-    """Return the retention limit; 0: keep everything."""
-    number = _number(text, range(-1, 1 << 63))
-    # Kafka's 0 keeps nothing, and 1 is the nearest limit here.
-    return 0 if number < 0 or number > RETENTION_MAX else max(number, 1)
-
-
-def _retention_text(limit: int) -> str:
-    return str(limit) if limit else KEEP_ALL_TEXT
-
-
-def _only(value: str, why: str) -> Callable[[str, ClusterFacts], SettingsChange]:
-    """Return a function that accepts a single value."""
-
-    def change_of(text: str, cluster: ClusterFacts) -> SettingsChange:
-        if text != value:
-            raise ValueError(f"can only be {value}: {why}")
-        return SettingsChange()
-
-    return change_of
-
-
-def _batch_size(text: str, cluster: ClusterFacts) -> SettingsChange:
-    most = cluster.topic_batch_size_max
-    try:
-        return SettingsChange(record_size_max=_number(text, range(1, most + 1)))
-    except ValueError as error:
-        raise ValueError(f"{error}; nodes with a larger --record-size-max take more") from None
-
-
-def _min_insync_replicas(text: str, cluster: ClusterFacts) -> SettingsChange:
-    count = _number(text, range(1, 1 << 15))
-    if count > cluster.majority:
-        members = f"{cluster.majority} of {cluster.voter_count} members"
-        raise ValueError(
-            f"is at most {cluster.majority}: a record is acknowledged when {members} have it"
-        )
-    return SettingsChange(min_insync_replicas=count)
-
-
-CONFIGS: Mapping[str, Config] = {
-    config.name: config
-    for config in (
-        Config(
-            "cleanup.policy",
-            ConfigKind.LIST,
-            ExplicitConfigs.CLEANUP_POLICY,
-            "Old records are deleted; topics are not compacted.",
-            lambda found, cluster: "delete",
-            _only("delete", "distlog does not compact topics"),
-            SettingsChange(),
-        ),
-        Config(
-            "compression.type",
-            ConfigKind.STRING,
-            ExplicitConfigs.COMPRESSION_TYPE,
-            "Records are stored as their producers have compressed them.",
-            lambda found, cluster: "producer",
-            _only("producer", "records are stored as their producers have compressed them"),
-            SettingsChange(),
-        ),
-        Config(
-            "max.message.bytes",
-            ConfigKind.INT,
-            ExplicitConfigs.MAX_MESSAGE_BYTES,
-            "The largest batch that a producer may send, compressed as it is.",
-            lambda found, cluster: str(found.settings.record_size_max or cluster.batch_size_max),
-            _batch_size,
-            SettingsChange(record_size_max=0),
-        ),
-        Config(
-            "message.timestamp.type",
-            ConfigKind.STRING,
-            ExplicitConfigs.MESSAGE_TIMESTAMP_TYPE,
-            "Records keep the time that their producers gave them.",
-            lambda found, cluster: "CreateTime",
-            _only("CreateTime", "records keep the time that their producers gave them"),
-            SettingsChange(),
-        ),
-        Config(
-            "min.insync.replicas",
-            ConfigKind.INT,
-            ExplicitConfigs.MIN_INSYNC_REPLICAS,
-            "A record is acknowledged when a majority of the members has it, whatever this says.",
-            lambda found, cluster: str(found.settings.min_insync_replicas or cluster.majority),
-            _min_insync_replicas,
-            SettingsChange(min_insync_replicas=0),
-        ),
-        Config(
-            "retention.bytes",
-            ConfigKind.LONG,
-            ExplicitConfigs.RETENTION_BYTES,
-            "Each partition keeps at least its newest records up to this size; -1: all.",
-            lambda found, cluster: _retention_text(found.retention.size),
-            lambda text, cluster: SettingsChange(retention_size=_retention(text)),
-            SettingsChange(retention_size=0),
-        ),
-        Config(
-            "retention.ms",
-            ConfigKind.LONG,
-            ExplicitConfigs.RETENTION_MS,
-            "Records younger than this are kept, by the time at which the leader took them; -1: all.",
-            lambda found, cluster: _retention_text(found.retention.age_ms),
-            lambda text, cluster: SettingsChange(retention_age_ms=_retention(text)),
-            SettingsChange(retention_age_ms=0),
-        ),
-        Config(
-            "segment.bytes",
-            ConfigKind.INT,
-            ExplicitConfigs.SEGMENT_BYTES,
-            "The size of one file of records; retention removes whole files.",
-            lambda found, cluster: str(found.limits.store_size_max),
-            lambda text, cluster: SettingsChange(segment_size_max=_number(text, STORE_SIZE_RANGE)),
-            SettingsChange(segment_size_max=DEFAULT_LIMITS.store_size_max),
-        ),
-    )
-}
-
-# The names of these defaults in the settings of Kafka's brokers.
-NODE_NAMES = {
-    "compression.type": "compression.type",
-    "log.cleanup.policy": "cleanup.policy",
-    "log.message.timestamp.type": "message.timestamp.type",
-    "log.retention.bytes": "retention.bytes",
-    "log.retention.ms": "retention.ms",
-    "log.segment.bytes": "segment.bytes",
-    "message.max.bytes": "max.message.bytes",
-    "min.insync.replicas": "min.insync.replicas",
-}
-# The longest time that a setting in minutes can show.
-MINUTES_MAX = (1 << 31) - 1
-# How Kafka's brokers write, index, move and compact their files, and convert old formats.
-IGNORED = frozenset(
-    (
-        "compression.gzip.level",
-        "compression.lz4.level",
-        "compression.zstd.level",
-        "delete.retention.ms",
-        "errors.deadletterqueue.group.enable",
-        "file.delete.delay.ms",
-        "flush.messages",
-        "flush.ms",
-        "follower.replication.throttled.replicas",
-        "index.interval.bytes",
-        "leader.replication.throttled.replicas",
-        "local.retention.bytes",
-        "local.retention.ms",
-        "max.compaction.lag.ms",
-        "max.decompressed.message.bytes",
-        "message.downconversion.enable",
-        "message.format.version",
-        "message.timestamp.after.max.ms",
-        "message.timestamp.before.max.ms",
-        "message.timestamp.difference.max.ms",
-        "min.cleanable.dirty.ratio",
-        "min.compaction.lag.ms",
-        "preallocate",
-        "remote.copy.lag.bytes",
-        "remote.copy.lag.ms",
-        "remote.log.copy.disable",
-        "remote.log.delete.on.disable",
-        "segment.index.bytes",
-        "segment.jitter.ms",
-        "segment.ms",
-        "unclean.leader.election.enable",
-    )
-)
-# With the value true, this one would promise something.
-TIERED = "remote.storage.enable"
+# --- Changes ---
 
 
 class ConfigOperation(IntEnum):
@@ -303,111 +83,158 @@ class ConfigChange(NamedTuple):
     value: str | None
 
 
-def change_of(changes: Iterable[ConfigChange], cluster: ClusterFacts) -> SettingsChange:
+def change_of(
+    changes: Iterable[ConfigChange], topic: TopicConfiguration, cluster: ClusterFacts
+) -> SettingsChange:
     """Return the change of a topic that a client asks for.  Raises TopicRefused."""
-    found, names = SettingsChange(), set()
-    for change in changes:
-        if change.name in names:
-            problem = f"the request names {change.name} twice"
-            raise TopicRefused(Code.INVALID_REQUEST, problem)
-        names.add(change.name)
-        found = joined(found, _change_of_one(change, cluster))
-    return found
-
-
-def _change_of_one(change: ConfigChange, cluster: ClusterFacts) -> SettingsChange:
-    name, operation, value = change
-    if name in IGNORED or (
-        name == TIERED and (operation == ConfigOperation.DELETE or value == "false")
-    ):
-        return SettingsChange()
-    config = CONFIGS.get(name)
-    if config is None:
-        known = ", ".join(CONFIGS)
-        raise TopicRefused(Code.INVALID_CONFIG, f"{name} is not supported: {known} are")
-    if operation == ConfigOperation.DELETE:
-        return replace(config.reset, no_longer_explicit=config.explicit)
-    if operation not in (ConfigOperation.SET, ConfigOperation.APPEND) or (
-        operation == ConfigOperation.APPEND and config.kind != ConfigKind.LIST
-    ):
-        raise TopicRefused(Code.INVALID_CONFIG, f"{name} can only be set, or deleted")
-    if value is None:
-        raise TopicRefused(Code.INVALID_CONFIG, f"{name} needs a value")
+    values: dict[str, str | None] = {}
     try:
-        return replace(config.change_of(value, cluster), explicit=config.explicit)
-    except ValueError as error:
-        raise TopicRefused(Code.INVALID_CONFIG, f"{name} {error}") from None
+        for change in changes:
+            config = config_named(change.name)
+            if change.name in values:
+                raise TopicRefused(Code.INVALID_REQUEST, f"the request names {change.name} twice")
+            values[change.name] = _new_value(config, change, topic, cluster)
+        return topic_configs.change_of(values, topic, cluster)
+    except InvalidRequest as error:
+        raise TopicRefused(Code.INVALID_CONFIG, f"{error.field} {error.problem}") from None
 
 
-def replacement_of(changes: Sequence[ConfigChange], cluster: ClusterFacts) -> SettingsChange:
+def _new_value(
+    config: Config, change: ConfigChange, topic: TopicConfiguration, cluster: ClusterFacts
+) -> str | None:
+    name, operation, value = change
+    if operation == ConfigOperation.DELETE:
+        return None
+    if value is None:
+        raise InvalidRequest(name, "needs a value")
+    if operation == ConfigOperation.SET:
+        return value
+    is_list_operation = operation in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
+    if not is_list_operation or config.syntax.kind != ConfigKind.LIST:
+        raise InvalidRequest(name, "can only be set, or deleted")
+    old, given = list_items(value_of(config, topic, cluster) or ""), list_items(value)
+    if operation == ConfigOperation.APPEND:
+        return ",".join(old + given)
+    removed = set(given)
+    return ",".join([item for item in old if item not in removed])
+
+
+def replacement_of(
+    changes: Sequence[ConfigChange], topic: TopicConfiguration, cluster: ClusterFacts
+) -> SettingsChange:
     """Return the change that sets these settings, and all others to their defaults.  Raises TopicRefused."""
     named = {change.name for change in changes}
     others = [
         ConfigChange(name, ConfigOperation.DELETE, None) for name in CONFIGS if name not in named
     ]
-    return change_of([*changes, *others], cluster)
+    return change_of([*changes, *others], topic, cluster)
 
 
-def joined(first: SettingsChange, second: SettingsChange) -> SettingsChange:
-    """Combine two changes of different settings."""
-    values: dict[str, Any] = {}
-    for field in fields(SettingsChange):
-        one, other = getattr(first, field.name), getattr(second, field.name)
-        is_mask = isinstance(one, ExplicitConfigs)
-        values[field.name] = one | other if is_mask else other if one is None else one
-    return SettingsChange(**values)
+def storable(context: KafkaContext, topic: str, change: SettingsChange) -> SettingsChange:
+    """Return the part of a change that the cluster can store.  Raises UpgradeNeeded for a cleanup policy that it cannot.
+
+    Version 0.2 accepts and drops most settings.  A program that sets one must keep working during the upgrade.
+    """
+    lacking = context.log.lacking(TOPIC_CONFIGS_LEVEL) if change.configs else ""
+    if not lacking:
+        return change
+    names = [name for name, _ in change.configs]
+    if CLEANUP_POLICY in names:
+        raise UpgradeNeeded("Compacted topics", lacking)
+    logger.warning(
+        "settings of a topic are not stored: upgrade all nodes, then set them again topic=%s settings=%s nodes=%r",
+        topic,
+        ",".join(names),
+        lacking,
+    )
+    return replace(change, configs=())
 
 
-def topic_entries(configuration: TopicConfiguration, cluster: ClusterFacts) -> list[ConfigEntry]:
+# --- Descriptions ---
+
+
+class ConfigEntry(NamedTuple):
+    """One setting in a response."""
+
+    name: str
+    value: str | None
+    default_value: str | None
+    is_explicit: bool
+    kind: ConfigKind
+    documentation: str
+    is_read_only: bool = False
+    default_source: int = DEFAULT_SOURCE
+
+    @property
+    def source(self) -> int:
+        """Where the value comes from, by Kafka's number."""
+        return TOPIC_SOURCE if self.is_explicit else self.default_source
+
+
+# A request may name thousands of topics, and most of them have the same settings.
+@lru_cache(maxsize=64)
+def topic_entries(topic: TopicConfiguration, cluster: ClusterFacts) -> tuple[ConfigEntry, ...]:
     """Return the settings of a topic."""
-    entries = []
-    for config in CONFIGS.values():
-        value, default = (
-            config.value_of(each, cluster) for each in (configuration, TopicConfiguration())
+    entries, settings = [], topic.settings
+    for name, config in CONFIGS.items():
+        value, default, built_in = (
+            value_of(config, each, cluster)
+            for each in (topic, cluster.defaults.configuration, TopicConfiguration())
         )
-        is_explicit = config.explicit in configuration.settings.explicit or value != default
+        is_set = config.explicit & settings.explicit or settings.configs.get(name) is not None
         entry = ConfigEntry(
-            config.name, value, default, is_explicit, config.kind, config.documentation
+            name,
+            value,
+            default,
+            bool(is_set) or value != default,
+            config.syntax.kind,
+            config.documentation,
+            default_source=DEFAULT_SOURCE if default == built_in else NODE_SOURCE,
         )
-        entries.append(entry)
-    return entries
+        if value is not None:
+            entries.append(entry)
+    return tuple(entries)
 
 
 def node_entries(
     cluster: ClusterFacts, *, creates_topics: bool, offset_lifetime_ms: int
 ) -> list[ConfigEntry]:
     """Return the settings of a node that clients read, by the names of Kafka's brokers."""
-    default = {entry.name: entry for entry in topic_entries(TopicConfiguration(), cluster)}
-    found = [
-        default[name]._replace(name=node_name, is_read_only=True)
-        for node_name, name in NODE_NAMES.items()
-    ]
-    for name, value, kind, documentation in (
-        (
-            "auto.create.topics.enable",
-            str(creates_topics).lower(),
-            ConfigKind.BOOLEAN,
-            "Whether topics are created when clients first ask for them.",
-        ),
-        (
-            "default.replication.factor",
-            str(cluster.voter_count),
-            ConfigKind.INT,
-            "Every member has a copy of every topic.",
-        ),
-        ("delete.topic.enable", "true", ConfigKind.BOOLEAN, "Whether topics can be deleted."),
-        (
-            "num.partitions",
-            "1",
-            ConfigKind.INT,
-            "Partitions of a topic that is created without a number.",
-        ),
-        (
-            "offsets.retention.minutes",
-            str(min(-(-offset_lifetime_ms // 60_000) or MINUTES_MAX, MINUTES_MAX)),
-            ConfigKind.INT,
-            "How long a group without members keeps its offsets. `distlog group lifetime` changes it.",
-        ),
-    ):
-        found.append(ConfigEntry(name, value, value, False, kind, documentation, is_read_only=True))
-    return sorted(found)
+    defaults = cluster.defaults
+    of_topics = {entry.name: entry for entry in topic_entries(defaults.configuration, cluster)}
+    found = [of_topics[name]._replace(name=node_name) for node_name, name in NODE_NAMES.items()]
+    for name, unit_ms in (("minutes", MINUTE_MS), ("hours", 60 * MINUTE_MS)):
+        value = str(_rounded_up(defaults.retention.age_ms, unit_ms) or -1)
+        entry = of_topics["retention.ms"]._replace(name=f"log.retention.{name}")
+        found.append(entry._replace(value=value, default_value=value, kind=ConfigKind.INT))
+
+    def add(name: str, value: int, documentation: str, source: int = DEFAULT_SOURCE) -> None:
+        kind = ConfigKind.BOOLEAN if isinstance(value, bool) else ConfigKind.INT
+        text = str(value).lower()
+        found.append(ConfigEntry(name, text, text, False, kind, documentation, True, source))
+
+    add(
+        "auto.create.topics.enable",
+        creates_topics,
+        "Whether topics are created when clients first ask for them.",
+    )
+    add(
+        "default.replication.factor", cluster.voter_count, "Every member has a copy of every topic."
+    )
+    add("delete.topic.enable", True, "Whether topics can be deleted.")
+    add(
+        "num.partitions",
+        defaults.partition_count,
+        "Partitions of a topic that is created without a number.",
+        DEFAULT_SOURCE if defaults.partition_count == 1 else NODE_SOURCE,
+    )
+    add(
+        "offsets.retention.minutes",
+        _rounded_up(offset_lifetime_ms, MINUTE_MS) or INT_MAX,
+        "How long a group without members keeps its offsets. `distlog group lifetime` changes it.",
+    )
+    return sorted(entry._replace(is_read_only=True) for entry in found)
+
+
+def _rounded_up(time_ms: int, unit_ms: int) -> int:
+    return min(-(-time_ms // unit_ms), INT_MAX)

@@ -49,5 +49,3 @@ class KafkaLimits:
     write_timeout_s: float = 30.0
     # A read waits at most this long for the leader.
     read_timeout_s: float = 10.0
-    # The time of a record may be this far ahead of the node's clock.  INVALID_TIMESTAMP.
-    ahead_max_s: float = 3600.0

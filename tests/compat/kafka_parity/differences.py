@@ -61,9 +61,23 @@ INTENDED = (
         "Topics keep their records by default, not for 7 days. DescribeConfigs marks and lists defaults in every version",
         "distlog deletes nothing unless you ask for it",
         {
-            "CreateTopics": r"value: 604800000 -> -1$",
+            "CreateTopics config_values": r"value: 604800000 -> -1$",
             "DescribeConfigs": r"(is_default: False -> True|synonyms\[retention.ms\+\]: absent -> present)$",
         },
+    ),
+    Difference(
+        "Topics have other default sizes, and take the settings and values that only Kafka 3.9 takes. A retention of 0 becomes 1",
+        "see [below](#settings-of-a-topic)",
+        {
+            "config_values": r"defaults .*\[(max.message|segment).bytes\].value"
+            r"|(downconversion.enable|format.version|difference.max.ms|segment.bytes)=.*: 40 -> 0$"
+            r"|retention.(ms|bytes)=0 .*-> \['1'\]$"
+        },
+    ),
+    Difference(
+        "`LogAppendTime`, and `min.insync.replicas` above the majority, get `INVALID_CONFIG`",
+        "they promise what distlog does not do",
+        {"config_values": r"(=LogAppendTime|min.insync.replicas=2) .*: 0 -> 40$"},
     ),
     Difference(
         "ACLs that deny, or name a host, get `INVALID_REQUEST`",
@@ -100,10 +114,9 @@ OPEN = (
         {"CreateTopics CreatePartitions": r"assignments .*: (0 -> 39|present -> absent)$"},
     ),
     Difference(
-        "Compacted topics and transactional ids are refused",
+        "Transactional ids are refused",
         "see [above](#what-does-not-work)",
         {
-            "CreateTopics": r"compacted .*: (0 -> 40|present -> absent)$",
             "InitProducerId": r"transactional id .*: 42 -> 53$",
         },
     ),

@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 from distlog.server.kafka.table import APIS
+from tests.compat.kafka_parity.config_values import VALUES
 from tests.compat.kafka_parity.conversation import Broker, Conversation, Rows
 from tests.compat.kafka_parity.wire import Values, framed
 from tests.support.kafka_batches import GZIP, kafka_batch
@@ -31,7 +32,7 @@ def scenario(*names: str) -> Callable[[Scenario], None]:
 
 
 def versions_of(name: str) -> range:
-    return SEEDS if name == "sequences" else VERSIONS[name]
+    return SEEDS if name == "sequences" else VERSIONS.get(name, range(1))
 
 
 async def converse(broker: Broker, name: str, version: int) -> Rows:
@@ -352,6 +353,75 @@ async def alter_configs(c: Conversation) -> None:
     await ask("unknown setting", setting("$t", "1", "x"))
     for operation in (2, 1) if c.api == "IncrementalAlterConfigs" else ():
         await ask(f"operation {operation}", setting("$t", "1", config_operation=operation))
+
+
+def configured_topic(name: str, configs: Mapping[str, str]) -> Values:
+    return new_topic(name, 1, configs=[{"name": k, "value": v} for k, v in configs.items()])
+
+
+@scenario("config_values")
+async def config_values(c: Conversation) -> None:
+    """Which values each setting of a topic takes, and how it is reported."""
+    pairs = [(name, value) for name, values in VALUES.items() for value in values]
+    topics = [configured_topic(f"$t{n}", dict([pair])) for n, pair in enumerate(pairs)]
+    answer = await c.call("CreateTopics", 4, topics=topics, validate_only=True, **TIMEOUT)
+    codes = {each["name"]: each["error_code"] for each in answer["topics"]}
+    # With these, Kafka would allocate gigabytes.
+    small = [
+        x for x in topics if x["configs"][0]["name"] not in ("preallocate", "segment.index.bytes")
+    ]
+    await c.call("CreateTopics", 4, topics=small, **TIMEOUT)
+    for number, (name, value) in enumerate(pairs):
+        wanted = resource(f"$t{number}", configuration_keys=[name])
+        (result,) = (await c.call("DescribeConfigs", 1, resources=[wanted]))["results"]
+        found = [x["value"] for x in result["configs"] if x["config_source"] == 1]
+        c.compare(f"{name}={value}", {"error_code": codes[f"{c.prefix}t{number}"], "value": found})
+    await c.call("CreateTopics", 4, topics=[new_topic("$plain")], **TIMEOUT)
+    (result,) = (await c.call("DescribeConfigs", 3, resources=[resource("$plain")]))["results"]
+    fields = ("name", "value", "config_type")
+    c.compare("defaults", {"configs": [{key: x[key] for key in fields} for x in result["configs"]]})
+
+
+@scenario("config_effects")
+async def config_effects(c: Conversation) -> None:
+    """Changes of the cleanup policy, and the records that a topic refuses because of its settings."""
+
+    async def alter(name: str, operation: int, value: str | None) -> None:
+        change = {"name": name, "config_operation": operation, "value": value}
+        answer = await c.call(
+            "IncrementalAlterConfigs", 1, resources=[resource("$t", configs=[change])]
+        )
+        described = await c.call("DescribeConfigs", 1, resources=[resource("$t")])
+        configs = described["results"][0]["configs"]
+        found = {x["name"]: x["value"] for x in configs if x["config_source"] == 1}
+        code = answer["responses"][0]["error_code"]
+        c.compare(f"{len(c.rows)} {name} {operation} {value}", {"code": code, **found})
+
+    async def send(case: str, keys: Sequence[bytes | None], times: Sequence[int]) -> None:
+        batch = kafka_batch([b"v"] * len(keys), list(times), keys=keys)
+        c.compare(case, await c.call("Produce", 8, **producing({"$t": [0]}, batch)))
+
+    policy, lag = "cleanup.policy", "{}.compaction.lag.ms"
+    await c.call("CreateTopics", 4, topics=[configured_topic("$t", {policy: "compact"})], **TIMEOUT)
+    for count in (1, 40):
+        await send(f"{count} with keys", [b""] * count, [1000] * count)
+        await send(f"{count}, the last without key", [b"k"] * (count - 1) + [None], [1000] * count)
+    for operation, value in (
+        *((2, "delete"), (2, "delete"), (2, "x"), (3, "compact"), (3, "x"), (3, "delete")),
+        *((2, "compact, delete"), (1, None), (2, "compact"), (0, "delete")),
+    ):
+        await alter(policy, operation, value)
+    await send("without key", [None], [1000])
+    for end, value in (("max", "10"), ("min", "11"), ("min", "10"), ("max", "9")):
+        await alter(lag.format(end), 0, value)
+    await alter("message.timestamp.before.max.ms", 0, "3600000")
+    await send("future", [None], [1 << 50])
+    await alter("message.timestamp.after.max.ms", 0, str(1 << 62))
+    for count in (1, 40):
+        for case, last in (("future", 1 << 50), ("old", 1000), ("without time", -1)):
+            await send(
+                f"{count}, the last {case}", [None] * count, [1 << 50] * (count - 1) + [last]
+            )
 
 
 # --- Consumer groups ---

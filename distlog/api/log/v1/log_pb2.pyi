@@ -623,7 +623,14 @@ class MemberStatus(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., client_address: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., lag: _Optional[int] = ..., storage_full: _Optional[bool] = ..., learner: _Optional[bool] = ..., peer_address: _Optional[str] = ..., level_max: _Optional[int] = ...) -> None: ...
 
 class TopicStatus(_message.Message):
-    __slots__ = ("name", "topic_id", "start_offset", "high_watermark", "last_timestamp_ms", "size", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partitions", "record_size_max")
+    __slots__ = ("name", "topic_id", "start_offset", "high_watermark", "last_timestamp_ms", "size", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partitions", "record_size_max", "configs")
+    class ConfigsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     START_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -636,6 +643,7 @@ class TopicStatus(_message.Message):
     RETENTION_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
+    CONFIGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     topic_id: int
     start_offset: int
@@ -648,7 +656,8 @@ class TopicStatus(_message.Message):
     retention_age_ms: int
     partitions: _containers.RepeatedCompositeFieldContainer[PartitionStatus]
     record_size_max: int
-    def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ...) -> None: ...
+    configs: _containers.ScalarMap[str, str]
+    def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class PartitionStatus(_message.Message):
     __slots__ = ("partition", "start_offset", "high_watermark", "last_timestamp_ms", "size")
@@ -687,7 +696,14 @@ class ListTopicsResponse(_message.Message):
     def __init__(self, topics: _Optional[_Iterable[_Union[TopicStatus, _Mapping]]] = ...) -> None: ...
 
 class CreateTopicRequest(_message.Message):
-    __slots__ = ("topic", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partition_count", "record_size_max")
+    __slots__ = ("topic", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partition_count", "record_size_max", "configs", "keeps_any_size", "keeps_for_ever")
+    class ConfigsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_RECORD_COUNT_MAX_FIELD_NUMBER: _ClassVar[int]
@@ -695,6 +711,9 @@ class CreateTopicRequest(_message.Message):
     RETENTION_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
+    CONFIGS_FIELD_NUMBER: _ClassVar[int]
+    KEEPS_ANY_SIZE_FIELD_NUMBER: _ClassVar[int]
+    KEEPS_FOR_EVER_FIELD_NUMBER: _ClassVar[int]
     topic: str
     segment_size_max: int
     segment_record_count_max: int
@@ -702,25 +721,32 @@ class CreateTopicRequest(_message.Message):
     retention_age_ms: int
     partition_count: int
     record_size_max: int
-    def __init__(self, topic: _Optional[str] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., partition_count: _Optional[int] = ..., record_size_max: _Optional[int] = ...) -> None: ...
+    configs: _containers.ScalarMap[str, str]
+    keeps_any_size: bool
+    keeps_for_ever: bool
+    def __init__(self, topic: _Optional[str] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., partition_count: _Optional[int] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., keeps_any_size: _Optional[bool] = ..., keeps_for_ever: _Optional[bool] = ...) -> None: ...
 
 class CreateTopicResponse(_message.Message):
-    __slots__ = ("topic_id", "partition_count", "record_size_max")
+    __slots__ = ("topic_id", "partition_count", "record_size_max", "knows_configs")
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
+    KNOWS_CONFIGS_FIELD_NUMBER: _ClassVar[int]
     topic_id: int
     partition_count: int
     record_size_max: int
-    def __init__(self, topic_id: _Optional[int] = ..., partition_count: _Optional[int] = ..., record_size_max: _Optional[int] = ...) -> None: ...
+    knows_configs: bool
+    def __init__(self, topic_id: _Optional[int] = ..., partition_count: _Optional[int] = ..., record_size_max: _Optional[int] = ..., knows_configs: _Optional[bool] = ...) -> None: ...
 
 class AddPartitionsRequest(_message.Message):
-    __slots__ = ("topic", "partition_count")
+    __slots__ = ("topic", "partition_count", "force")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition_count: int
-    def __init__(self, topic: _Optional[str] = ..., partition_count: _Optional[int] = ...) -> None: ...
+    force: bool
+    def __init__(self, topic: _Optional[str] = ..., partition_count: _Optional[int] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class AddPartitionsResponse(_message.Message):
     __slots__ = ("partition_count",)
@@ -729,34 +755,47 @@ class AddPartitionsResponse(_message.Message):
     def __init__(self, partition_count: _Optional[int] = ...) -> None: ...
 
 class ConfigureTopicRequest(_message.Message):
-    __slots__ = ("topic", "retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max")
+    __slots__ = ("topic", "retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "configs", "reset_configs")
+    class ConfigsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     RETENTION_SIZE_FIELD_NUMBER: _ClassVar[int]
     RETENTION_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_RECORD_COUNT_MAX_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
+    CONFIGS_FIELD_NUMBER: _ClassVar[int]
+    RESET_CONFIGS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     retention_size: int
     retention_age_ms: int
     segment_size_max: int
     segment_record_count_max: int
     record_size_max: int
-    def __init__(self, topic: _Optional[str] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ...) -> None: ...
+    configs: _containers.ScalarMap[str, str]
+    reset_configs: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, topic: _Optional[str] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., reset_configs: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ConfigureTopicResponse(_message.Message):
-    __slots__ = ("retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max")
+    __slots__ = ("retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "knows_configs")
     RETENTION_SIZE_FIELD_NUMBER: _ClassVar[int]
     RETENTION_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_RECORD_COUNT_MAX_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
+    KNOWS_CONFIGS_FIELD_NUMBER: _ClassVar[int]
     retention_size: int
     retention_age_ms: int
     segment_size_max: int
     segment_record_count_max: int
     record_size_max: int
-    def __init__(self, retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ...) -> None: ...
+    knows_configs: bool
+    def __init__(self, retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ..., knows_configs: _Optional[bool] = ...) -> None: ...
 
 class TrimTopicRequest(_message.Message):
     __slots__ = ("topic", "start_offset", "partition")

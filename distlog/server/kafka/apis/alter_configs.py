@@ -11,15 +11,16 @@ from functools import partial
 from typing import TypeVar
 
 from distlog.security.operations import Operation
+from distlog.server.common.topic_configs import ClusterFacts
 from distlog.server.kafka.configs import (
     ONLY_TOPICS,
-    ClusterFacts,
     ConfigChange,
     ConfigOperation,
     ResourceType,
     change_of,
     cluster_of,
     replacement_of,
+    storable,
 )
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code
@@ -28,7 +29,7 @@ from distlog.server.kafka.messages import incremental_alter_configs as increment
 from distlog.server.kafka.pacing import together
 from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.topic_changes import NAMED_TWICE, change_topic
-from distlog.state.settings import NO_CHANGE, SettingsChange
+from distlog.state.settings import NO_CHANGE, SettingsChange, TopicConfiguration
 
 NODES_ARE_FIXED = "a node has the settings that it was started with: see distlog serve --help"
 Resource = TypeVar("Resource", full.AlterConfigsResource, incremental.AlterConfigsResource)
@@ -38,9 +39,11 @@ Result = TypeVar("Result")
 async def alter_configs(
     context: KafkaContext, request: Request, body: full.AlterConfigsRequest
 ) -> full.AlterConfigsResponse:
-    def change(resource: full.AlterConfigsResource, cluster: ClusterFacts) -> SettingsChange:
+    def change(
+        resource: full.AlterConfigsResource, topic: TopicConfiguration, cluster: ClusterFacts
+    ) -> SettingsChange:
         changes = [ConfigChange(c.name, ConfigOperation.SET, c.value) for c in resource.configs]
-        return replacement_of(changes, cluster)
+        return replacement_of(changes, topic, cluster)
 
     result_type = full.AlterConfigsResourceResponse
     results = await _alter(
@@ -52,9 +55,11 @@ async def alter_configs(
 async def incremental_alter_configs(
     context: KafkaContext, request: Request, body: incremental.IncrementalAlterConfigsRequest
 ) -> incremental.IncrementalAlterConfigsResponse:
-    def change(resource: incremental.AlterConfigsResource, cluster: ClusterFacts) -> SettingsChange:
+    def change(
+        resource: incremental.AlterConfigsResource, topic: TopicConfiguration, cluster: ClusterFacts
+    ) -> SettingsChange:
         changes = [ConfigChange(c.name, c.config_operation, c.value) for c in resource.configs]
-        return change_of(changes, cluster)
+        return change_of(changes, topic, cluster)
 
     result_type = incremental.AlterConfigsResourceResponse
     results = await _alter(
@@ -68,16 +73,15 @@ async def _alter(
     request: Request,
     resources: Sequence[Resource],
     validate_only: bool,
-    change: Callable[[Resource, ClusterFacts], SettingsChange],
+    change: Callable[[Resource, TopicConfiguration, ClusterFacts], SettingsChange],
     result_type: Callable[..., Result],
 ) -> list[Result]:
     cluster = cluster_of(context)
     counts = Counter((each.resource_type, each.resource_name) for each in resources)
 
     async def apply(topic: Resource) -> None:
-        # Raises TopicNotFound before anything else.
-        context.log.configuration(topic.resource_name)
-        wanted = change(topic, cluster)
+        before = context.log.configuration(topic.resource_name)
+        wanted = storable(context, topic.resource_name, change(topic, before, cluster))
         if not validate_only and wanted != NO_CHANGE:
             await context.log.change_settings_by_leader(topic.resource_name, wanted)
 

@@ -14,6 +14,7 @@ from distlog.server.kafka.configs import (
     ConfigOperation,
     change_of,
     cluster_of,
+    storable,
     topic_entries,
 )
 from distlog.server.kafka.context import KafkaContext
@@ -29,7 +30,6 @@ from distlog.server.kafka.messages.create_topics import (
 from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.topic_changes import NAMED_TWICE, NO_ASSIGNMENTS, change_topic
-from distlog.state.settings import TopicConfiguration
 
 logger = logging.getLogger("distlog.kafka.create_topics")
 
@@ -53,8 +53,12 @@ async def create_topics(
     member_count, cluster = _member_count(context), cluster_of(context)
 
     async def result_of(topic: CreatableTopic) -> CreatableTopicResult:
-        count = 1 if topic.num_partitions == DEFAULT else topic.num_partitions
-        configuration = TopicConfiguration()
+        count = (
+            cluster.defaults.partition_count
+            if topic.num_partitions == DEFAULT
+            else topic.num_partitions
+        )
+        configuration = cluster.defaults.configuration
 
         async def create() -> None:
             nonlocal configuration
@@ -62,7 +66,8 @@ async def create_topics(
                 raise TopicRefused(Code.INVALID_REQUEST, NAMED_TWICE)
             _check_numbers(topic, count, member_count)
             changes = [ConfigChange(c.name, ConfigOperation.SET, c.value) for c in topic.configs]
-            configuration = change_of(changes, cluster).applied_to(configuration)
+            change = storable(context, topic.name, change_of(changes, configuration, cluster))
+            configuration = change.applied_to(configuration)
             if body.validate_only:
                 _check_absent(context, topic.name)
             else:

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirm
+from distlog.server.common.topic_configs import ClusterFacts
 from distlog.server.kafka.brokers import broker_ids
 from distlog.server.kafka.configs import (
     DEFAULT_SOURCE,
     ONLY_TOPICS,
-    ClusterFacts,
     ConfigEntry,
     ResourceType,
     cluster_of,
@@ -99,7 +99,8 @@ def _of_node(
 
 def _config_of(entry: ConfigEntry, body: DescribeConfigsRequest) -> DescribeConfigsResourceResult:
     sources = [(entry.value, entry.source)] if entry.is_explicit else []
-    sources.append((entry.default_value, DEFAULT_SOURCE))
+    if entry.default_value is not None:
+        sources.append((entry.default_value, entry.default_source))
     return DescribeConfigsResourceResult(
         name=entry.name,
         value=entry.value,

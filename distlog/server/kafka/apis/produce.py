@@ -19,6 +19,7 @@ from operator import attrgetter
 from distlog.errors import DistlogError, OutcomeUnknown
 from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, CheckedBatch, check_batch, is_large
+from distlog.records.kafka.checking import RecordRules
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import RefusalConfirmer
@@ -41,7 +42,9 @@ from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, paced
 from distlog.server.kafka.permission import TOPIC_NAME, KafkaRefusal, refusal_of
 from distlog.server.kafka.request import Api, Request, Rest
 from distlog.state.commands import ProducerStamp
+from distlog.state.configs import LONG_MAX
 from distlog.state.results import AppendResult
+from distlog.state.settings import TopicSettings
 
 ACKS = (-1, 0, 1)
 NO_TRANSACTIONS = "transactions are not supported: leave transactional.id out"
@@ -64,11 +67,13 @@ class ProducedBatch:
     """One partition of a request: its batch, and its part of the response."""
 
     __slots__ = (
+        "ahead_max_ms",
         "base_offset",
         "code",
         "partition",
         "problem",
         "records",
+        "rules",
         "size_max",
         "start_offset",
         "target",
@@ -78,8 +83,9 @@ class ProducedBatch:
         self.partition = partition
         # Emptied when they are proposed, to free the buffer of the request.
         self.records = records
-        # Their partition and the size limit, after the permission check.
-        self.target, self.size_max = NO_PARTITION, 0
+        # Their partition and the limits of its topic, after the permission check.
+        self.target, self.size_max, self.ahead_max_ms = NO_PARTITION, 0, 0
+        self.rules: RecordRules | None = None
         # The error; 0: there is none; None: the outcome is unknown yet.
         self.code: int | None = None
         self.problem: str | None = None
@@ -168,7 +174,10 @@ class Produce:
         unpacked_size_max = self.context.limits.batch_unpacked_size_max
         try:
             return check_batch(
-                batch.records, size_max=batch.size_max, unpacked_size_max=unpacked_size_max
+                batch.records,
+                size_max=batch.size_max,
+                unpacked_size_max=unpacked_size_max,
+                rules=batch.rules,
             )
         except BatchRefused as error:
             return error
@@ -302,8 +311,10 @@ def _admit(produce: Produce, topics: Sequence[ProducedTopic]) -> list[ProducedBa
         if refused is None and (access is not None or not TOPIC_NAME.fullmatch(name)):
             refused = refusal_of(name, access)
         # The topic limits the size of a batch, or this node does.
-        own, limits = context.log.record_size_max(name), context.limits
+        settings, limits = context.log.settings(name), context.limits
+        own = settings.record_size_max
         size_max = min(own, limits.topic_batch_size_max) if own else limits.batch_size_max
+        rules = _rules_of(context, settings) if settings.configs.pairs else None
         for batch in batches:
             if batch.partition < 0:
                 problem = "partitions are numbered from 0"
@@ -312,9 +323,18 @@ def _admit(produce: Produce, topics: Sequence[ProducedTopic]) -> list[ProducedBa
                 batch.refuse(*refused)
             else:
                 batch.target = TopicPartition(name, batch.partition)
-                batch.size_max = size_max
+                batch.size_max, batch.rules = size_max, rules
+                batch.ahead_max_ms = settings.configs.timestamp_limits.after_ms
                 admitted.append(batch)
     return admitted
+
+
+def _rules_of(context: KafkaContext, settings: TopicSettings) -> RecordRules | None:
+    """Return None if the topic has no rules, which keeps the fastest check."""
+    before_ms = settings.configs.timestamp_limits.before_ms
+    earliest_ms = None if before_ms == LONG_MAX else context.log.wall_ms() - before_ms
+    rules = RecordRules(settings.compaction is not None, earliest_ms)
+    return None if rules == RecordRules() else rules
 
 
 async def _check_and_propose(produce: Produce, batches: Sequence[ProducedBatch]) -> None:
@@ -344,9 +364,12 @@ def _propose(
         if isinstance(found, BatchRefused):
             batch.refuse(code_of(found), str(found))
             continue
-        ahead_s = (found.greatest_timestamp - now_ms) // 1000
-        if ahead_s > context.limits.ahead_max_s:
-            problem = f"a record is {ahead_s} s ahead of the leader's clock: set the clock of the producer"
+        ahead_ms = found.greatest_timestamp - now_ms
+        if ahead_ms > batch.ahead_max_ms:
+            problem = (
+                f"a record is {ahead_ms // 1000} s ahead of the leader's clock: set the clock of the producer, "
+                "or raise message.timestamp.after.max.ms of the topic"
+            )
             batch.refuse(Code.INVALID_TIMESTAMP, problem)
             continue
         stamp = None

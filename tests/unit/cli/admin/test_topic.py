@@ -119,6 +119,8 @@ def test_json_has_numbers_and_null_for_unlimited(
                 "retention_size": 64 << 10,
                 "retention_age_ms": None,
                 "record_size_max": None,
+                "cleanup_policy": "delete",
+                "configs": {},
             }
             assert await said_json(cluster, capsys, "describe", "orders") == created
             listed = await said_json(cluster, capsys, "list")

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from distlog.cli.console.units import (
-    age_text,
     count_text,
     is_offset,
     kept_age_ms,
@@ -20,6 +19,7 @@ from distlog.cli.console.units import (
     size_text,
     time_text,
 )
+from distlog.node.config import age_text
 
 DAY_MS = 24 * 3600 * 1000
 

@@ -36,7 +36,7 @@ def setting(name: str, value: str | None) -> dict[str, Any]:
             Code.INVALID_REPLICA_ASSIGNMENT,
             "leave the assignment out",
         ),
-        (setting("cleanup.policy", "compact"), Code.INVALID_CONFIG, "can only be delete"),
+        (setting("remote.storage.enable", "true"), Code.INVALID_CONFIG, "can only be false"),
         (setting("retention.mss", "1"), Code.INVALID_CONFIG, "retention.bytes, retention.ms"),
         ({"name": "a b"}, Code.INVALID_TOPIC, "characters"),
         ({"name": "default"}, Code.TOPIC_ALREADY_EXISTS, "exists"),
@@ -132,10 +132,10 @@ def test_negative_partition_is_not_trimmed() -> None:
 def test_refused_creation_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        compacted = new_topic("orders") | setting("cleanup.policy", "compact")
-        await create(client, compacted, validate_only=True)
-        await create(client, compacted, new_topic("default"), new_topic("good"))
+        tiered = new_topic("orders") | setting("remote.storage.enable", "true")
+        await create(client, tiered, validate_only=True)
+        await create(client, tiered, new_topic("default"), new_topic("good"))
 
     serve(body)
     (line,) = [each for each in caplog.messages if "refused to create" in each]
-    assert "topic=orders problem='cleanup.policy can only be delete" in line
+    assert 'topic=orders problem="remote.storage.enable can only be false' in line

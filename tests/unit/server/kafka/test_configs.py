@@ -8,8 +8,8 @@ import pytest
 
 from distlog.cluster.replica.status import KEEP_ALL, Retention, SegmentLimits
 from distlog.errors import NoLeader
-from distlog.server.kafka.configs import CONFIGS, IGNORED
 from distlog.server.kafka.error_codes import Code
+from distlog.state.settings import SettingsChange, TopicDefaults
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Client, Serving, serve
@@ -38,9 +38,13 @@ USUAL = {
 
 
 async def values_of(client: Client, name: str = "default", *, are_stated: bool = False) -> Any:
-    """Return a topic's configs.  `are_stated` selects the explicitly set ones."""
+    """Return a topic's configs of USUAL.  `are_stated` selects all explicitly set ones instead."""
     configs = (await describe(client, name)).configs
-    return {each.name: each.value for each in configs if not are_stated or each.config_source == 1}
+    return {
+        each.name: each.value
+        for each in configs
+        if (each.config_source == 1 if are_stated else each.name in USUAL)
+    }
 
 
 @versions_of(Key.DESCRIBE_CONFIGS)
@@ -49,7 +53,7 @@ def test_new_topic_has_default_configs(version: int) -> None:
         client = await server.connect()
         found = await describe(client, version=version)
         assert (found.error_code, found.error_message) == (Code.NONE, None)
-        assert {each.name: each.value for each in found.configs} == USUAL
+        assert {each.name: each.value for each in found.configs}.items() > USUAL.items()
         for each in found.configs:
             assert (each.read_only, each.is_sensitive, each.config_source) == (False, False, 5)
             assert [(one.value, one.source) for one in each.synonyms] == [(each.value, 5)]
@@ -70,6 +74,7 @@ def test_explicit_default_is_shown_as_set() -> None:
         client = await server.connect()
         assert (await alter(client, wanted)).error_code == Code.NONE
         assert await values_of(client, are_stated=True) == wanted
+        assert not server.fake.topic("default").settings.configs.pairs, "level 3 can store these"
         (retention,) = (await describe(client, configuration_keys=["retention.ms"])).configs
         sources = [(each.value, each.source) for each in retention.synonyms]
         assert sources == [("604800000", 1), ("-1", 5)]
@@ -98,7 +103,7 @@ def test_grpc_settings_are_shown_as_set() -> None:
 def test_legacy_alter_resets_unnamed_configs(version: int) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        await alter(client, {"retention.ms": "5", "retention.bytes": "6"})
+        await alter(client, {"retention.ms": "5", "retention.bytes": "6", "segment.ms": "8"})
         configs = [{"name": "retention.ms", "value": "7"}, {"name": "flush.ms", "value": "1"}]
         resource = {"resource_type": TOPIC, "resource_name": "default", "configs": configs}
         for validate_only, expected in ((True, Retention(6, 5)), (False, Retention(0, 7))):
@@ -106,6 +111,7 @@ def test_legacy_alter_resets_unnamed_configs(version: int) -> None:
             (found,) = (await client.call(Key.ALTER_CONFIGS, version, asked)).responses
             assert (found.error_code, found.resource_name) == (Code.NONE, "default")
             assert server.fake.topic("default").retention == expected
+        assert await values_of(client, are_stated=True) == {"retention.ms": "7", "flush.ms": "1"}
 
     serve(body)
 
@@ -113,18 +119,17 @@ def test_legacy_alter_resets_unnamed_configs(version: int) -> None:
 @pytest.mark.parametrize(
     ("name", "value", "problem"),
     [
-        ("cleanup.policy", "compact", "does not compact"),
-        ("cleanup.policy", "compact,delete", "can only be delete"),
-        ("compression.type", "zstd", "as their producers have compressed them"),
+        ("cleanup.policy", "compacted", "is delete, compact, or compact,delete"),
+        ("compression.type", "zip", "lz4 or zstd"),
         ("message.timestamp.type", "LogAppendTime", "CreateTime"),
         ("min.insync.replicas", "2", "when 1 of 1 members have it"),
         ("min.insync.replicas", "0", "from 1"),
         ("retention.ms", "a day", "is a number"),
         ("retention.ms", "-2", "from -1"),
-        ("retention.bytes", "9" * 5000, "is a number"),
-        ("segment.bytes", "14", "from 4096 to 1073741824"),
-        ("max.message.bytes", "10000000", "--record-size-max"),
-        ("remote.storage.enable", "true", "is not supported"),
+        ("retention.bytes", "9" * 4000, "is a number"),
+        ("min.cleanable.dirty.ratio", "nan", "from 0 to 1"),
+        ("leader.replication.throttled.replicas", "0:1," * 2000, "more than 4096"),
+        ("remote.storage.enable", "true", "no tiered storage"),
         ("retention.mss", "1", "retention.bytes, retention.ms"),
         ("retention.ms", None, "needs a value"),
     ],
@@ -144,13 +149,55 @@ def test_unsupported_value_is_refused_with_reason(
     serve(body)
 
 
-def test_boilerplate_configs_are_ignored() -> None:
+def test_nearest_number_applies_and_given_one_is_reported() -> None:
+    wanted = {"segment.bytes": "2147483647", "max.message.bytes": "104857600"}
+
     async def body(server: Serving) -> None:
         client = await server.connect()
-        found = await alter(client, dict.fromkeys(IGNORED, "1"))
+        assert (await alter(client, wanted)).error_code == Code.NONE
+        assert await values_of(client, are_stated=True) == wanted
+        assert server.fake.topic("default").limits.store_size_max == 1 << 30
+        refused = await client.produce("default", kafka_batch([bytes(8 << 20)]))
+        assert refused.error_code == Code.MESSAGE_TOO_LARGE
+        assert "--record-size-max" in refused.error_message
+        # As a gRPC client would.
+        await server.fake.change_settings("default", SettingsChange(segment_size_max=4096))
+        assert (await values_of(client))["segment.bytes"] == "4096"
+
+    serve(body)
+
+
+def test_old_member_blocks_only_compaction(caplog: pytest.LogCaptureFixture) -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.lacking = lambda _level: "n2 (older version)"
+        found = await alter(client, {"retention.ms": "5", "flush.ms": "1"})
         assert found.error_code == Code.NONE
-        assert await values_of(client) == USUAL
-        assert server.fake.asked["change_settings"] == 0
+        assert "settings=flush.ms" in caplog.text
+        refused = await alter(client, {"retention.ms": "6", "cleanup.policy": "compact"})
+        assert "n2 (older version)" in refused.error_message
+        assert await values_of(client, are_stated=True) == {"retention.ms": "5"}
+
+    serve(body)
+
+
+def test_defaults_of_the_node_are_reported_and_restored() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.topic_defaults = TopicDefaults(6, Retention(1000, 7_200_000))
+        configs = (await describe(client, "1", BROKER)).configs
+        assert {each.name: each.value for each in configs if each.config_source == 4} == {
+            "num.partitions": "6",
+            "log.retention.bytes": "1000",
+            "log.retention.hours": "2",
+            "log.retention.minutes": "120",
+            "log.retention.ms": "7200000",
+        }
+        # The topic is older than the defaults.
+        kept = {"retention.ms": "-1", "retention.bytes": "-1"}
+        assert await values_of(client, are_stated=True) == kept
+        await alter(client, {"retention.ms": None})
+        assert server.fake.topic("default").retention == Retention(0, 7_200_000)
 
     serve(body)
 
@@ -240,7 +287,3 @@ def test_topic_reports_maximum_batch_size() -> None:
         assert (await client.produce("default", small)).error_code == Code.MESSAGE_TOO_LARGE
 
     serve(body)
-
-
-def test_effective_configs_are_not_ignored() -> None:
-    assert not IGNORED & set(CONFIGS)

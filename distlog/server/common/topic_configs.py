@@ -1,0 +1,460 @@
+"""The settings of a topic by Kafka's names: the values that each accepts, and how it is stored.
+
+    CONFIGS     every topic setting of Kafka 3.9 and 4.4.  The node refuses any other name, since it is probably a typing error
+    change_of   names and texts -> `SettingsChange`
+    value_of    `TopicConfiguration` -> text
+
+Five settings are numbers in `TopicConfiguration`.  The others are stored as text (distlog/state/configs.py), and so is a number that is
+outside distlog's range: the nearest value applies, and tools read back what they wrote.  Only stored texts need cluster level 4.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import InvalidRequest
+from distlog.state.configs import (
+    CLEANUP_POLICY,
+    COMPACT,
+    COMPACTION_CONFIGS,
+    CONFIGS_SIZE_MAX,
+    DELETE,
+    LONG_MAX,
+    TIMESTAMP_AFTER,
+    TIMESTAMP_BEFORE,
+    TIMESTAMP_DIFFERENCE,
+    Compaction,
+    TimestampLimits,
+)
+from distlog.state.settings import (
+    NONE_EXPLICIT,
+    RECORD_SIZE_RANGE,
+    RETENTION_RANGE,
+    STORE_SIZE_RANGE,
+    VALUE_NAMES,
+    ExplicitConfigs,
+    SettingsChange,
+    TopicConfiguration,
+    TopicDefaults,
+    TopicSettings,
+)
+
+INT_MAX = (1 << 31) - 1
+# Kafka's value for keeping everything, which is 0 in distlog.
+KEEP_ALL_NUMBER = -1
+# Errors repeat at most this many characters of a name or a value.
+QUOTED_LENGTH_MAX = 100
+NO_EFFECT = "Stored and reported, but without effect in distlog."
+
+
+class ClusterFacts(NamedTuple):
+    """Facts that default values depend on."""
+
+    # The largest batch that the nodes accept unless a topic has its own limit, in bytes.
+    batch_size_max: int
+    voter_count: int
+    defaults: TopicDefaults
+
+    @property
+    def majority(self) -> int:
+        return self.voter_count // 2 + 1
+
+
+def facts_of(log: ReplicatedLog, batch_size_max: int) -> ClusterFacts:
+    """Return these facts as this node knows them."""
+    voter_count = sum(member.is_voter for member in log.status(with_topics=False).members)
+    return ClusterFacts(batch_size_max, max(1, voter_count), log.topic_defaults)
+
+
+class ConfigKind(IntEnum):
+    """The type of a value, by Kafka's number."""
+
+    BOOLEAN = 1
+    STRING = 2
+    INT = 3
+    LONG = 5
+    DOUBLE = 6
+    LIST = 7
+
+
+class Syntax(NamedTuple):
+    """The values of a setting."""
+
+    kind: ConfigKind
+    # Returns the text as Kafka reports it.  Raises ValueError with a text that continues the name.
+    parse: Callable[[str], str]
+
+
+class StoredNumber(NamedTuple):
+    """How a setting maps to a number of `TopicConfiguration`."""
+
+    # The field of `SettingsChange`.
+    field: str
+    read: Callable[[TopicConfiguration], int]
+    # Returns the number to store for Kafka's number.
+    nearest: Callable[[int], int]
+    # Returns Kafka's number for a stored 0.
+    zero: Callable[[ClusterFacts], int] = lambda _cluster: KEEP_ALL_NUMBER
+
+
+@dataclass(frozen=True, slots=True)
+class Config:
+    """One setting."""
+
+    name: str
+    syntax: Syntax
+    # None: `number` has the default, or Kafka 4 lists no such setting.
+    default: str | None
+    documentation: str = NO_EFFECT
+    # The flag that marks the setting as set, for those that level 3 knows.
+    explicit: ExplicitConfigs = NONE_EXPLICIT
+    number: StoredNumber | None = None
+
+
+# --- Values ---
+
+
+def _quoted(text: str) -> str:
+    return repr(text[:QUOTED_LENGTH_MAX])
+
+
+def _whole(kind: ConfigKind, lowest: int, highest: int, *, also: int | None = None) -> Syntax:
+    def parse(text: str) -> str:
+        if not re.fullmatch(r"[+-]?[0-9]{1,30}", text):
+            raise ValueError(f"is a number, not {_quoted(text)}")
+        if not lowest <= int(text) <= highest and int(text) != also:
+            raise ValueError(f"is a number from {lowest} to {highest}, not {text}")
+        return str(int(text))
+
+    return Syntax(kind, parse)
+
+
+def _int(lowest: int, highest: int = INT_MAX) -> Syntax:
+    return _whole(ConfigKind.INT, lowest, highest)
+
+
+def _long(lowest: int) -> Syntax:
+    return _whole(ConfigKind.LONG, lowest, LONG_MAX)
+
+
+def _ratio(text: str) -> str:
+    is_number = re.fullmatch(r"\+?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?", text)
+    if not is_number or float(text) > 1:
+        raise ValueError(f"is a number from 0 to 1, not {_quoted(text)}")
+    return str(float(text))
+
+
+def _matching(kind: ConfigKind, pattern: str, wanted: str) -> Syntax:
+    def parse(text: str) -> str:
+        if kind == ConfigKind.BOOLEAN:
+            text = text.lower()
+        elif kind == ConfigKind.LIST:
+            text = ",".join(list_items(text))
+        if not re.fullmatch(pattern, text, re.ASCII):
+            raise ValueError(f"{wanted}, not {_quoted(text)}")
+        return text
+
+    return Syntax(kind, parse)
+
+
+def list_items(text: str) -> list[str]:
+    """Return the items of a list setting, each once."""
+    return list(dict.fromkeys(item.strip() for item in text.split(","))) if text.strip() else []
+
+
+def _retention(number: int) -> int:
+    # Kafka's 0 keeps nothing, and 1 is the nearest limit here.  Tools write 2^63 - 1 to keep everything.
+    return max(number, 1) if number in RETENTION_RANGE else 0
+
+
+def _clamped(lowest: int, allowed: range) -> Callable[[int], int]:
+    return lambda number: min(max(number, lowest), allowed[-1])
+
+
+BOOLEAN = _matching(ConfigKind.BOOLEAN, "true|false", "is true or false")
+POLICY = _matching(
+    ConfigKind.LIST,
+    f"|({COMPACT}|{DELETE})(,({COMPACT}|{DELETE}))?",
+    "is delete, compact, or compact,delete",
+)
+CODEC = _matching(
+    ConfigKind.STRING,
+    "producer|uncompressed|gzip|snappy|lz4|zstd",
+    "is producer, uncompressed, gzip, snappy, lz4 or zstd",
+)
+TIMESTAMP_TYPE = _matching(
+    ConfigKind.STRING, "CreateTime", "can only be CreateTime, since records keep their own time"
+)
+TIERED = _matching(
+    ConfigKind.BOOLEAN, "false", "can only be false, since there is no tiered storage"
+)
+REPLICAS = _matching(ConfigKind.LIST, r"|\*|\d+:\d+(,\d+:\d+)*", "is * or PARTITION:NODE,...")
+FORMAT = _matching(ConfigKind.STRING, r"[0-4](\.\d+)+(-IV\d)?", "is a version such as 3.0-IV1")
+USUAL_COMPACTION, NO_LIMIT = Compaction(), str(LONG_MAX)
+
+EFFECTIVE = (
+    Config(
+        CLEANUP_POLICY,
+        POLICY,
+        DELETE,
+        "delete: the retention applies. compact: the last record of each key is kept.",
+        ExplicitConfigs.CLEANUP_POLICY,
+    ),
+    Config(
+        "compression.type",
+        CODEC,
+        "producer",
+        "Records are stored as their producers have compressed them, whatever this says.",
+        ExplicitConfigs.COMPRESSION_TYPE,
+    ),
+    Config(
+        COMPACTION_CONFIGS["delete_retention_ms"],
+        _long(0),
+        str(USUAL_COMPACTION.delete_retention_ms),
+        "How long a tombstone stays after it was first compacted.",
+    ),
+    Config(
+        COMPACTION_CONFIGS["min_lag_ms"],
+        _long(0),
+        str(USUAL_COMPACTION.min_lag_ms),
+        "Younger records are not compacted.",
+    ),
+    Config(
+        COMPACTION_CONFIGS["max_lag_ms"],
+        _long(1),
+        str(USUAL_COMPACTION.max_lag_ms),
+        "Compaction is due when a record has waited this long for it.",
+    ),
+    Config(
+        COMPACTION_CONFIGS["dirty_ratio"],
+        Syntax(ConfigKind.DOUBLE, _ratio),
+        str(USUAL_COMPACTION.dirty_ratio),
+        "Compaction is due when this share of a partition's bytes is not compacted yet.",
+    ),
+    Config(
+        COMPACTION_CONFIGS["segment_ms"],
+        _long(1),
+        str(USUAL_COMPACTION.segment_ms),
+        "Acts like max.compaction.lag.ms.",
+    ),
+    Config(
+        "max.message.bytes",
+        _int(0),
+        None,
+        "The largest batch that a producer may send, compressed as it is.",
+        ExplicitConfigs.MAX_MESSAGE_BYTES,
+        StoredNumber(
+            "record_size_max",
+            attrgetter("settings.record_size_max"),
+            _clamped(1, RECORD_SIZE_RANGE),
+            attrgetter("batch_size_max"),
+        ),
+    ),
+    Config(
+        TIMESTAMP_AFTER,
+        _long(0),
+        str(TimestampLimits().after_ms),
+        "How far the timestamp of a record may be after the leader's time.",
+    ),
+    Config(
+        TIMESTAMP_BEFORE,
+        _long(0),
+        str(TimestampLimits().before_ms),
+        "How far the timestamp of a record may be before the leader's time.",
+    ),
+    Config(TIMESTAMP_DIFFERENCE, _long(0), None, "The default for both limits of timestamps."),
+    Config(
+        "message.timestamp.type",
+        TIMESTAMP_TYPE,
+        "CreateTime",
+        "Records keep the time that their producers gave them.",
+        ExplicitConfigs.MESSAGE_TIMESTAMP_TYPE,
+    ),
+    Config(
+        "min.insync.replicas",
+        _int(1),
+        None,
+        "A record is acknowledged when a majority of the members has it, whatever this says.",
+        ExplicitConfigs.MIN_INSYNC_REPLICAS,
+        StoredNumber(
+            "min_insync_replicas",
+            attrgetter("settings.min_insync_replicas"),
+            int,
+            attrgetter("majority"),
+        ),
+    ),
+    Config(
+        "retention.bytes",
+        _long(-LONG_MAX - 1),
+        None,
+        "Each partition keeps at least its newest records up to this size; -1: all.",
+        ExplicitConfigs.RETENTION_BYTES,
+        StoredNumber("retention_size", attrgetter("retention.size"), _retention),
+    ),
+    Config(
+        "retention.ms",
+        _long(-1),
+        None,
+        "Records younger than this are kept, by the time at which the leader took them; -1: all.",
+        ExplicitConfigs.RETENTION_MS,
+        StoredNumber("retention_age_ms", attrgetter("retention.age_ms"), _retention),
+    ),
+    Config(
+        "segment.bytes",
+        _int(14),
+        None,
+        "The size of one file of records; retention removes whole files.",
+        ExplicitConfigs.SEGMENT_BYTES,
+        StoredNumber(
+            "segment_size_max",
+            attrgetter("limits.store_size_max"),
+            _clamped(STORE_SIZE_RANGE.start, STORE_SIZE_RANGE),
+        ),
+    ),
+)
+# How Kafka's brokers write, index and move their files, and convert old formats.
+WITHOUT_EFFECT = (
+    Config("compression.gzip.level", _whole(ConfigKind.INT, 1, 9, also=-1), "-1"),
+    Config("compression.lz4.level", _int(1, 17), "9"),
+    Config("compression.zstd.level", _int(-131072, 22), "3"),
+    Config("errors.deadletterqueue.group.enable", BOOLEAN, "false"),
+    Config("file.delete.delay.ms", _long(0), "60000"),
+    Config("flush.messages", _long(1), NO_LIMIT),
+    Config("flush.ms", _long(0), NO_LIMIT),
+    Config("follower.replication.throttled.replicas", REPLICAS, ""),
+    Config("index.interval.bytes", _int(0), "4096"),
+    Config("internal.segment.bytes", _int(-INT_MAX - 1), None),
+    Config("leader.replication.throttled.replicas", REPLICAS, ""),
+    Config("local.retention.bytes", _long(-2), "-2"),
+    Config("local.retention.ms", _long(-2), "-2"),
+    Config("max.decompressed.message.bytes", _int(1, INT_MAX - 8), str(INT_MAX - 8)),
+    Config("message.downconversion.enable", BOOLEAN, None),
+    Config("message.format.version", FORMAT, None),
+    Config("preallocate", BOOLEAN, "false"),
+    Config("remote.copy.lag.bytes", _long(-1), "-1"),
+    Config("remote.copy.lag.ms", _long(-1), "0"),
+    Config("remote.log.copy.disable", BOOLEAN, "false"),
+    Config("remote.log.delete.on.disable", BOOLEAN, "false"),
+    Config("remote.storage.enable", TIERED, "false"),
+    Config("segment.index.bytes", _int(4), "10485760"),
+    Config("segment.jitter.ms", _long(0), "0"),
+    Config("unclean.leader.election.enable", BOOLEAN, "false"),
+)
+CONFIGS: Mapping[str, Config] = {
+    config.name: config for config in sorted(EFFECTIVE + WITHOUT_EFFECT, key=attrgetter("name"))
+}
+
+
+def config_named(name: str) -> Config:
+    """Raises InvalidRequest for an unknown name."""
+    if name not in CONFIGS:
+        known = ", ".join(sorted(config.name for config in EFFECTIVE))
+        problem = f"is not a setting of a topic. These have an effect: {known}"
+        raise InvalidRequest(name[:QUOTED_LENGTH_MAX], problem)
+    return CONFIGS[name]
+
+
+def value_of(config: Config, topic: TopicConfiguration, cluster: ClusterFacts) -> str | None:
+    """Return the value of a setting; None if it is not set and has no default."""
+    text = topic.settings.configs.get(config.name)
+    if config.number is None:
+        return config.default if text is None else text
+    number = config.number.read(topic)
+    # The text is outdated if a gRPC client has changed the number since.
+    if text is not None and config.number.nearest(int(text)) == number:
+        return text
+    return str(number or config.number.zero(cluster))
+
+
+def further_configs(settings: TopicSettings) -> dict[str, str]:
+    """Return the settings that are set and have no number in `TopicConfiguration`."""
+    pairs = settings.configs.pairs
+    return {name: text for name, text in pairs if name not in CONFIGS or not CONFIGS[name].number}
+
+
+def change_of(
+    values: Mapping[str, str | None], topic: TopicConfiguration, cluster: ClusterFacts
+) -> SettingsChange:
+    """Return the change that gives `topic` these values.  None resets a setting.  Raises InvalidRequest, whose field is the setting."""
+    numbers: dict[str, Any] = {}
+    texts, stored = [], topic.settings.configs
+    explicit = no_longer_explicit = NONE_EXPLICIT
+    for name, value in values.items():
+        config = config_named(name)
+        number, text = _stored_form(config, value, cluster)
+        if config.number is not None:
+            numbers[config.number.field] = number
+        if text is not None or stored.get(name) is not None:
+            texts.append((name, text))
+        if value is None:
+            no_longer_explicit |= config.explicit
+        else:
+            explicit |= config.explicit
+    change = SettingsChange(
+        **numbers, explicit=explicit, no_longer_explicit=no_longer_explicit, configs=tuple(texts)
+    )
+    _check(change, topic, cluster)
+    return change
+
+
+def _stored_form(
+    config: Config, value: str | None, cluster: ClusterFacts
+) -> tuple[int | None, str | None]:
+    """Return the number and the text to store."""
+    if value is None:
+        return config.number.read(cluster.defaults.configuration) if config.number else None, None
+    try:
+        if len(value) > CONFIGS_SIZE_MAX:
+            raise ValueError(f"has more than {CONFIGS_SIZE_MAX} characters")
+        text = config.syntax.parse(value.strip())
+    except ValueError as error:
+        raise InvalidRequest(config.name, str(error)) from None
+    if config.number is None:
+        return None, None if config.explicit and text == config.default else text
+    number = config.number.nearest(int(text))
+    # A retention of 0 is reported as 1, because 0 keeps everything in distlog's own tools.
+    is_reported = int(text) == (number or KEEP_ALL_NUMBER) or (
+        text == "0" and config.number.nearest is _retention
+    )
+    return number, None if is_reported else text
+
+
+def _check(change: SettingsChange, topic: TopicConfiguration, cluster: ClusterFacts) -> None:
+    if (change.min_insync_replicas or 0) > cluster.majority:
+        members = f"{cluster.majority} of {cluster.voter_count} members"
+        problem = f"is at most {cluster.majority}: a record is acknowledged when {members} have it"
+        raise InvalidRequest("min.insync.replicas", problem)
+    if not change.configs:
+        return
+    if refused := change.check(topic.settings.configs):
+        raise refused
+    compaction = topic.settings.configs.changed(change.configs).compaction
+    if compaction.min_lag_ms > compaction.max_lag_ms:
+        problem = f"is above max.compaction.lag.ms, which is {compaction.max_lag_ms}"
+        raise InvalidRequest(COMPACTION_CONFIGS["min_lag_ms"], problem)
+
+
+def with_configs(
+    change: SettingsChange,
+    values: Mapping[str, str | None],
+    topic: TopicConfiguration,
+    cluster: ClusterFacts,
+) -> SettingsChange:
+    """Add settings by name to a change of numbers.  Raises InvalidRequest, also if both have the same setting."""
+    named = change_of(values, topic, cluster)
+    for name in values:
+        number = CONFIGS[name].number
+        if number is not None and getattr(change, number.field) is not None:
+            raise InvalidRequest(name, f"is the same setting as {number.field}: give only one")
+    numbers: dict[str, Any] = {
+        field: value
+        for field, value in zip(VALUE_NAMES, change.values, strict=True)
+        if value is not None
+    }
+    return replace(named, **numbers)

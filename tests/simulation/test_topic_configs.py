@@ -1,0 +1,80 @@
+"""Defaults for new topics and Kafka's settings, through a follower, and beside a node of version 0.2.0."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.security.authorizer import Authorizer
+from distlog.state.configs import Compaction
+from distlog.state.settings import TopicDefaults
+from distlog.storage.retention import Retention
+from tests.compat.kafka_parity.conversation import Conversation
+from tests.compat.kafka_parity.scenarios import TIMEOUT, configured_topic, new_topic, resource
+from tests.simulation.member_changes import upgrade
+from tests.support.kafka_recorder import Connection, Port
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import followers, led, log_of, simulated
+
+
+class Broker(Port):
+    async def connect(self, *, for_login: bool = False) -> Connection:
+        return await super().connect()
+
+    async def settle(self, api: str) -> None:
+        """A node responds after the change."""
+
+
+async def client_of(machine: Machine) -> Conversation:
+    broker = Broker(machine, Authorizer.open_to_all())
+    await broker.start()
+    return Conversation(broker, "", 0, "")
+
+
+async def altered(client: Conversation, topic: str, configs: dict[str, str]) -> Any:
+    wanted = resource(topic, configs=[{"name": k, "value": v} for k, v in configs.items()])
+    return (await client.call("IncrementalAlterConfigs", 1, resources=[wanted]))["responses"][0]
+
+
+def test_new_topics_get_the_defaults() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        leader = await client_of(cluster.leader())
+        follower = await client_of(followers(cluster)[0])
+        topics = [new_topic("plain", -1), configured_topic("own", {"retention.ms": "-1"})]
+        await leader.call("CreateTopics", 4, topics=topics, **TIMEOUT)
+        await follower.call(
+            "Metadata", 4, topics=[{"name": "used"}], allow_auto_topic_creation=True
+        )
+        assert {each.name: (len(each.partitions), each.retention) for each in log.topics()} == {
+            "default": (1, Retention(0, 0)),
+            "own": (1, Retention(1000, 0)),
+            "plain": (3, Retention(1000, 2000)),
+            "used": (3, Retention(1000, 2000)),
+        }
+
+    defaults = TopicDefaults(3, Retention(1000, 2000))
+    simulated(story, replicated_log=ReplicatedLogSettings(topic_defaults=defaults))
+
+
+def test_only_compaction_waits_for_the_upgrade() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await led(cluster)
+        if cluster.leader().name != "n1":
+            await log_of(cluster.leader()).transfer_leadership("n1")
+        log, follower = await led(cluster), await client_of(cluster.machines["n2"])
+        usual = {"cleanup.policy": "delete", "retention.ms": "5", "segment.ms": "6"}
+        assert not (await altered(follower, "default", usual))["error_code"]
+        assert (log.topic("default").retention.age_ms, log.status().level) == (5, 3)
+        compact = {"cleanup.policy": "compact", "segment.ms": "6"}
+        refused = await altered(follower, "default", compact)
+        assert "n3 (older version)" in refused["error_message"]
+        await upgrade(cluster, "n3")
+        logs = [log_of(machine) for machine in cluster.machines.values()]
+        assert await cluster.wait_until(lambda: not any(x.lacking(4) for x in logs), "upgraded")
+        assert not (await altered(follower, "default", compact))["error_code"]
+        for each in logs:
+            await each.confirm()
+            assert each.settings("default").compaction == Compaction(segment_ms=6)
+
+    simulated(story, released=("n3",), version="0.2.0")

@@ -1,0 +1,87 @@
+"""A node with defaults for new topics, configured from Python and from the command line."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+
+import pytest
+
+from distlog import Client
+from distlog.cli.admin import topic
+from distlog.errors import InvalidRequest
+from tests.support.commands import parsed
+from tests.system.conftest import MakeCluster
+
+DEFAULTS = ("--default-partitions", "3", "--default-retention-age", "7d")
+WEEK_MS = 604_800_000
+
+
+def test_settings_of_topics(make_cluster: MakeCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    async def body() -> None:
+        cluster = make_cluster(("n1",), *DEFAULTS)
+        cluster.start()
+        address = cluster[await cluster.leader()].address
+        async with Client(address) as client:
+            await check_defaults(client)
+            await check_policy(client)
+            await check_timestamps(client)
+        await check_command(address, capsys)
+
+    asyncio.run(body())
+
+
+async def check_defaults(client: Client) -> None:
+    await client.create_topic("plain")
+    await client.create_topic("own", partition_count=1, retention_age_ms=0)
+    found = {x.name: (len(x.partitions), x.retention_age_ms) for x in await client.list_topics()}
+    assert found == {"default": (1, 0), "own": (1, 0), "plain": (3, WEEK_MS)}
+
+
+async def check_policy(client: Client) -> None:
+    await client.create_topic("users", cleanup_policy="compact", configs={"delete.retention.ms": 5})
+    users = await client.describe_topic("users")
+    assert (users.is_compacted, users.delete_retention_ms) == (True, 5)
+    with pytest.raises(InvalidRequest, match="compacted"):
+        await client.add_partitions("users", partition_count=4)
+    assert await client.add_partitions("users", partition_count=4, force=True) == 4
+    with pytest.raises(InvalidRequest, match="from 0 to 1"):
+        await client.configure_topic("users", configs={"min.cleanable.dirty.ratio": 1.5})
+    with pytest.raises(InvalidRequest, match="give only one"):
+        await client.configure_topic("users", retention_age_ms=1, configs={"retention.ms": 2})
+    await client.configure_topic("users", cleanup_policy="delete")
+    # A repeated reset is no error.
+    for _ in range(2):
+        await client.configure_topic("users", configs={"delete.retention.ms": None})
+    users = await client.describe_topic("users")
+    assert (users.cleanup_policy, users.configs) == ("delete", {})
+
+
+async def check_timestamps(client: Client) -> None:
+    now_ms = int(1000 * time.time())
+    await client.configure_topic("own", configs={"message.timestamp.difference.max.ms": WEEK_MS})
+    for sign, problem in ((1, "ahead"), (-1, "message.timestamp.before.max.ms")):
+        await client.produce("own", b"near", timestamp_ms=now_ms + sign * WEEK_MS // 2)
+        with pytest.raises(InvalidRequest, match=problem):
+            await client.produce("own", b"far", timestamp_ms=now_ms + sign * WEEK_MS * 2)
+    await client.produce("own", None, key=b"without a time")
+
+
+async def check_command(address: str, capsys: pytest.CaptureFixture[str]) -> None:
+    async def said(words: str) -> str:
+        capsys.readouterr()
+        await topic.act(parsed(topic, None, *words.split(), "--server", address))
+        return capsys.readouterr().out
+
+    created = await said("create towns --cleanup-policy compact --set segment.ms=9")
+    assert created == "created towns; it has 3 partitions and keeps last record per key\n"
+    assert "setting:        segment.ms=9\n" in await said("describe towns")
+    with pytest.raises(InvalidRequest, match="--force"):
+        await said("configure towns --partitions 4 --retention-age 1d")
+    await said(
+        "configure towns --partitions 4 --force --cleanup-policy compact,delete --unset segment.ms"
+    )
+    assert "last record per key, 7d\n" in await said("list")
+    towns = json.loads(await said("describe towns --json"))
+    assert (len(towns["partitions"]), towns["configs"]) == (4, {"cleanup.policy": "compact,delete"})
