@@ -79,6 +79,8 @@ FIRST_LEVEL, HIGHEST_LEVEL = 1, 4
 GROUP_LIFETIME_LEVEL = 4
 # From this level on, committed offsets can be negative.
 NEGATIVE_OFFSETS_LEVEL = 4
+# From this level, deleting a topic keeps the windows of its Kafka producers for a new topic of the same name.
+ORPHANS_LEVEL = 4
 # From this level on, Kafka's producers have transactions.
 TRANSACTIONS_LEVEL = 4
 # From this level on, topics have configs, such as those of compaction.

@@ -7,6 +7,9 @@ with sequence 0 starts a window, or a new epoch in it.
 Opening a producer stores nothing and only assigns a random id.  A client that outlives its cluster and continues on another one therefore
 does not share its id with a new producer, whose first batches would then look like duplicates.
 
+When a topic is deleted, its windows become *orphans*, which are kept under the partition's name.  If the topic is created again, a client
+may go on with its sequence there: with the next batch, or with one whose response it has lost (docs/decisions/0040).
+
 The table is replicated state: it depends only on the entries and their timestamps.  Each window is one immutable row of bytes, which the
 checkpoint stores unchanged (docs/change/formats.md).
 """
@@ -14,8 +17,9 @@ checkpoint stores unchanged (docs/change/formats.md).
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from hashlib import sha256
 from itertools import islice
 from random import Random
 
@@ -27,6 +31,7 @@ from distlog.errors import (
     ProducerFenced,
     ProducerUnknown,
 )
+from distlog.records.partitions import TopicPartition
 from distlog.state.commands import KAFKA_SEQUENCE_COUNT, ProducerStamp
 
 # Batches that a window remembers.  This limits a producer's in-flight requests per log; Kafka clients have the same limit.
@@ -49,6 +54,8 @@ EXPIRED_AT_ONCE_COUNT = 16
 KEY = struct.Struct("<QQ")
 # Kafka's ids are signed numbers of 64 bits.  distlog's own producers have ids far below 2^62.
 ID_BITS = 63
+# Marks the log_id of an orphan, whose other bits are a hash of the partition's name.
+ORPHAN_BIT = 1 << 63
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,10 +117,12 @@ class KafkaProducerTable:
         *,
         now_ms: int,
         expected: int | None = None,
+        name: TopicPartition | None = None,
     ) -> int | DistlogError | None:
         """Check an append's stamp.  Return None if it is next in sequence, the original base offset for a duplicate, or an error.
 
-        `now_ms` is replicated time.  `expected` is the sequence after the batches in flight, which only the leader knows.
+        `now_ms` is replicated time.  `expected` is the sequence after the batches in flight, which only the leader knows.  `name` is
+        the log's, for orphans.
         """
         if not _is_possible(stamp):
             return InvalidRequest(
@@ -123,6 +132,8 @@ class KafkaProducerTable:
             )
         row = self._rows.get(KEY.pack(stamp.producer_id, log_id))
         if row is None:
+            if orphan := self.orphan(stamp, name):
+                return _check_after_orphan(orphan, stamp, record_count, expected)
             return self._check_first(stamp, now_ms, expected)
         _, _, epoch, _, _, next_sequence = ROW_START.unpack_from(row)
         if stamp.epoch < epoch:
@@ -139,6 +150,11 @@ class KafkaProducerTable:
         return OutOfSequence(
             stamp.producer_id, next_sequence if expected is None else expected, stamp.sequence
         )
+
+    def orphan(self, stamp: ProducerStamp, name: TopicPartition | None) -> bytes | None:
+        """Return the window that this producer had, in this epoch, in a deleted partition of this name."""
+        row = name and self._rows.get(KEY.pack(stamp.producer_id, _orphan_id(name)))
+        return row if row and ROW_START.unpack_from(row)[2] == stamp.epoch else None
 
     def _check_first(
         self, stamp: ProducerStamp, now_ms: int, expected: int | None
@@ -164,12 +180,17 @@ class KafkaProducerTable:
         base_offset: int,
         *,
         now_ms: int,
+        name: TopicPartition | None = None,
     ) -> None:
         """Record that the append with this stamp begins at `base_offset`.  `check` must have returned None for it."""
         key = KEY.pack(stamp.producer_id, log_id)
         row = self._rows.pop(key, None)
         batches = NO_BATCHES
         if row is None:
+            if orphan := self.orphan(stamp, name):
+                batches = _batches_before(orphan, stamp, record_count) or NO_BATCHES
+            if name is not None:
+                self._rows.pop(KEY.pack(stamp.producer_id, _orphan_id(name)), None)
             self._make_room(now_ms)
         elif ROW_START.unpack_from(row)[2] == stamp.epoch:
             batches = row[ROW_START.size :]
@@ -188,6 +209,16 @@ class KafkaProducerTable:
             )
         )
 
+    def deleted(self, names: Mapping[int, TopicPartition], *, now_ms: int) -> None:
+        """Turn the windows of deleted partitions into orphans.  `names` has their names by their ids."""
+        half = KEY.size // 2
+        by_suffix = {KEY.pack(0, log_id)[half:]: name for log_id, name in names.items()}
+        for key in [each for each in self._rows if each[half:] in by_suffix]:
+            row, orphan_id = self._rows.pop(key), _orphan_id(by_suffix[key[half:]])
+            producer_id, _, epoch, _, _, next_sequence = ROW_START.unpack_from(row)
+            start = ROW_START.pack(producer_id, now_ms, epoch, ROW_MARK, orphan_id, next_sequence)
+            self._rows[KEY.pack(producer_id, orphan_id)] = start + row[ROW_START.size :]
+
     def _make_room(self, now_ms: int) -> None:
         """Drop some expired windows, and the least recently used one if the table is still full."""
         surplus = len(self._rows) + 1 - self._limits.window_count_max
@@ -202,6 +233,38 @@ class KafkaProducerTable:
 def is_kafka_row(row: bytes) -> bool:
     """Tell whether a row of a checkpoint is a window of this table: no other row has this size."""
     return len(row) == ROW_SIZE
+
+
+def _orphan_id(name: TopicPartition) -> int:
+    digest = sha256(f"{name.topic}:{name.partition}".encode()).digest()
+    return int.from_bytes(digest[:8], "little") | ORPHAN_BIT
+
+
+def _check_after_orphan(
+    orphan: bytes, stamp: ProducerStamp, record_count: int, expected: int | None
+) -> DistlogError | None:
+    """Check a producer's first batches in a partition that has replaced a deleted one.
+
+    None of them counts as a duplicate: the client may have begun again at 0, and then an equal sequence is a new batch.
+    """
+    if stamp.sequence == expected:
+        return None
+    if stamp.sequence and _batches_before(orphan, stamp, record_count) is None:
+        next_sequence = ROW_START.unpack_from(orphan)[5] if expected is None else expected
+        return OutOfSequence(stamp.producer_id, next_sequence, stamp.sequence)
+    # The batch in flight decides whether this one is a duplicate.
+    return None if expected is None else Overloaded("first batches in a new topic", 1)
+
+
+def _batches_before(row: bytes, stamp: ProducerStamp, record_count: int) -> bytes | None:
+    """Return a row's batches as they were before this one; None if it is neither the next batch nor one of them."""
+    batches = row[ROW_START.size :]
+    if stamp.sequence == ROW_START.unpack_from(row)[5]:
+        return batches
+    for place, (sequence, count, _) in enumerate(BATCH.iter_unpack(batches)):
+        if (sequence, count) == (stamp.sequence, record_count):
+            return (NO_BATCHES + batches[: place * BATCH.size])[-len(NO_BATCHES) :]
+    return None
 
 
 def _last_used_ms(row: bytes) -> int:

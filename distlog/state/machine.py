@@ -53,6 +53,7 @@ from distlog.state.commands import (
     FIRST_LEVEL,
     GROUP_LIFETIME_LEVEL,
     NO_OP,
+    ORPHANS_LEVEL,
     AddPartitions,
     Append,
     ChangePolicy,
@@ -407,6 +408,7 @@ class StateMachine:
             command.block.record_count,
             now_ms=self.producers.now_ms,
             expected=expected,
+            name=self._topics.partitions[command.partition_id].name,
         )
 
     def _check_open(self, command: OpenProducer) -> DistlogError | None:
@@ -561,6 +563,7 @@ class StateMachine:
                 command.block.record_count,
                 base_offset,
                 now_ms=self.producers.now_ms,
+                name=self._topics.partitions[command.partition_id].name,
             )
         else:
             self.producers.record(stamp, command.partition_id, base_offset)
@@ -620,6 +623,7 @@ class StateMachine:
                 for partition in self._topics.by_id[topic_id].partitions:
                     self.transactions.partitions.deleted(partition.partition_id)
                 self.transactions.staged.topic_deleted(topic_id)
+                self._orphan_windows(self._topics.by_id[topic_id])
                 self._topics.delete(self._topics.by_id[topic_id], self.last_applied_index)
                 self.groups.topic_deleted(topic_id)
                 return TopicDeleted(topic_id)
@@ -680,6 +684,11 @@ class StateMachine:
             case SetOffsetLifetime(lifetime_ms):
                 self.groups.lifetime_ms = lifetime_ms
                 return OffsetLifetimeSet()
+
+    def _orphan_windows(self, topic: Topic) -> None:
+        if self.level >= ORPHANS_LEVEL:
+            names = {each.partition_id: each.name for each in topic.partitions}
+            self.kafka_producers.deleted(names, now_ms=self.producers.now_ms)
 
     def _new_ids(self, count: int) -> Sequence[int]:
         """Return ids for `count` new partitions.  An entry's first id is its raft index, and its further ids are above any raft index."""

@@ -50,7 +50,17 @@ from distlog.records.block import ATTRIBUTE_KAFKA, Block
 from distlog.records.kafka import records_of
 from distlog.records.partitions import TopicPartition, log_name, split_log_name
 from distlog.security.policy import NO_POLICY, Policy, Rule
-from distlog.state.commands import ChangePolicy, ProducerStamp
+from distlog.state.commands import (
+    AddPartitions,
+    ChangePolicy,
+    Command,
+    CreateTopic,
+    DeleteTopic,
+    ProducerStamp,
+    RemoveUser,
+    SetUser,
+    TrimTopic,
+)
 from distlog.state.machine import check_change
 from distlog.state.results import (
     AppendResult,
@@ -200,7 +210,7 @@ class FakeReplicatedLog:
         self.members: tuple[MemberStatus, ...] = ()
         # Raised by every create_topic until it is None.
         self.creation_failure: Exception | None = None
-        self.leader_id = "n1"
+        self.cluster_id, self.leader_id = "c0ffee", "n1"
         # Each member's Kafka address in `nodes`.
         self.kafka_addresses = {"n1": ""}
         self.added: list[tuple[str, str]] = []
@@ -337,6 +347,29 @@ class FakeReplicatedLog:
     async def create_topic_by_leader(self, name: str) -> None:
         await self.create_topic(name, SegmentLimits(), KEEP_ALL)
 
+    async def by_leader(self, command: Command) -> int:
+        names = {each.topic_id: each.name for each in self.topics.values()}
+        match command:
+            case CreateTopic(name, limits, retention, partition_count, settings):
+                await self.create_topic(name, limits, retention, partition_count, settings)
+            case AddPartitions(topic_id, partition_count):
+                await self.add_partitions(names[topic_id], partition_count)
+            case DeleteTopic(topic_id):
+                await self.delete_topic(names[topic_id])
+            case TrimTopic(partition_id, start_offset):
+                partition = TopicPartition(*split_log_name(names[partition_id]))
+                return (await self.trim_topic(partition, start_offset)).start_offset
+            case SetUser(user):
+                await self.users.set(user)
+            case RemoveUser(name, mechanisms):
+                await self.users.remove(name, mechanisms)
+            case _:
+                raise AssertionError(f"no follower forwards {command}")
+        return 0
+
+    async def match_indexes(self) -> dict[str, int]:
+        return {each.node_id: each.match_index or 0 for each in self.members}
+
     async def open_producer_by_leader(self) -> int:
         return (await self.open_producer(kafka=True)).producer_id
 
@@ -368,6 +401,13 @@ class FakeReplicatedLog:
         age_ms = topic.retention.age_ms if retention_age_ms is None else retention_age_ms
         topic.retention = Retention(size, age_ms)
         return TopicConfigured(topic.retention)
+
+    def topic_id(self, name: str) -> int:
+        return self._find(name).topic_id
+
+    def topic_name(self, topic_id: int) -> str | None:
+        found = [each.name for each in self.topics.values() if each.topic_id == topic_id]
+        return found[0] if found and not split_log_name(found[0])[1] else None
 
     topic_defaults = TopicDefaults()
 

@@ -8,7 +8,9 @@ from dataclasses import fields, is_dataclass
 from datetime import timedelta
 from enum import IntEnum
 from functools import cache
+from hashlib import sha256
 from typing import Any, get_args
+from uuid import UUID
 
 from kio.index import load_request_schema, load_response_schema
 from kio.schema.errors import ErrorCode
@@ -16,12 +18,18 @@ from kio.schema.index import api_key_map, schema_name_map
 from kio.serial import entity_reader, entity_writer
 
 from distlog.server.kafka.request import Api
+from distlog.server.kafka.schema import ZERO_UUID
 
 SIZE = struct.Struct(">i")
 HEADER = struct.Struct(">hhih")
 CLIENT_ID = b"test"
 # The key of each API, as in `Key.DELETE_TOPICS`.
 Key: Any = IntEnum("Key", {name.upper(): key for key, name in api_key_map.items()})
+# The first versions that name topics by UUID, and the fields that list the partitions of a topic.
+TOPIC_ID_VERSIONS = {Key.PRODUCE: 13, Key.FETCH: 13, Key.OFFSET_COMMIT: 10, Key.OFFSET_FETCH: 10}
+PARTITION_FIELDS = {"partitions", "partition_data", "partition_indexes"}
+# Returns the UUID of a topic; zero if there is no such topic.
+UuidOf = Callable[[str], bytes]
 
 
 def kio_versions(api: Api[Any, Any]) -> range:
@@ -30,13 +38,34 @@ def kio_versions(api: Api[Any, Any]) -> range:
     return range(max(api.first, min(schema_name_map[api_key_map[api.key]])), api.last + 1)
 
 
-def request(key: int, version: int, values: dict[str, Any], correlation_id: int = 1) -> bytes:
-    """Return a request with its size prefix.  `values` holds its fields under kio's names."""
+def request(
+    key: int,
+    version: int,
+    values: dict[str, Any],
+    correlation_id: int = 1,
+    uuid_of: UuidOf = lambda _name: ZERO_UUID,
+) -> bytes:
+    """Return a request with its size prefix.  `values` holds its fields under kio's names; `uuid_of` identifies its topics."""
+    if version >= TOPIC_ID_VERSIONS.get(key, version + 1):
+        values = _identified(values, uuid_of)
     schema = load_request_schema(key, version)
     encoded = Written(HEADER.pack(key, version, correlation_id, len(CLIENT_ID)) + CLIENT_ID)
     encoded += b"\0" if schema.__flexible__ else b""
     entity_writer(schema)(encoded, entity(schema, values))
     return SIZE.pack(len(encoded)) + bytes(encoded)
+
+
+def _identified(value: Any, uuid_of: UuidOf) -> Any:
+    """Add a UUID to each topic that has none.  A missing topic gets one that no cluster knows."""
+    if isinstance(value, list | tuple):
+        return tuple(_identified(each, uuid_of) for each in value)
+    if not isinstance(value, dict):
+        return value
+    if not value.keys() & PARTITION_FIELDS:
+        return {field: _identified(each, uuid_of) for field, each in value.items()}
+    name = value.get("name", value.get("topic", "orders"))
+    uuid = uuid_of(name) if uuid_of(name) != ZERO_UUID else sha256(name.encode()).digest()[:16]
+    return value | {"topic_id": value.get("topic_id") or UUID(bytes=uuid)}
 
 
 def read_response(key: int, version: int, frame: bytes) -> Any:

@@ -16,6 +16,7 @@ from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.listen import KafkaListener
+from distlog.server.kafka.topic_ids import find_uuid
 from tests.support.kafka_protocol import SIZE, read_response, request
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import SimulatedWorker
@@ -110,6 +111,10 @@ class Recorder:
             DENIED: Port(cluster.machines["n1"], denying, PORT + 1),
         }
         self._cluster_id = self.log.status().cluster_id.encode()
+        self._topic_id = re.compile(re.escape(self.uuid_of("default")[:8]) + b".{8}", re.DOTALL)
+
+    def uuid_of(self, name: str) -> bytes:
+        return find_uuid(self.log, name)
 
     async def prepare(self, key: int, version: int, **values: Any) -> Any:
         """Send a request to the leader without recording it; return the response as kio reads it."""
@@ -119,7 +124,7 @@ class Recorder:
 
     async def record(self, client: str = LEADER, **values: Any) -> None:
         """Record the response to a request with these fields, by kio's names."""
-        await self.record_bytes(request(self.key, self.version, values), client)
+        await self.record_bytes(request(self.key, self.version, values, 1, self.uuid_of), client)
 
     async def record_all(self, **values: Any) -> None:
         """Record the responses to all three clients."""
@@ -142,6 +147,7 @@ class Recorder:
         response = await (connection or await port.connect()).call(data)
         errors = [Code(code).name for code in port.error_counts() - before]
         masked = MEMBER_SUFFIX.sub(b"?" * 32, response)
+        masked = self._topic_id.sub(b"?" * 16, masked)
         for value in (self._cluster_id, mask(response) if mask else b""):
             masked = masked.replace(value, b"?" * len(value))
         self.lines.append(f"v{self.version} {client} {'+'.join(errors) or '-'} {_text(masked)}")

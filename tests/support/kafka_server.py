@@ -15,8 +15,9 @@ from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.listen import KafkaListener
+from distlog.server.kafka.topic_ids import find_uuid
 from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.support.kafka_protocol import SIZE, Key, produce_values, read_response, request
+from tests.support.kafka_protocol import SIZE, Key, UuidOf, produce_values, read_response, request
 
 INCIDENT_BYTES = bytes.fromhex("00112233445566778899")
 TIMEOUT_S = 20
@@ -26,7 +27,13 @@ TICK_INTERVAL_S = 0.005
 class Client:
     """A raw connection to the listener."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        uuid_of: UuidOf = lambda _name: bytes(16),
+    ) -> None:
+        self.uuid_of = uuid_of
         self.reader = reader
         self.writer = writer
         self._correlation_id = 0
@@ -34,7 +41,7 @@ class Client:
     def send(self, key: int, version: int, values: dict[str, Any]) -> int:
         """Send a request; return its correlation id."""
         self._correlation_id += 1
-        self.writer.write(request(key, version, values, self._correlation_id))
+        self.writer.write(request(key, version, values, self._correlation_id, self.uuid_of))
         return self._correlation_id
 
     async def receive(self, key: int, version: int, correlation_id: int | None = None) -> Any:
@@ -83,8 +90,12 @@ class Serving:
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
 
+    def uuid_of(self, name: str) -> bytes:
+        return find_uuid(self.fake, name)
+
     async def connect(self) -> Client:
-        self.clients.append(Client(*await asyncio.open_connection("127.0.0.1", self.port)))
+        streams = await asyncio.open_connection("127.0.0.1", self.port)
+        self.clients.append(Client(*streams, self.uuid_of))
         return self.clients[-1]
 
 
@@ -108,7 +119,8 @@ async def serving(
         clock=SystemClock(),
         worker=worker,
         random_bytes=lambda size: INCIDENT_BYTES[:size],
-        limits=limits,
+        # No election ends while a test waits.
+        limits=limits or KafkaLimits(leader_wait_max_s=0),
         **settings,
     )
     ticking = _Ticking(fake)

@@ -24,7 +24,7 @@ class ReplicatedPolicy:
         self,
         settled: Callable[[Callable[[], Command]], Awaitable[Any]],
         learn: Callable[[], Awaitable[None]],
-        delegate: Callable[[Command], Awaitable[None]],
+        delegate: Callable[[Command], Awaitable[object]],
     ) -> None:
         """settled(command): proposes the command that `command()` builds, and returns its result.
 

@@ -21,6 +21,7 @@ from distlog.state.commands import (
     FIRST_LEVEL,
     GROUP_LIFETIME_LEVEL,
     NEGATIVE_OFFSETS_LEVEL,
+    ORPHANS_LEVEL,
     TOPIC_CONFIGS_LEVEL,
     TRANSACTIONS_LEVEL,
     AddPartitions,
@@ -30,6 +31,7 @@ from distlog.state.commands import (
     CommitOffsets,
     CreateTopic,
     DeleteOffsets,
+    DeleteTopic,
     ExpireGroups,
     OpenProducer,
     RemoveUser,
@@ -136,8 +138,11 @@ class ClusterLevel:
     def missing(self, command: Command) -> int:
         """Return the level that must be reached before `command` is proposed; 0: it may be proposed now."""
         need = need_of(command)
-        better = GROUP_LIFETIME_LEVEL
-        if need is GROUPS and self.reached < better and not self._lacking(better):
+        # These commands work at their own level, but better at a higher one.
+        better = GROUP_LIFETIME_LEVEL if need is GROUPS else 0
+        if isinstance(command, DeleteTopic) and self._state_machine.kafka_producers:
+            better = ORPHANS_LEVEL
+        if self.reached < better and not self._lacking(better):
             return better
         return need.level if need.level > FIRST_LEVEL and need.level > self.reached else 0
 

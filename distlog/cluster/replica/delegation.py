@@ -1,14 +1,14 @@
-"""Forwards four commands from a follower to the leader, for clients that cannot be redirected.
+"""Forwards commands from a follower to the leader, for clients that cannot be redirected.
 
-Kafka clients ask any node to create a topic, to issue a producer id, to change a topic's settings or to change ACLs, and they retry on the
-same node.  A follower refuses all other writes and names the leader.  The leader does not know the client, so the follower must
-catch up and check the permission first (`Caller.catch_up` in `server/kafka/caller.py`).
+Kafka clients ask any node for a producer id, and to administer topics, ACLs and users.  A follower refuses all other writes and names the
+leader.  The leader does not know the client, so the follower must catch up and check the permission first
+(`server/kafka/administration.py`).
 
     follower   Delegate(number, topic, command) ->  leader   proposes the command, waits until it is applied
                <- Delegated(number, id, error)
 
-If the leader changes meanwhile, the outcome is unknown.  All four commands are safe to retry: a topic is created only once, an unused
-producer id is harmless, and settings and rules can be set again.
+If the leader changes meanwhile, the outcome is unknown.  All these commands are safe to retry: a topic is created only once, an unused
+producer id is harmless, and the others name a topic by its id and state the result, not a difference.
 """
 
 from __future__ import annotations
@@ -20,8 +20,41 @@ from distlog import errors
 from distlog.cluster.raft.messages import Delegate, Delegated, Message
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.raft.voter import Raft
-from distlog.errors import DistlogError, OutcomeUnknown, Overloaded, UnrecognizedError
+from distlog.cluster.replica.cluster_level import need_of
+from distlog.errors import (
+    DistlogError,
+    NotLeader,
+    OutcomeUnknown,
+    Overloaded,
+    ShuttingDown,
+    UnrecognizedError,
+)
+from distlog.state.commands import (
+    AddPartitions,
+    ChangePolicy,
+    Command,
+    CreateTopic,
+    DeleteTopic,
+    RemoveUser,
+    SetTopicSettings,
+    SetUser,
+    TrimTopic,
+)
 
+# The commands that a leader runs for a follower.  Releases that support only lower levels run just the first two.
+DELEGATED = (
+    SetTopicSettings,
+    ChangePolicy,
+    CreateTopic,
+    AddPartitions,
+    DeleteTopic,
+    TrimTopic,
+    SetUser,
+    RemoveUser,
+)
+DELEGATED_LEVEL = 4
+# Instead of a topic, this asks for the match index of each member.  No topic can have this name.
+MATCH_INDEXES = "?match_indexes"
 # The maximum number of delegated commands that a leader runs at the same time.
 COUNT_MAX = 1000
 CLASSES = {each.reason: each for each in errors.all_errors()}
@@ -42,21 +75,48 @@ class Delegation:
         self._carry_out = carry_out
         self._number = 0
         # Request number -> the leader that was asked, and the future for its reply.
-        self.asked: dict[int, tuple[str, asyncio.Future[int]]] = {}
+        self.asked: dict[int, tuple[str, asyncio.Future[Delegated]]] = {}
         # Tasks that run commands for other nodes.
         self._tasks: set[asyncio.Task[None]] = set()
+
+    def is_understood(self, command: Command) -> bool:
+        """Tell whether the leader's release runs this command for a follower.  True if no other node is known to lead."""
+        level = self._leader_level()
+        is_old = isinstance(command, DELEGATED[:2]) and need_of(command).level <= level
+        return is_old or level >= DELEGATED_LEVEL
+
+    def _leader_level(self) -> int:
+        return self._raft.replicas.levels.get(self._raft.leader_id or "", DELEGATED_LEVEL)
+
+    async def match_indexes(self) -> dict[str, int]:
+        """Return the match index of each member, from the leader; nothing if its release is too old.  Raises as `ask` does."""
+        if self._raft.is_leader:
+            return self._own_match_indexes()
+        if self._leader_level() < DELEGATED_LEVEL:
+            return {}
+        reply = await self._request(MATCH_INDEXES, b"")
+        return {node_id: int(index) for node_id, index in reply.fields.items() if index.isdecimal()}
+
+    def _own_match_indexes(self) -> dict[str, int]:
+        raft = self._raft
+        if not raft.is_leader:
+            raise no_leader("this node has just lost leadership")
+        return {**raft.followers.last_matched, raft.replicas.node_id: raft.journal.last_index}
 
     async def ask(self, topic: str, command: bytes = b"") -> int:
         """Send a `Delegate` request to the leader, and return the id in its reply.
 
         Raises the command's own errors, NoLeader, and OutcomeUnknown if the leader changes.  The caller must set a timeout.
         """
+        return (await self._request(topic, command)).id
+
+    async def _request(self, topic: str, command: bytes) -> Delegated:
         leader = self._raft.leader_id
         if leader is None or leader not in self._raft.connected:
             raise no_leader("an election is under way, or too few nodes are up")
         self._number += 1
         number = self._number
-        future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Delegated] = asyncio.get_running_loop().create_future()
         self.asked[number] = (leader, future)
         self._transmit(leader, Delegate(self._raft.term, number, topic, command))
         try:
@@ -77,17 +137,21 @@ class Delegation:
         if message.reason:
             future.set_exception(_error_of(message))
         else:
-            future.set_result(message.id)
+            future.set_result(message)
 
     async def _serve(self, sender: str, message: Delegate) -> None:
-        found, error = 0, None
+        found, reason, fields = 0, "", {}
         try:
             if len(self._tasks) > COUNT_MAX:
                 raise Overloaded(queue="commands for other nodes", limit=COUNT_MAX)
-            found = await self._carry_out(message.topic, message.command)
-        except DistlogError as raised:
-            error = raised
-        reason, fields = ("", {}) if error is None else (error.reason, error.metadata())
+            if message.topic == MATCH_INDEXES:
+                fields = {
+                    node_id: str(index) for node_id, index in self._own_match_indexes().items()
+                }
+            else:
+                found = await self._carry_out(message.topic, message.command)
+        except DistlogError as error:
+            reason, fields = error.reason, error.metadata()
         self._transmit(sender, Delegated(self._raft.term, message.number, found, reason, fields))
 
     def progressed(self) -> None:
@@ -110,4 +174,7 @@ def _error_of(message: Delegated) -> DistlogError:
     found = CLASSES.get(message.reason)
     if found is None:
         return UnrecognizedError(unknown_reason=message.reason, message="the leader refused")
+    if found in (NotLeader, ShuttingDown):
+        # These describe the other node.  This one can ask the next leader.
+        return no_leader("the leader has just changed")
     return found.from_metadata(message.fields)

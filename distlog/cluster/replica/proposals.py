@@ -665,6 +665,8 @@ class _Refused:
     # Only copies of it are raised: the traceback of a raised error keeps the refused batches in memory.
     error: DistlogError
     follower_count: int
+    # The batch with sequence 0 is among the refused ones.
+    has_first: bool
 
 
 class RefusedBatches:
@@ -683,8 +685,9 @@ class RefusedBatches:
         """Return the error to give the client for an append that was refused immediately with `error`."""
         key = (stamp.producer_id, stamp.epoch, partition)
         if isinstance(error, PASSING):
-            self._refused.pop(key, None)
-            self._refused[key] = _Refused(_copy(error), BATCH_COUNT - 1)
+            earlier = self._refused.pop(key, None)
+            has_first = not stamp.sequence or (earlier is not None and earlier.has_first)
+            self._refused[key] = _Refused(_copy(error), BATCH_COUNT - 1, has_first)
             if len(self._refused) > REFUSED_COUNT_MAX:
                 del self._refused[next(iter(self._refused))]
             return error
@@ -696,6 +699,11 @@ class RefusedBatches:
             # If still more batches arrive before a retry, the client has given up on the first one, and must get the real error.
             del self._refused[key]
         return _copy(refused.error)
+
+    def follows_first(self, stamp: ProducerStamp, partition: TopicPartition) -> bool:
+        """Tell whether a batch follows a refused one with sequence 0."""
+        refused = self._refused.get((stamp.producer_id, stamp.epoch, partition))
+        return refused is not None and refused.has_first and stamp.sequence > 0
 
     def accepted(self, stamp: ProducerStamp, partition: TopicPartition) -> None:
         """Forget the refusal after an accepted append: the missing batch has arrived."""

@@ -21,6 +21,7 @@ from distlog.base.runtime import Clock, Worker
 from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replica.access import ReplicatedPolicy, ReplicatedUsers
+from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
@@ -50,6 +51,7 @@ from distlog.errors import (
     OffsetOutOfRange,
     Overloaded,
     PartitionNotFound,
+    ProducerUnknown,
     ShuttingDown,
     TopicNotFound,
 )
@@ -58,7 +60,6 @@ from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
     AddPartitions,
     Append,
-    ChangePolicy,
     Command,
     ConfigureTopic,
     CreateTopic,
@@ -145,7 +146,7 @@ class ReplicatedLog:
         self.leave: Callable[[], Awaitable[None]] = self.confirm
         # Returns the `NodeReport` fields about this node's files: `copy` and `scrub`.
         self.files_status: Callable[[], dict[str, Any]] = dict
-        self.policy = ReplicatedPolicy(self._settled, self.confirm, self._delegate)
+        self.policy = ReplicatedPolicy(self._settled, self.confirm, self.by_leader)
         self.users = ReplicatedUsers(self._settled, self.confirm)
         self.groups = GroupCoordinator(
             clock=self.clock,
@@ -257,6 +258,8 @@ class ReplicatedLog:
             is_long = replica.journal.size >= self._settings.journal_size_max
             if is_long and not self.proposals.repeats(command):
                 self._check_journal(replica)
+            if producer is not None and self._refused_batches:
+                self._check_restart(producer, partition)
             self.proposals.add(command, waiter)
         except DistlogError as error:
             if producer is None or not producer.is_kafka:
@@ -264,6 +267,12 @@ class ReplicatedLog:
             raise self._refused_batches.answer(producer, partition, error) from None
         if producer is not None and producer.is_kafka:
             self._refused_batches.accepted(producer, partition)
+
+    def _check_restart(self, stamp: ProducerStamp, partition: TopicPartition) -> None:
+        """Refuse a batch that only seems to continue a window of a deleted topic: its client has begun again at sequence 0."""
+        is_restart = self._refused_batches.follows_first(stamp, partition)
+        if is_restart and self._state.kafka_producers.orphan(stamp, partition):
+            raise ProducerUnknown(stamp.producer_id)
 
     def wall_ms(self) -> int:
         """Return the time to stamp records with, in milliseconds since the Unix epoch."""
@@ -364,20 +373,36 @@ class ReplicatedLog:
 
         Raises as `change_settings` does, and OutcomeUnknown if the leader changes.
         """
-        await self._delegate(SetTopicSettings(self._topic(name).topic_id, change))
+        await self.by_leader(SetTopicSettings(self._topic(name).topic_id, change))
 
-    async def _delegate(self, command: Command) -> None:
+    async def by_leader(self, command: Command) -> int:
+        """Run one of the `DELEGATED` commands through the leader, from any node that has caught up.  Return a trim's start offset, or 0.
+
+        Raises the command's errors, NoLeader, OutcomeUnknown if the leader changes, and NotLeader if the leader's release is too old.
+        """
+        # An invalid command may have no encoding.
+        if isinstance(refused := self._state.check(command), InvalidRequest):
+            raise refused
         encoded = encode_entry([command], 0)
         if len(encoded) > DELEGATED_SIZE_MAX:
             problem = (
                 f"{len(encoded)} bytes exceed the limit of {DELEGATED_SIZE_MAX}: split the request"
             )
             raise InvalidRequest("command", problem)
-        await self._by_leader("", encoded)
+        if not self._replica.delegation.is_understood(command):
+            raise self._refusal()
+        return await self._by_leader("", encoded)
+
+    async def match_indexes(self) -> dict[str, int]:
+        """Return the last raft index that each member has acknowledged, as the leader knows it; nothing if its release is too old."""
+        return await self._replica.delegation.match_indexes()
 
     async def _by_leader(self, topic: str, command: bytes = b"") -> int:
         if self.is_leader:
-            return await self.carry_out(topic, command)
+            try:
+                return await self.carry_out(topic, command)
+            except NotLeader:
+                raise no_leader("this node has just lost leadership") from None
         refusal = self._refusal()
         if not isinstance(refusal, NotLeader):
             raise refusal
@@ -387,14 +412,13 @@ class ReplicatedLog:
         return await self._replica.delegation.ask(topic, command)
 
     async def carry_out(self, topic: str, command: bytes = b"") -> int:
-        """As leader, run a `Delegate` request.  Return the new topic id or producer id, or 0."""
+        """As leader, run a `Delegate` request.  Return the new topic id, producer id or start offset, or 0."""
         if command:
             (wanted,) = decode_entry(command).commands
-            if not isinstance(wanted, SetTopicSettings | ChangePolicy):
-                problem = "only settings and the policy can be changed through a follower"
-                raise InvalidRequest("command", problem)
-            await self._settled(lambda: wanted)
-            return 0
+            if not isinstance(wanted, DELEGATED):
+                raise InvalidRequest("command", "a follower forwards only administration")
+            result = await self._settled(lambda: wanted)
+            return result.start_offset if isinstance(result, TopicTrimmed) else 0
         if topic:
             count, retention = self.topic_defaults
             return (await self.create_topic(topic, SegmentLimits(), retention, count)).topic_id

@@ -43,6 +43,8 @@ class Brokers:
     leader_id: int
     # The epoch of every partition.
     leader_epoch: int
+    # Where clients send administration: the leader, or without one this node, which waits for it.
+    controller_id: int = NO_BROKER_ID
 
     @property
     def offline_ids(self) -> list[int]:
@@ -71,13 +73,18 @@ def brokers_of(nodes: ClusterNodes, node_id: str, listener: int = 0) -> Brokers:
         address = host_and_port(text)
         if address is not None and (name == node_id or text != addresses.get(node_id)):
             reachable.append(Broker(ids[name], *address))
-    leader_id = ids.get(nodes.leader_id, NO_BROKER_ID)
+    reached = {broker.broker_id for broker in reachable}
+    leader_id, own_id = (
+        ids[name] if ids.get(name) in reached else NO_BROKER_ID
+        for name in (nodes.leader_id, node_id)
+    )
     return Brokers(
         tuple(reachable),
         tuple(ids.values()),
         tuple(ids[node.node_id] for node in nodes.members if node.connected),
-        leader_id if any(broker.broker_id == leader_id for broker in reachable) else NO_BROKER_ID,
+        leader_id,
         min(nodes.term, BROKER_ID_MAX),
+        own_id if leader_id == NO_BROKER_ID else leader_id,
     )
 
 

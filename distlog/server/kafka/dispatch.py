@@ -14,6 +14,7 @@ from typing import Any
 from distlog.base.tracing.spans import SERVED, Span, SpanKind, Tracer
 from distlog.errors import DistlogError
 from distlog.server.common.deadlines import FIRST_CATCH_UP_S, catch_up
+from distlog.server.kafka.administration import begin_administration
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.pacing import READ_AT_ONCE_SIZE_MAX
@@ -65,8 +66,7 @@ async def _handle(context: KafkaContext, request: Request, body: Message) -> Non
         # This runs in its own task, so nothing else sees the value.
         SERVED.set(_begin_span(context.tracer, request))
     if api.operation.is_administrative:
-        catching_up = catch_up(context.log, context.limits.read_timeout_s)
-        await request.caller.begin_administration(catching_up)
+        await begin_administration(context, request, body)
     response = await api.handle(context, request, body)
     if isinstance(response, Message):
         response = await request.encode_in_steps(response)

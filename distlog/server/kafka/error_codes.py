@@ -2,7 +2,7 @@
 
 Clients use only the number.  For some numbers they look for the leader and try again, for some they try again at once, and all others end
 the call.  The meaning of a number depends on the request: a client that creates a topic looks for the *controller*, and one that needs a
-producer id looks for a *coordinator*.  Both are the leader of the cluster.
+producer id looks for a *coordinator*.  Both are usually the leader of the cluster.
 """
 
 from __future__ import annotations

@@ -18,6 +18,8 @@ from distlog.server.kafka.error_codes import Code, metadata_code_of
 from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.permission import refusal_of
 from distlog.server.kafka.request import Request
+from distlog.server.kafka.schema import ZERO_UUID
+from distlog.server.kafka.topic_ids import name_of, uuid_of
 
 # Topics that are created for one request.  A client that wants more asks again.
 CREATED_COUNT_MAX = 100
@@ -26,40 +28,64 @@ CREATED_COUNT_MAX = 100
 class KnownTopic:
     """One topic of a response."""
 
-    __slots__ = ("code", "name", "partition_count")
+    __slots__ = ("code", "name", "partition_count", "uuid")
 
-    def __init__(self, name: str | None, partition_count: int = 0) -> None:
-        # None: the client has named the topic by an id.
+    def __init__(self, name: str | None, uuid: bytes = ZERO_UUID) -> None:
+        # None: the client has asked by a UUID, and gets an error.
         self.name = name
-        self.partition_count = partition_count
-        self.code = 0
+        self.uuid = uuid
+        self.partition_count = self.code = 0
 
 
 async def all_topics(context: KafkaContext, request: Request) -> list[KnownTopic]:
     """Return the topics that the client may describe."""
     access, found = request.access(), []
     try:
-        for count, (name, partition_count) in enumerate(context.log.partition_counts().items()):
+        for count, name in enumerate(context.log.partition_counts()):
             if access is not None and count % QUESTIONS_PER_STEP == 0:
                 await asyncio.sleep(0)
             if access is None or access.allows(name):
-                found.append(KnownTopic(name, partition_count))
+                found.append(KnownTopic(name))
+                _refresh(context, found[-1])
     except NoLeader:
         # This node has no state yet, or does not know the policy.  The client sees no leader, and asks again.
         return []
-    return found
+    return [each for each in found if not each.code]
+
+
+async def identified_topics(
+    context: KafkaContext, request: Request, uuids: Iterable[bytes]
+) -> list[KnownTopic]:
+    """Return the topics with these UUIDs.  Those with an error have no name."""
+    topics = [KnownTopic(None, uuid) for uuid in uuids]
+    try:
+        if any(name_of(context.log, each.uuid) is None for each in topics):
+            await request.caller.catch_up(confirm(context.log, context.limits.read_timeout_s))
+        access = request.access()
+        async for topic in paced(topics):
+            name = name_of(context.log, topic.uuid)
+            if name is None:
+                topic.code = Code.UNKNOWN_TOPIC_ID
+            elif refusal := refusal_of(name, access, metadata_code_of):
+                topic.code = refusal.code
+            else:
+                topic.name = name
+                _refresh(context, topic)
+    except DistlogError as error:
+        for topic in topics:
+            if topic.name is None:
+                topic.code = metadata_code_of(error)
+    return topics
 
 
 async def named_topics(
-    context: KafkaContext, request: Request, names: Iterable[str | None], *, may_create: bool
+    context: KafkaContext, request: Request, names: Iterable[str], *, may_create: bool
 ) -> list[KnownTopic]:
     """Return the topics with these names, each with its partition count or its error."""
     access, topics = request.access(), []
     async for name in paced(names):
         topic = KnownTopic(name)
-        if name is None:
-            topic.code = Code.UNKNOWN_TOPIC_ID
-        elif refusal := refusal_of(name, access):
+        if refusal := refusal_of(name, access):
             topic.code = refusal.code
         else:
             _refresh(context, topic)
@@ -73,6 +99,7 @@ def _refresh(context: KafkaContext, topic: KnownTopic) -> None:
     assert topic.name is not None, "a topic is looked up by its name"
     try:
         topic.partition_count, topic.code = context.log.partition_count(topic.name), 0
+        topic.uuid = uuid_of(context.log, topic.name)
     except DistlogError as error:
         topic.code = metadata_code_of(error)
 

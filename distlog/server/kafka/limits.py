@@ -47,5 +47,7 @@ class KafkaLimits:
     element_count_max: int = 100_000
     # A write waits at most this long for a majority, whatever the client asks for.  REQUEST_TIMED_OUT.
     write_timeout_s: float = 30.0
+    # An administrative request waits at most this long for a leader, whatever the client asks for.  NOT_CONTROLLER.
+    leader_wait_max_s: float = 25.0
     # A read waits at most this long for the leader.
     read_timeout_s: float = 10.0

@@ -97,6 +97,7 @@ class Request:
         "is_flexible",
         "is_supported",
         "parts",
+        "retries_until_s",
         "size",
         "span",
         "version",
@@ -144,6 +145,8 @@ class Request:
         self.caller = caller
         self.size = len(frame)
         self.began_at_s = began_at_s
+        # An administrative request waits for a leader until then.
+        self.retries_until_s = began_at_s
         self._flush = flush
         # The response, with its size in front; None: there is none yet; empty: the client wants none.
         self.parts: Parts | None = None

@@ -20,6 +20,7 @@ FILES = (
     "offset_for_leader_epoch",
     "create_partitions",
     "describe_cluster",
+    "describe_quorum",
     "delete_records",
     "describe_configs",
     "alter_configs",

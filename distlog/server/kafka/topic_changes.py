@@ -1,24 +1,23 @@
-"""Changes a topic for a client: checks the permission and the leadership, limits the time, and writes the audit log.
-
-Clients send DeleteRecords to the leader of the partition, and most other changes to the *controller*.  Both are the leader of the cluster.
-"""
+"""Changes a topic for a client, at any node: checks the permission, limits the time, and writes the audit log."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
-from distlog.errors import DistlogError, NotLeader
-from distlog.server.common.deadlines import write_deadline
+from distlog.errors import DistlogError, TopicNotFound
 from distlog.server.common.gate import DONE
+from distlog.server.kafka.administration import persist
+from distlog.server.kafka.brokers import known_brokers
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, TopicRefused, controller_code_of
 from distlog.server.kafka.permission import CodeOf, refusal_of
 from distlog.server.kafka.request import Request
+from distlog.server.kafka.schema import ZERO_UUID
+from distlog.server.kafka.topic_ids import find_uuid
 
 TOO_MANY = "the topics before it have taken all the time: name fewer in one request"
 NAMED_TWICE = "the request names this topic twice"
-NO_ASSIGNMENTS = "every member has a copy of every partition: leave the assignment out"
 
 
 async def change_topic(
@@ -27,24 +26,29 @@ async def change_topic(
     topic: str,
     action: Callable[[], Awaitable[None]],
     *,
-    at_any_node: bool = False,
+    is_done: Callable[[], bool] = lambda: False,
     code_of_error: CodeOf = controller_code_of,
 ) -> tuple[int, str | None]:
-    """Run `action` for a topic if the policy allows it; return the error code, which is noted, and its text.
+    """Run `action` for a topic if the policy allows it, as `persist` does; return the error code, which is noted, and its text.
 
-    The node has caught up at the start of the request.  Before `action` it also leads, unless clients send the request to any node.
+    The node has caught up at the start of the request.
     """
-    access, log, timeout_s = request.access(), context.log, context.limits.write_timeout_s
+    access, timeout_s = request.access(), context.limits.write_timeout_s
     if refusal := refusal_of(topic, access, code_of_error):
         return request.note(refusal.code), refusal.problem
+    uuid = find_uuid(context.log, topic)
+
+    async def attempt() -> None:
+        # A later attempt must not change a new topic of the same name.
+        if uuid not in (ZERO_UUID, find_uuid(context.log, topic)):
+            raise TopicNotFound(topic=topic)
+        await action()
+
     code, problem, outcome = Code.NONE, None, DONE
     try:
         if asyncio.get_running_loop().time() > request.began_at_s + timeout_s:
             raise TopicRefused(Code.REQUEST_TIMED_OUT, TOO_MANY)
-        async with write_deadline(timeout_s):
-            if not at_any_node and not log.is_leader:
-                raise NotLeader(leader_id=log.nodes().leader_id, leader_address="")
-            await action()
+        await persist(context, request, access, attempt, is_done)
     except TopicRefused as error:
         code, problem, outcome = error.code, str(error), error.code.name
     except DistlogError as error:
@@ -52,3 +56,18 @@ async def change_topic(
     if access is not None:
         access.ended(outcome)
     return request.note(code), problem
+
+
+def check_replicas(context: KafkaContext, assignments: Sequence[Sequence[int]]) -> None:
+    """Raise TopicRefused unless Kafka would accept these brokers for some partitions.  Every member gets a copy in any case."""
+    members = set(known_brokers(context).ids if assignments else ())
+    for brokers in assignments:
+        if not brokers or len(members.intersection(brokers)) < len(brokers):
+            problem = (
+                f"each partition needs one or more of the brokers {sorted(members)}, each once"
+            )
+        elif len(brokers) != len(assignments[0]):
+            problem = "all partitions need the same number of brokers"
+        else:
+            continue
+        raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)

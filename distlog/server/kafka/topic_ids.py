@@ -10,8 +10,16 @@ from functools import lru_cache
 from hashlib import sha256
 
 from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import DistlogError
+from distlog.server.common.gate import Access
+from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.permission import topic_code
+from distlog.server.kafka.schema import ZERO_UUID
 
 PREFIX_SIZE = NUMBER_SIZE = 8
+UUID_SIZE = PREFIX_SIZE + NUMBER_SIZE
+# Anybody can guess a UUID, so no refusal of a request by UUID may tell the topic's name.
+REFUSED = "no topic has this id, or the client may not use it"
 
 
 def uuid_of(log: ReplicatedLog, name: str) -> bytes:
@@ -24,6 +32,28 @@ def name_of(log: ReplicatedLog, uuid: bytes) -> str | None:
     if uuid[:PREFIX_SIZE] != _prefix(log.cluster_id):
         return None
     return log.topic_name(number_of(uuid))
+
+
+def find_uuid(log: ReplicatedLog, name: str) -> bytes:
+    """As `uuid_of`, but return the zero UUID instead of an error."""
+    try:
+        return uuid_of(log, name)
+    except DistlogError:
+        return ZERO_UUID
+
+
+def resolve(log: ReplicatedLog, topic: str | bytes, access: Access | None) -> tuple[str, int]:
+    """Return the name of a topic that a request to the leader names or identifies, and its error as `topic_code` does."""
+    if isinstance(topic, str):
+        return topic, topic_code(topic, access)
+    try:
+        name = name_of(log, topic)
+    except DistlogError:
+        name = None
+    if name is None:
+        # A follower may not have applied the creation yet.
+        return "", Code.UNKNOWN_TOPIC_ID if log.is_leader else Code.NOT_LEADER_OR_FOLLOWER
+    return name, topic_code(name, access)
 
 
 def number_of(uuid: bytes) -> int:

@@ -6,6 +6,7 @@ In names, `$` stands for a prefix that is unique to the conversation: all scenar
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +16,7 @@ from aiokafka.record.memory_records import MemoryRecords
 
 from distlog.server.kafka.table import APIS
 from tests.compat.kafka_parity.wire import Values, decoded, encoded
+from tests.support.kafka_protocol import TOPIC_ID_VERSIONS
 from tests.support.kafka_recorder import Connection
 
 ANSWERS = Path(__file__).with_name("answers")
@@ -23,7 +25,17 @@ SCHEMAS = {api.name: api.schema for api in APIS.values()}
 Rows = dict[tuple[int, str, str], Values]
 # The first of these fields names an element of an array.
 NAMES = (
-    *("name", "topic", "resource_name", "group_id", "key", "user", "api_key", "mechanism"),
+    *(
+        "name",
+        "topic",
+        "topic_name",
+        "resource_name",
+        "group_id",
+        "key",
+        "user",
+        "api_key",
+        "mechanism",
+    ),
     *("partition_index", "partition", "index", "operation"),
 )
 # Texts for people, and sizes on disk.
@@ -35,6 +47,7 @@ IGNORED = {
 ARBITRARY = {
     *("host", "port", "cluster_id", "log_dir", "topic_id"),
     *("member_id", "leader", "client_host", "producer_id"),
+    *("log_end_offset", "last_fetch_timestamp", "last_caught_up_timestamp"),
 }
 UNSET = (None, "", -1, bytes(16))
 
@@ -56,6 +69,8 @@ class Conversation:
         self.rows: Rows = {}
         self._broker = broker
         self._connection: Connection | None = None
+        # The names of the topics that requests have identified, by UUID.
+        self._names: dict[bytes, str] = {}
 
     async def reconnect(self, *, for_login: bool = False) -> Connection:
         self.close()
@@ -69,8 +84,11 @@ class Conversation:
 
     async def call(self, api: str, version: int, /, **values: Any) -> Values:
         """Send a request without comparing the answer.  The fields have the names of `distlog.server.kafka.messages`."""
+        values = self._expanded(values)
+        if version >= TOPIC_ID_VERSIONS.get(SCHEMAS[api].key, version + 1):
+            await self._identify(values)
         connection = self._connection or await self.reconnect()
-        frame = await connection.call(encoded(SCHEMAS[api], version, self._expanded(values)))
+        frame = await connection.call(encoded(SCHEMAS[api], version, values))
         if not frame:
             self.close()
             return {"closed": True}
@@ -78,6 +96,21 @@ class Conversation:
         if self.prefix:
             await self._broker.settle(api)
         return decoded(SCHEMAS[api], version, frame)
+
+    async def uuid_of(self, name: str) -> bytes:
+        """Return the UUID of a topic.  A missing topic gets one that no cluster knows."""
+        wanted = {"topics": [{"name": name}], "allow_auto_topic_creation": False}
+        (topic,) = (await self.call("Metadata", 12, **wanted))["topics"]
+        unknown = hashlib.sha256(name.encode()).digest()[:16]
+        uuid = unknown if topic["error_code"] else topic["topic_id"]
+        self._names[uuid] = name
+        return uuid
+
+    async def _identify(self, request: Values) -> None:
+        """Add the UUID to each topic that a request names."""
+        for group in request.get("groups") or (request,):
+            for topic in group.get("topics") or group.get("topic_data") or ():
+                topic["topic_id"] = await self.uuid_of(topic.get("name") or topic["topic"])
 
     async def ask(self, case: str, /, **values: Any) -> Values:
         """Send a request of the scenario's API and version, and compare the answer."""
@@ -115,7 +148,8 @@ class Conversation:
         seen: list[str] = []
         for number, element in enumerate(elements):
             field = next((each for each in NAMES if each in element), "")
-            name = str(self._plain(field, element.get(field, number)))
+            name = element.get(field) or self._names.get(element.get("topic_id", b""))
+            name = str(self._plain(field, name or element.get(field, number)))
             rest = {key: value for key, value in element.items() if key != field}
             # A repeated name gets a mark for each repetition.
             yield from self._rows(f"{path}[{name}{'+' * seen.count(name)}]", rest)

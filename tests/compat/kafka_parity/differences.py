@@ -53,6 +53,18 @@ INTENDED = (
         {"Fetch": r"session_id: set -> unset$"},
     ),
     Difference(
+        "A Fetch by topic id lists each topic once",
+        "Kafka lists it again for its partitions with errors; clients read both forms",
+        {
+            "Fetch": r"v1[3-8] odd partitions \| responses\[\$t\+?\].*: (present -> absent|absent -> present)$"
+        },
+    ),
+    Difference(
+        "CreateTopics with `validate_only` returns no topic id",
+        "Kafka makes one up, which no topic will have",
+        {"CreateTopics": r"validate only .*topic_id: set -> unset$"},
+    ),
+    Difference(
         "The response to a repeated batch has no append time",
         "records keep the time of their producer",
         {"Produce": r"idempotent repeated .*log_append_time_ms: 1000 -> -1$"},
@@ -88,30 +100,9 @@ INTENDED = (
 
 OPEN = (
     Difference(
-        "Topic ids are zero",
-        "Produce 13, Fetch 13 to 18, OffsetCommit 10 and OffsetFetch 10 are missing; clients use older versions. "
-        "Restart producers after you create a topic again",
-        {
-            "Metadata DescribeTopicPartitions CreateTopics DeleteTopics": r"topic_id: set -> unset$",
-            "ApiVersions": r"\.(Produce: 13 -> 12|Fetch: 18 -> 12|Offset(Commit|Fetch): 10 -> 9)$",
-        },
-    ),
-    Difference(
         "ApiVersions 5 and DeleteGroups 3 of Kafka 4.4 are missing",
         "clients use the version before",
         {"ApiVersions": r"\.(ApiVersions: 5 -> 4|DeleteGroups: 3 -> 2)$"},
-    ),
-    Difference(
-        "Authorized operations are not reported",
-        "admin clients show none for topics, groups and the cluster",
-        {
-            "Metadata DescribeTopicPartitions DescribeCluster DescribeGroups": r"authorized_operations: \d+ -> -2147483648$"
-        },
-    ),
-    Difference(
-        "Replica assignments get `INVALID_REPLICA_ASSIGNMENT`",
-        "leave them out when you create a topic or add partitions",
-        {"CreateTopics CreatePartitions": r"assignments .*: (0 -> 39|present -> absent)$"},
     ),
     Difference(
         "Transactional ids are refused",

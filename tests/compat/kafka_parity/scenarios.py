@@ -120,6 +120,11 @@ async def produce(c: Conversation) -> None:
     for case, sequence in (("first", 0), ("repeated", 0), ("next", 1), ("gap", 5)):
         batch = kafka_batch([b"d"], producer=(producer_id, 0, sequence))
         await c.ask(f"idempotent {case}", **producing({"$t": [1]}, batch))
+    await c.call("DeleteTopics", 5, topic_names=["$t"], **TIMEOUT)
+    await with_topic(c)
+    await c.call("Produce", 8, **producing({"$t": [1]}))
+    batch = kafka_batch([b"e"], producer=(producer_id, 0, 2))
+    await c.ask("idempotent in a new topic", **producing({"$t": [1]}, batch))
 
 
 @scenario("Fetch")
@@ -199,6 +204,13 @@ async def metadata(c: Conversation) -> None:
         await c.ask("operations", topics=[{"name": "$t"}], **flags)
     if c.version >= 12:
         await c.ask("unknown id", topics=[{"topic_id": b"x" * 16}])
+        known = {"topic_id": await c.uuid_of("$t")}
+        await c.ask("by id", topics=[known, known])
+        await c.ask("ids and names", topics=[known, {"name": "$new"}])
+        await c.ask("id with another name", topics=[known | {"name": "$new"}])
+        await c.call("DeleteTopics", 5, topic_names=["$t"], **TIMEOUT)
+        await with_topic(c)
+        await c.ask("id of a deleted topic", topics=[known])
 
 
 @scenario("DescribeTopicPartitions")
@@ -223,13 +235,25 @@ async def create_topics(c: Conversation) -> None:
     def configured(topic: str, name: str, value: str | None) -> Values:
         return new_topic(topic, 1, configs=[{"name": name, "value": value}])
 
+    def assigned(topic: str, brokers: Mapping[int, list[int]]) -> Values:
+        rows = [{"partition_index": number, "broker_ids": ids} for number, ids in brokers.items()]
+        return new_topic(topic, -1, replication_factor=-1, assignments=rows)
+
     await ask("usual", configured("$t", "retention.ms", "5000"))
     await ask("odd names", *map(new_topic, ("$t", "$a b", "", "..", "$twice", "$twice")))
     factors = [new_topic(f"$factor{each}", replication_factor=each) for each in (0, 2, -2)]
     await ask("odd numbers", new_topic("$zero", 0), new_topic("$negative", -2), *factors)
     await ask("defaults", new_topic("$d", -1, replication_factor=-1))
-    assignments = [{"partition_index": 0, "broker_ids": [1]}]
-    await ask("assignments", new_topic("$a", -1, replication_factor=-1, assignments=assignments))
+    await ask("assignments", assigned("$a", {0: [1], 1: [1]}))
+    await ask(
+        "odd assignments",
+        assigned("$stranger", {0: [7]}),
+        assigned("$repeated", {0: [1, 1]}),
+        assigned("$empty", {0: []}),
+        assigned("$gap", {1: [1]}),
+        assigned("$count", {0: [1]}) | {"num_partitions": 1},
+        assigned("$factor", {0: [1]}) | {"replication_factor": 1},
+    )
     odd = (("$null", "retention.ms", None), ("$word", "retention.ms", "x"), ("$name", "x", "1"))
     await ask("odd settings", *(configured(*each) for each in odd))
     await ask("compacted", configured("$c", "cleanup.policy", "compact"))
@@ -244,8 +268,9 @@ async def create_partitions(c: Conversation) -> None:
     for count in (2, 3, 1, -1):
         await c.ask(f"count {count}", topics=[{"name": "$t", "count": count}], **TIMEOUT)
     await c.ask("validate only", topics=[{"name": "$t", "count": 4}], validate_only=True, **TIMEOUT)
-    assigned = {"name": "$t", "count": 4, "assignments": [{"broker_ids": [1]}]}
-    await c.ask("assignments", topics=[assigned], **TIMEOUT)
+    for brokers in ([[7]], [[1, 1]], [[]], [], [[1], [1]], [[1]]):
+        assigned = {"name": "$t", "count": 4, "assignments": [{"broker_ids": x} for x in brokers]}
+        await c.ask(f"assignments {brokers}", topics=[assigned], **TIMEOUT)
     await c.ask(
         "odd names", topics=[{"name": each, "count": 5} for each in ("$t", *ODD)], **TIMEOUT
     )
@@ -259,6 +284,17 @@ async def delete_topics(c: Conversation) -> None:
     if c.version >= 6:
         await c.ask("unknown id", topics=[{"topic_id": b"x" * 16}], **TIMEOUT)
         await c.ask("neither name nor id", topics=[{}], **TIMEOUT)
+        await with_topic(c)
+        known = {"topic_id": await c.uuid_of("$t")}
+        for case, topics in (
+            ("name with id", [known | {"name": "$t"}]),
+            ("repeated id", [known, known]),
+            ("by id and by name", [known, {"name": "$t"}]),
+            ("by id", [known]),
+        ):
+            await c.ask(case, topics=topics, **TIMEOUT)
+        await with_topic(c)
+        await c.ask("id of a deleted topic", topics=[known], **TIMEOUT)
 
 
 @scenario("DescribeLogDirs")
@@ -287,6 +323,23 @@ async def describe_cluster(c: Conversation) -> None:
     await c.ask("operations", include_cluster_authorized_operations=True)
     for kind in (2, 9) if c.version else ():
         await c.ask(f"endpoint type {kind}", endpoint_type=kind)
+
+
+@scenario("DescribeQuorum")
+async def describe_quorum(c: Conversation) -> None:
+    await with_topic(c)
+    for case, topics in (
+        ("usual", {"__cluster_metadata": [0]}),
+        ("other partition", {"__cluster_metadata": [1]}),
+        ("other topic", {"$t": [0]}),
+        ("two partitions", {"__cluster_metadata": [0, 1]}),
+        ("no topics", {}),
+    ):
+        answer = await c.call(c.api, c.version, topics=nested(topics, "topic_name"))
+        for topic in answer["topics"]:
+            for partition in topic["partitions"]:
+                partition["high_watermark"] = partition["high_watermark"] > 0
+        c.compare(case, answer)
 
 
 @scenario("ListPartitionReassignments", "DescribeClientQuotas", "ListTransactions")
@@ -668,12 +721,12 @@ async def sequence(c: Conversation) -> None:
         one, offset = {"$t": [random.choice((0, 0, 0, 1, 2))]}, random.randrange(5)
         batch = kafka_batch([b"%d" % step] * random.randint(1, 3), 3000 + step)
         choices = (
-            (6, "Produce", (3, 12), producing(one, batch)),
-            (4, "Fetch", (4, 12), fetching(one, offset)),
+            (6, "Produce", (3, 13), producing(one, batch)),
+            (4, "Fetch", (4, 18), fetching(one, offset)),
             (3, "ListOffsets", (1, 9), listing(one, random.choice((-1, -2, 3000 + step // 2)))),
             (2, "DeleteRecords", (0, 2), {"topics": nested(one, offset=offset), **TIMEOUT}),
-            (3, "OffsetCommit", (2, 9), committing(one, offset)),
-            (3, "OffsetFetch", (1, 9), reading_offsets(one)),
+            (3, "OffsetCommit", (2, 10), committing(one, offset)),
+            (3, "OffsetFetch", (1, 10), reading_offsets(one)),
             (1, "CreatePartitions", (0, 3), {"topics": [{"name": "$t", "count": 3}], **TIMEOUT}),
             (2, "CreateTopics", (2, 4), {"topics": [new_topic("$t")], **TIMEOUT}),
             (0.5, "DeleteTopics", (1, 5), {"topic_names": ["$t"], **TIMEOUT}),

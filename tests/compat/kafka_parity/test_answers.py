@@ -8,6 +8,7 @@ import pytest
 
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Permission
+from distlog.state.configuration import Addresses
 from tests.compat.kafka_parity.conversation import Rows, differences, load
 from tests.compat.kafka_parity.differences import INTENDED, OPEN, table
 from tests.compat.kafka_parity.scenarios import SCENARIOS, VERSIONS, converse, versions_of
@@ -33,6 +34,8 @@ def answers_of_distlog(name: str) -> Rows:
         # As Kafka's `super.users`.
         await log.policy.change([Permission("*", "*", "*")], ())
         node = Distlog(cluster.machines["n1"], Authorizer.open_to_all())
+        # A simulated node has no address for its peers.
+        log._addresses_of = lambda node_id: Addresses(f"{node_id}:8401", f"{node_id}:8400")
         await node.start()
         for version in versions_of(name):
             rows.update(await converse(node, name, version))

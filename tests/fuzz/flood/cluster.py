@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Sequence
+from functools import partial
 from random import Random
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -29,6 +30,7 @@ from distlog.security.users import StoredUser
 from distlog.server.common.authorization import Authorization, AuthorizationSettings
 from distlog.server.grpc.services import Services
 from distlog.server.kafka.listen import KafkaListener
+from distlog.server.kafka.topic_ids import find_uuid
 from tests.fuzz.flood.draw import IDLE_GROUP, WIDE_TOPIC, Draw, Member
 from tests.fuzz.flood.grpc_requests import METHODS, grpc_messages
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, kafka_frame, versions_of
@@ -179,7 +181,8 @@ class Client:
         if name == "SaslAuthenticate":
             await self.ask("SaslHandshake", 1, {"mechanism": "SCRAM-SHA-256"})
         version = draw.random.choice(versions_of(name)) if version is None else version
-        return Prepared(name, version, [kafka_frame(name, version, draw)])
+        uuid_of = partial(find_uuid, self._node.log)
+        return Prepared(name, version, [kafka_frame(name, version, draw, uuid_of)])
 
     async def send(self, prepared: Prepared) -> list[bytes]:
         """Send a request, and return its responses; none for a gRPC call that fails."""

@@ -14,7 +14,7 @@ from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.table import APIS
 from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, WIDE_TOPIC, Draw, Names
 from tests.support.kafka_batches import GZIP, LZ4, NONE, SNAPPY, ZSTD, kafka_batch
-from tests.support.kafka_protocol import kio_versions, request
+from tests.support.kafka_protocol import UuidOf, kio_versions, request
 
 Fields = dict[str, Any]
 KEYS = {api.name: api.key for api in APIS.values()}
@@ -29,14 +29,14 @@ def versions_of(name: str) -> range:
     return kio_versions(APIS[KEYS[name]])
 
 
-def kafka_frame(name: str, version: int, draw: Draw) -> bytes:
+def kafka_frame(name: str, version: int, draw: Draw, uuid_of: UuidOf) -> bytes:
     """Return a request with its size.  It has fewer elements than `draw` asks for if the limits of the port require that."""
     size_max = LIMITS.request_size_max if name == "Produce" else LIMITS.plain_request_size_max
     while True:
         fields = KAFKA[name](draw)
         excess = _element_count(fields) / LIMITS.element_count_max
         if excess <= 1:
-            frame = request(KEYS[name], version, fields)
+            frame = request(KEYS[name], version, fields, 1, uuid_of)
             excess = len(frame) / size_max
             if excess <= 1:
                 return frame
@@ -145,7 +145,9 @@ def create_topics(draw: Draw) -> Fields:
             "name": draw.new_name(number),
             "num_partitions": draw.signed(1),
             "replication_factor": draw.signed(-1, 16),
-            "assignments": [],
+            "assignments": draw.choice(
+                [], [{"partition_index": 0, "broker_ids": [draw.signed(1)]}]
+            ),
             "configs": [_config(draw)],
         }
 
@@ -344,6 +346,15 @@ KAFKA: dict[str, Callable[[Draw], Fields]] = {
         "include_cluster_authorized_operations": draw.flag(),
         "endpoint_type": draw.signed(1, 8),
         "include_fenced_brokers": draw.flag(),
+    },
+    "DescribeQuorum": lambda draw: {
+        "topics": [
+            {
+                "topic_name": draw.choice("__cluster_metadata", name),
+                "partitions": [{"partition_index": n} for n in numbers],
+            }
+            for name, numbers in draw.topics()
+        ]
     },
     "ListPartitionReassignments": lambda draw: {"topics": _topics(draw, int, "partition_indexes")},
     "DescribeClientQuotas": describe_client_quotas,

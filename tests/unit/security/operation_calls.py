@@ -20,7 +20,7 @@ from distlog.server.kafka.table import APIS
 from distlog.state.groups.stored import CommittedOffset, GroupTable
 from tests.support import kafka_server as kafka_serving
 from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.support.kafka_protocol import Key
+from tests.support.kafka_protocol import TOPIC_ID_VERSIONS, Key
 from tests.unit.server.grpc.matrix import outcome
 from tests.unit.server.kafka.requests import creation, wanted
 from tests.unit.server.kafka.samples import REFUSALS, codes_in, sample
@@ -87,6 +87,11 @@ ALL_TOPICS = Call(
 )
 
 
+def last_by_name(key: int) -> int:
+    """Return the newest version that names its topics: a missing topic has no id to ask for."""
+    return TOPIC_ID_VERSIONS.get(key, APIS[key].last + 1) - 1
+
+
 def all_calls() -> Iterator[Call]:
     for full_name, operation in OPERATIONS.items():
         name = full_name.rpartition(".")[2]
@@ -94,7 +99,7 @@ def all_calls() -> Iterator[Call]:
             yield Call(operation, name, NAMING.get(name), lists=On.TOPIC not in operation.rights)
     for key, api in APIS.items():
         if api.operation.needs_permission:
-            values = CHANGING.get(key) or sample(load_request_schema(key, api.last))
+            values = CHANGING.get(key) or sample(load_request_schema(key, last_by_name(key)))
             is_list = key == Key.LIST_CONFIG_RESOURCES
             yield Call(api.operation, key, {"resource_types": [2]} if is_list else values, is_list)
     at_end = log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION], begin_at_end=True)
@@ -148,7 +153,7 @@ class Node:
 
     async def send(self, call: Call) -> Any:
         if isinstance(call.method, int):
-            return await self._kafka.call(call.method, APIS[call.method].last, call.request)
+            return await self._kafka.call(call.method, last_by_name(call.method), call.request)
         return await outcome(self._channel, call.method, NAME, call.request)
 
 

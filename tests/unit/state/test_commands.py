@@ -207,7 +207,7 @@ def test_a_changed_bit_in_a_record_is_refused() -> None:
         pytest.param(17, 0, "command kind 0", id="command kind 0"),
         pytest.param(17, 99, "command kind 99", id="an unknown command kind"),
         pytest.param(18, 8, "flags 0x8", id="an unknown flag"),
-            pytest.param(18, 2, "without a Kafka producer", id="a transaction of nobody"),
+        pytest.param(18, 2, "without a Kafka producer", id="a transaction of nobody"),
         pytest.param(19, 1, "reserved 1", id="a reserved field of the command"),
         pytest.param(37, 4, "attributes 0x4", id="an unknown attribute of a block"),
         pytest.param(39, 1, "reserved 1", id="a reserved field of a block"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from msgspec.structs import astuple
 
@@ -11,9 +12,9 @@ from distlog.errors import DistlogError, InvalidRequest
 from distlog.security.operations import Operation
 from distlog.security.policy import RULE_COUNT_MAX, Permission
 from distlog.server.common.access import PolicyChanges
-from distlog.server.common.deadlines import write_deadline
-from distlog.server.common.gate import DONE
+from distlog.server.common.gate import DONE, Access
 from distlog.server.kafka.acl_view import ALLOW, EVERY_HOST, Acl, AclFilter, AclRefused, AclView
+from distlog.server.kafka.administration import persist
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, controller_code_of
 from distlog.server.kafka.messages.create_acls import (
@@ -85,7 +86,7 @@ async def create_acls(
     refusals = [refusal] * len(body.creations)
     if refusal is None:
         try:
-            refusals, outcome = await _create(context, request, body.creations), DONE
+            refusals, outcome = await _create(context, request, access, body.creations), DONE
         except DistlogError as error:
             refusals = [KafkaRefusal(controller_code_of(error), str(error))] * len(body.creations)
             outcome = error.reason
@@ -99,7 +100,7 @@ async def create_acls(
 
 
 async def _create(
-    context: KafkaContext, request: Request, creations: Sequence[AclCreation]
+    context: KafkaContext, request: Request, access: Access | None, creations: Sequence[AclCreation]
 ) -> list[KafkaRefusal | None]:
     """Return the refusal of each ACL; None: it is accepted.  Raises DistlogError if nothing was added."""
     if len(creations) > RULE_COUNT_MAX:
@@ -119,8 +120,8 @@ async def _create(
             if rule is not None:
                 rules[rule] = None
     if rules:
-        async with write_deadline(context.limits.write_timeout_s):
-            await _changes(context).change_by_leader(tuple(rules), (), request.caller.subject)
+        add = partial(_changes(context).change_by_leader, tuple(rules), (), request.caller.subject)
+        await persist(context, request, access, add)
     return refusals
 
 
@@ -133,7 +134,7 @@ async def delete_acls(
     matches: list[list[DeleteAclsMatchingAcl]] = [[] for _ in body.filters]
     if refusal is None:
         try:
-            matches, outcome = await _delete(context, request, body.filters), DONE
+            matches, outcome = await _delete(context, request, access, body.filters), DONE
         except DistlogError as error:
             refusal, outcome = KafkaRefusal(controller_code_of(error), str(error)), error.reason
         if access is not None:
@@ -149,7 +150,10 @@ async def delete_acls(
 
 
 async def _delete(
-    context: KafkaContext, request: Request, filters: Sequence[DeleteAclsFilter]
+    context: KafkaContext,
+    request: Request,
+    access: Access | None,
+    filters: Sequence[DeleteAclsFilter],
 ) -> list[list[DeleteAclsMatchingAcl]]:
     """Return the matches of each filter.  Raises DistlogError if nothing was removed."""
     if len(filters) > RULE_COUNT_MAX:
@@ -164,8 +168,8 @@ async def _delete(
         await asyncio.sleep(0)
     rules, kept = view.removal(matched)
     if rules:
-        async with write_deadline(context.limits.write_timeout_s):
-            await _changes(context).change_by_leader((), rules, request.caller.subject)
+        remove = partial(_changes(context).change_by_leader, (), rules, request.caller.subject)
+        await persist(context, request, access, remove)
     return [[_match_of(request, acl, kept.get(acl)) for acl in acls] for acls in matches]
 
 

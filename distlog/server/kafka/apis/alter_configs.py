@@ -1,7 +1,4 @@
-"""AlterConfigs, which resets all settings that it does not name, and IncrementalAlterConfigs, which keeps them.
-
-Clients send these to any node, and do not look for the leader after an error.  So a follower has the leader make the change.
-"""
+"""AlterConfigs, which resets all settings that it does not name, and IncrementalAlterConfigs, which keeps them."""
 
 from __future__ import annotations
 
@@ -96,7 +93,7 @@ async def _alter(
             problem = f"{lacking[0]} needs a value"
         else:
             action = partial(apply, resource)
-            code, problem = await change_topic(context, request, name, action, at_any_node=True)
+            code, problem = await change_topic(context, request, name, action)
         return result_type(
             error_code=request.note(code),
             error_message=problem,

@@ -17,7 +17,8 @@ from distlog.server.kafka.messages.create_partitions import (
 )
 from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.request import Api, Request
-from distlog.server.kafka.topic_changes import NAMED_TWICE, NO_ASSIGNMENTS, change_topic
+from distlog.server.kafka.topic_changes import NAMED_TWICE, change_topic, check_replicas
+from distlog.state.commands import AddPartitions
 
 
 async def create_partitions(
@@ -28,18 +29,28 @@ async def create_partitions(
     async def grow(topic: CreatePartitionsTopic) -> None:
         if counts[topic.name] > 1:
             raise TopicRefused(Code.INVALID_REQUEST, NAMED_TWICE)
-        if topic.assignments:
-            raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, NO_ASSIGNMENTS)
         present = context.log.partition_count(topic.name)
         if topic.count <= present:
             problem = f"the topic has {present} partitions, and can only get more"
             raise TopicRefused(Code.INVALID_PARTITIONS, problem)
+        if topic.assignments is not None:
+            if len(topic.assignments) != topic.count - present:
+                problem = f"each of the {topic.count - present} new partitions needs an assignment"
+                raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
+            check_replicas(context, [each.broker_ids for each in topic.assignments])
         if not body.validate_only:
-            await context.log.add_partitions(topic.name, topic.count)
+            await context.log.by_leader(
+                AddPartitions(context.log.topic_id(topic.name), topic.count)
+            )
+
+    def has_grown(topic: CreatePartitionsTopic) -> bool:
+        return context.log.partition_count(topic.name) >= topic.count
 
     results = []
     async for topic in paced({each.name: each for each in body.topics}.values()):
-        code, problem = await change_topic(context, request, topic.name, partial(grow, topic))
+        code, problem = await change_topic(
+            context, request, topic.name, partial(grow, topic), is_done=partial(has_grown, topic)
+        )
         results.append(
             CreatePartitionsTopicResult(name=topic.name, error_code=code, error_message=problem)
         )

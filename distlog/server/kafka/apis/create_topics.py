@@ -29,7 +29,10 @@ from distlog.server.kafka.messages.create_topics import (
 )
 from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.request import Api, Request
-from distlog.server.kafka.topic_changes import NAMED_TWICE, NO_ASSIGNMENTS, change_topic
+from distlog.server.kafka.schema import ZERO_UUID
+from distlog.server.kafka.topic_changes import NAMED_TWICE, change_topic, check_replicas
+from distlog.server.kafka.topic_ids import find_uuid
+from distlog.state.commands import CreateTopic
 
 logger = logging.getLogger("distlog.kafka.create_topics")
 
@@ -58,12 +61,14 @@ async def create_topics(
             if topic.num_partitions == DEFAULT
             else topic.num_partitions
         )
+        count = len(topic.assignments) or count
         configuration = cluster.defaults.configuration
 
         async def create() -> None:
             nonlocal configuration
             if counts[topic.name] > 1:
                 raise TopicRefused(Code.INVALID_REQUEST, NAMED_TWICE)
+            _check_assignments(context, topic)
             _check_numbers(topic, count, member_count)
             changes = [ConfigChange(c.name, ConfigOperation.SET, c.value) for c in topic.configs]
             change = storable(context, topic.name, change_of(changes, configuration, cluster))
@@ -72,14 +77,28 @@ async def create_topics(
                 _check_absent(context, topic.name)
             else:
                 limits, retention, others = configuration
-                await context.log.create_topic(topic.name, limits, retention, count, others)
+                await context.log.by_leader(
+                    CreateTopic(topic.name, limits, retention, count, others)
+                )
 
-        code, problem = await change_topic(context, request, topic.name, create)
+        def is_created() -> bool:
+            log = context.log
+            with suppress(TopicNotFound):
+                found = log.partition_count(topic.name), log.configuration(topic.name)
+                return was_absent and found == (count, configuration)
+            return False
+
+        was_absent = find_uuid(context.log, topic.name) == ZERO_UUID
+        code, problem = await change_topic(context, request, topic.name, create, is_done=is_created)
         if code:
             return CreatableTopicResult(name=topic.name, error_code=code, error_message=problem)
         configs = [_config_of(each) for each in topic_entries(configuration, cluster)]
         return CreatableTopicResult(
-            name=topic.name, num_partitions=count, replication_factor=member_count, configs=configs
+            name=topic.name,
+            topic_id=find_uuid(context.log, topic.name),
+            num_partitions=count,
+            replication_factor=member_count,
+            configs=configs,
         )
 
     results = [
@@ -103,10 +122,19 @@ def _member_count(context: KafkaContext) -> int:
         return 1
 
 
+def _check_assignments(context: KafkaContext, topic: CreatableTopic) -> None:
+    if topic.assignments and (topic.num_partitions, topic.replication_factor) != (DEFAULT, DEFAULT):
+        problem = "with assignments, the numbers of partitions and of replicas must be -1"
+        raise TopicRefused(Code.INVALID_REQUEST, problem)
+    numbers = sorted(each.partition_index for each in topic.assignments)
+    if numbers != list(range(len(numbers))):
+        problem = "assign each partition once, from 0 on"
+        raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
+    check_replicas(context, [each.broker_ids for each in topic.assignments])
+
+
 def _check_numbers(topic: CreatableTopic, partition_count: int, member_count: int) -> None:
     """Raise TopicRefused for an impossible number of partitions or replicas."""
-    if topic.assignments:
-        raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, NO_ASSIGNMENTS)
     if partition_count < 1:
         raise TopicRefused(Code.INVALID_PARTITIONS, "a topic has at least one partition")
     if topic.replication_factor != DEFAULT and not 1 <= topic.replication_factor <= member_count:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, NoLeader, OutcomeUnknown
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.kafka.context import KafkaContext
@@ -21,6 +21,7 @@ from distlog.server.kafka.messages.delete_records import (
 from distlog.server.kafka.pacing import paced, together
 from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.topic_changes import change_topic
+from distlog.state.commands import TrimTopic
 
 # As the offset to delete up to: the end of the log.  As a start offset: unknown.
 END = UNKNOWN = -1
@@ -39,12 +40,16 @@ async def _trim_topic(
     found: list[tuple[int, int]] = []
 
     async def trim() -> None:
-        found.extend(await together(partial(_trim, context, topic.name), topic.partitions))
+        results = await together(partial(_trim, context, topic.name), topic.partitions)
+        for kind in (OutcomeUnknown, NoLeader):
+            if error := next((each for each in results if isinstance(each, kind)), None):
+                # All partitions are trimmed again, which is harmless.
+                raise error
+        found.extend((UNKNOWN, code_of(x)) if isinstance(x, DistlogError) else x for x in results)
         if refused := next((code for _, code in found if code), None):
             # For the audit log; each partition has its own error.
             raise TopicRefused(Code(refused), "")
 
-    # After NOT_LEADER, the client asks the leader.
     code, _ = await change_topic(context, request, topic.name, trim, code_of_error=code_of)
     outcomes = found or [(UNKNOWN, code)] * len(topic.partitions)
     partitions = [
@@ -58,18 +63,18 @@ async def _trim_topic(
 
 async def _trim(
     context: KafkaContext, topic: str, wanted: DeleteRecordsPartition
-) -> tuple[int, int]:
+) -> tuple[int, int] | DistlogError:
     """Delete the records of a partition before an offset; return its start offset and its error."""
     if wanted.partition_index < 0:
         return UNKNOWN, Code.UNKNOWN_TOPIC_OR_PARTITION
     try:
-        log = TopicPartition(topic, wanted.partition_index)
-        offset = context.log.extent(log).high_watermark if wanted.offset == END else wanted.offset
+        extent = context.log.extent(TopicPartition(topic, wanted.partition_index))
+        offset = extent.high_watermark if wanted.offset == END else wanted.offset
         if offset < 0:
             return UNKNOWN, Code.OFFSET_OUT_OF_RANGE
-        return (await context.log.trim_topic(log, offset)).start_offset, Code.NONE
+        return await context.log.by_leader(TrimTopic(extent.partition_id, offset)), Code.NONE
     except DistlogError as error:
-        return UNKNOWN, code_of(error)
+        return error
 
 
 APIS = (Api(DELETE_RECORDS, 0, 2, Operation.CHANGE_TOPIC, delete_records),)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from distlog.security.operations import Operation
+from distlog.server.kafka.authorized_operations import OMITTED, cluster_operations
 from distlog.server.kafka.brokers import cluster_id_of, known_brokers
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code
@@ -39,7 +40,12 @@ async def describe_cluster(
         for each in brokers.reachable
     ]
     return DescribeClusterResponse(
-        cluster_id=cluster_id_of(context), controller_id=brokers.leader_id, brokers=described
+        cluster_id=cluster_id_of(context),
+        controller_id=brokers.controller_id,
+        brokers=described,
+        cluster_authorized_operations=cluster_operations(context, request)
+        if body.include_cluster_authorized_operations
+        else OMITTED,
     )
 
 

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirm_if_possible
+from distlog.server.kafka.authorized_operations import OMITTED, topic_operations
 from distlog.server.kafka.brokers import Brokers, known_brokers
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.known_topics import all_topics, named_topics
@@ -19,7 +20,6 @@ from distlog.server.kafka.messages.describe_topic_partitions import (
     RequestCursor,
 )
 from distlog.server.kafka.request import Api, Request
-from distlog.server.kafka.schema import ZERO_UUID
 
 # The most partitions in one response, whatever the client asks for.
 PARTITION_COUNT_MAX = 2000
@@ -50,13 +50,19 @@ async def describe_topic_partitions(
         shown = [replace(partition, partition_index=number) for number in range(first, end)]
         page.append(
             DescribeTopicPartitionsResponseTopic(
-                error_code=topic.code, name=topic.name, topic_id=ZERO_UUID, partitions=shown
+                error_code=topic.code, name=topic.name, topic_id=topic.uuid, partitions=shown
             )
         )
         count_left -= len(shown)
         if end < topic.partition_count:
             cursor = Cursor(topic_name=topic.name or "", partition_index=end)
             break
+    names_shown = [each.name for each in page if each.name and not each.error_code]
+    operations = await topic_operations(context, request, names_shown)
+    page = [
+        replace(each, topic_authorized_operations=operations.get(each.name or "", OMITTED))
+        for each in page
+    ]
     return DescribeTopicPartitionsResponse(topics=page, next_cursor=cursor)
 
 

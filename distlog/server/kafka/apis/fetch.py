@@ -29,8 +29,8 @@ from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, code_of
 from distlog.server.kafka.messages.fetch import FETCH, FetchPartition, FetchRequest
 from distlog.server.kafka.pacing import merged, paced
-from distlog.server.kafka.permission import topic_code
 from distlog.server.kafka.request import Api, Parts, Request
+from distlog.server.kafka.topic_ids import resolve
 from distlog.storage.stored_batch import StoredBatch
 
 # partition i32, error i16, high watermark i64, last stable offset i64
@@ -43,6 +43,7 @@ SESSION = struct.Struct(">hi")
 # With these epochs, a request names all its partitions, whatever its session id is.
 FULL_FETCH_EPOCHS = (-1, 0)
 THROTTLE_TIME_MS = bytes(4)
+TOPIC_ID_VERSION = 13
 ANY_REPLICA = b"\xff\xff\xff\xff"
 # Records of gRPC clients up to this size are converted on the event loop.
 CONVERTED_SIZE_MAX = 64 << 10
@@ -83,11 +84,16 @@ class PartitionRead:
         self.size = 0
 
 
+# Each topic of a request, by its name or its UUID.
+TopicReads = Sequence[tuple[str | bytes, Sequence[PartitionRead]]]
+
+
 async def fetch(context: KafkaContext, request: Request, body: FetchRequest) -> Parts:
     if body.session_epoch not in FULL_FETCH_EPOCHS:
         return _encode(request, (), request.note(Code.FETCH_SESSION_ID_NOT_FOUND))
     access = request.access()
-    topics = await _reads_of(body, access)
+    by_id = request.version >= TOPIC_ID_VERSION
+    topics = await _reads_of(context, body, access, by_id=by_id)
     wanted = [each for _, partitions in topics for each in partitions]
     deadline_s = request.began_at_s + min(body.max_wait_ms / 1000, context.limits.fetch_wait_max_s)
     is_tight = context.stats.unread_size >= context.limits.unread_size_max
@@ -100,8 +106,9 @@ async def fetch(context: KafkaContext, request: Request, body: FetchRequest) -> 
         if is_ready or size >= body.min_bytes or loop.time() >= deadline_s:
             break
         await _wait(context, wanted, deadline_s)
-    if access is not None and access.is_outdated:
-        await _check_again(access, topics)
+    is_outdated = access is not None and access.is_outdated
+    if by_id or is_outdated:
+        await _check_again(context, access if is_outdated else None, topics)
     for each in wanted:
         if request.note(each.code):
             # After an error, the client reads these records again, from the leader.
@@ -110,19 +117,20 @@ async def fetch(context: KafkaContext, request: Request, body: FetchRequest) -> 
 
 
 async def _reads_of(
-    body: FetchRequest, access: Access | None
-) -> list[tuple[str, list[PartitionRead]]]:
+    context: KafkaContext, body: FetchRequest, access: Access | None, *, by_id: bool
+) -> TopicReads:
     topics = []
-    async for name, items in paced(
-        merged((each.topic, each.partitions) for each in body.topics).items()
-    ):
+    named = merged(
+        (each.topic_id if by_id else each.topic, each.partitions) for each in body.topics
+    )
+    async for topic, items in paced(named.items()):
+        name, code = resolve(context.log, topic, access)
         # As in Kafka, the last mention of a partition counts.
         last = {each.partition: each for each in items or ()}
         partitions = [PartitionRead(name, each) for each in last.values()]
-        code = topic_code(name, access)
         for each in partitions:
             each.code = code if each.partition >= 0 else Code.UNKNOWN_TOPIC_OR_PARTITION
-        topics.append((name, partitions))
+        topics.append((topic, partitions))
     return topics
 
 
@@ -232,19 +240,15 @@ def end_of(parts: Parts) -> int:
     return int(INT64.unpack_from(head)[0] + INT32.unpack_from(parts[-1], deltas)[0]) + 1
 
 
-async def _check_again(
-    access: Access, topics: Sequence[tuple[str, Sequence[PartitionRead]]]
-) -> None:
-    """Drop records that the policy does not allow any more, if it has changed while the request waited."""
-    async for name, partitions in paced(topics):
-        code = topic_code(name, access)
+async def _check_again(context: KafkaContext, access: Access | None, topics: TopicReads) -> None:
+    """Drop records if the policy has changed while the request waited, or their topic's name has passed to a new topic."""
+    async for topic, partitions in paced(topics):
+        _, code = resolve(context.log, topic, access)
         for each in partitions if code else ():
             each.code, each.start_offset, each.high_watermark = code, -1, -1
 
 
-def _encode(
-    request: Request, topics: Sequence[tuple[str, Sequence[PartitionRead]]], code: int
-) -> Parts:
+def _encode(request: Request, topics: TopicReads, code: int) -> Parts:
     """Return the response in parts, so that records are not copied.  The codec would copy them."""
     version, is_flexible = request.version, request.is_flexible
     size_of, string_of = size_writer(is_flexible), string_writer(is_flexible)
@@ -254,8 +258,8 @@ def _encode(
     if version >= 7:
         fields.append(SESSION.pack(code, 0))
     fields.append(size_of(len(topics)))
-    for name, partitions in topics:
-        fields += string_of(name), size_of(len(partitions))
+    for topic, partitions in topics:
+        fields += topic if isinstance(topic, bytes) else string_of(topic), size_of(len(partitions))
         for each in partitions:
             end = each.high_watermark
             fields.append(PARTITION.pack(each.partition, each.code, end, end))
@@ -276,4 +280,4 @@ def _encode(
     return response
 
 
-APIS = (Api(FETCH, 4, 12, Operation.READ_RECORDS, fetch, waits=True),)
+APIS = (Api(FETCH, 4, 18, Operation.READ_RECORDS, fetch, waits=True),)

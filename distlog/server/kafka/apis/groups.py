@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
+
+from msgspec.structs import replace
 
 from distlog.errors import DistlogError, GroupNotFound, NotLeader
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirm_leadership, write_deadline
 from distlog.server.common.gate import DONE
+from distlog.server.kafka.authorized_operations import group_operations
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, group_code_of
 from distlog.server.kafka.messages.delete_groups import (
@@ -81,6 +85,11 @@ async def describe_groups(
         _absent(request, name, code) if code else _describe(context, request, name)
         async for name in paced(dict.fromkeys(body.groups))
     ]
+    for number, group in enumerate(groups if body.include_authorized_operations else ()):
+        if not group.error_code:
+            operations = group_operations(context, request, group.group_id)
+            groups[number] = replace(group, authorized_operations=operations)
+            await asyncio.sleep(0)
     return DescribeGroupsResponse(groups=groups)
 
 

@@ -8,10 +8,11 @@ from contextlib import suppress
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import catch_up
+from distlog.server.kafka.authorized_operations import OMITTED, cluster_operations, topic_operations
 from distlog.server.kafka.brokers import Brokers, cluster_id_of, known_brokers
 from distlog.server.kafka.codec import INT32, encode, encode_array
 from distlog.server.kafka.context import KafkaContext
-from distlog.server.kafka.known_topics import all_topics, named_topics
+from distlog.server.kafka.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.messages.metadata import (
     METADATA,
     MetadataRequest,
@@ -21,9 +22,11 @@ from distlog.server.kafka.messages.metadata import (
     MetadataResponseTopic,
 )
 from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.schema import ZERO_UUID
 
 # In every version, the number of a partition follows its error code.
 PARTITION_INDEX_POSITION = 2
+TOPIC_ID_VERSION = 12
 
 
 async def metadata(
@@ -36,10 +39,18 @@ async def metadata(
             with suppress(DistlogError):
                 await catch_up(context.log, context.limits.read_timeout_s)
         topics = await all_topics(context, request)
+    elif request.version >= TOPIC_ID_VERSION and (
+        uuids := dict.fromkeys(each.topic_id for each in body.topics if each.topic_id != ZERO_UUID)
+    ):
+        # As in Kafka, one UUID makes the node ignore all names.
+        topics = await identified_topics(context, request, uuids)
     else:
-        names = dict.fromkeys(each.name for each in body.topics)
+        names = dict.fromkeys(each.name or "" for each in body.topics)
         may_create = context.creates_topics and body.allow_auto_topic_creation
         topics = await named_topics(context, request, names, may_create=may_create)
+    described = topics if body.include_topic_authorized_operations else ()
+    names_shown = [each.name for each in described if each.name and not each.code]
+    operations = await topic_operations(context, request, names_shown)
     brokers, cluster_id = known_brokers(context, request.caller.listener), cluster_id_of(context)
     counts = {each.partition_count for each in topics}
     rows = _partitions(request, brokers, max(counts, default=0))
@@ -50,12 +61,17 @@ async def metadata(
             for each in brokers.reachable
         ],
         cluster_id=cluster_id,
-        controller_id=brokers.leader_id,
+        controller_id=brokers.controller_id,
+        cluster_authorized_operations=cluster_operations(context, request)
+        if body.include_cluster_authorized_operations
+        else OMITTED,
         topics=[
             MetadataResponseTopic(
                 error_code=request.note(each.code),
                 name=each.name,
+                topic_id=each.uuid,
                 partitions=partitions[each.partition_count],
+                topic_authorized_operations=operations.get(each.name or "", OMITTED),
             )
             for each in topics
         ],

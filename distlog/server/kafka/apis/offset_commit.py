@@ -16,16 +16,19 @@ from distlog.server.kafka.leadership import member_code
 from distlog.server.kafka.messages.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
+    OffsetCommitRequestTopic,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
 from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, paced
-from distlog.server.kafka.permission import check_group, topic_code
+from distlog.server.kafka.permission import check_group
 from distlog.server.kafka.request import Api, Request, Rest
+from distlog.server.kafka.topic_ids import resolve
 from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.limits import SESSIONS
 
+TOPIC_ID_VERSION = 10
 UNCONFIRMED = OutcomeUnknown(cause="no majority confirmed it in time")
 
 
@@ -38,12 +41,12 @@ def begin(context: KafkaContext, request: Request, body: OffsetCommitRequest) ->
     access = request.access()
     if len(body.topics) > ELEMENTS_PER_STEP:
         return _begin_in_steps(commit, access)
-    return commit.propose(access, [topic_code(each.name, access) for each in body.topics])
+    return commit.propose(access, [commit.resolve(each, access) for each in body.topics])
 
 
 async def _begin_in_steps(commit: PendingCommit, access: Access | None) -> None:
-    codes = [topic_code(each.name, access) async for each in paced(commit.body.topics)]
-    rest = commit.propose(access, codes)
+    topics = [commit.resolve(each, access) async for each in paced(commit.body.topics)]
+    rest = commit.propose(access, topics)
     if rest is not None:
         await rest
 
@@ -62,19 +65,24 @@ class PendingCommit:
         # The refusals of the proposed offsets, in their order.
         self._errors: Sequence[DistlogError | None] = ()
 
-    def propose(self, access: Access | None, topic_codes: Sequence[int]) -> Rest:
+    def resolve(self, topic: OffsetCommitRequestTopic, access: Access | None) -> tuple[str, int]:
+        """Return the name of a topic, and its error."""
+        by_id = self._request.version >= TOPIC_ID_VERSION
+        return resolve(self._context.log, topic.topic_id if by_id else topic.name, access)
+
+    def propose(self, access: Access | None, topics: Sequence[tuple[str, int]]) -> Rest:
         """Propose the offsets of the topics without an error, and respond later."""
         request, body = self._request, self.body
-        self._topic_codes = topic_codes
+        self._topic_codes = [code for _, code in topics]
         offsets = [
             NewOffset(
-                topic.name,
+                name,
                 each.partition_index,
                 each.committed_offset,
                 each.committed_leader_epoch,
                 each.committed_metadata or "",
             )
-            for topic, code in zip(body.topics, topic_codes, strict=True)
+            for topic, (name, code) in zip(body.topics, topics, strict=True)
             if not code
             for each in topic.partitions
         ]
@@ -133,7 +141,11 @@ class PendingCommit:
                 )
                 for each in topic.partitions
             ]
-            topics.append(OffsetCommitResponseTopic(name=topic.name, partitions=partitions))
+            topics.append(
+                OffsetCommitResponseTopic(
+                    name=topic.name, topic_id=topic.topic_id, partitions=partitions
+                )
+            )
         request.respond(request.encode(OffsetCommitResponse(topics=topics)))
 
 
@@ -143,4 +155,4 @@ def _code_of(error: DistlogError | None) -> int:
     return Code.OFFSET_METADATA_TOO_LARGE if isinstance(error, InvalidRequest) else code_of(error)
 
 
-APIS = (Api(OFFSET_COMMIT, 1, 9, Operation.COMMIT_OFFSETS, begin=begin),)
+APIS = (Api(OFFSET_COMMIT, 1, 10, Operation.COMMIT_OFFSETS, begin=begin),)

@@ -25,13 +25,15 @@ from distlog.server.kafka.messages.offset_fetch import (
     OffsetFetchResponseTopics,
 )
 from distlog.server.kafka.pacing import merged, paced, together
-from distlog.server.kafka.permission import check_group, topic_code
+from distlog.server.kafka.permission import check_group
 from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.topic_ids import find_uuid, resolve
 from distlog.state.groups.stored import CommittedOffset
 
 Topic = TypeVar("Topic")
 # None: all topics for which the group has committed offsets.
 RequestedTopics = Sequence[OffsetFetchRequestTopic | OffsetFetchRequestTopics] | None
+TOPIC_ID_VERSION = 10
 NO_OFFSET = CommittedOffset(0, 0, -1)
 
 
@@ -40,8 +42,8 @@ class GroupOffsets(NamedTuple):
 
     # The error for the whole group.
     code: int
-    # Each topic with its partitions and its own error.
-    topics: Sequence[tuple[str, Sequence[int], int]]
+    # Each topic with its name or UUID in the response, its name, its own error and its partitions.
+    topics: Sequence[tuple[str | bytes, str, int, Sequence[int]]]
     offsets: Mapping[TopicPartition, CommittedOffset]
 
 
@@ -69,14 +71,14 @@ async def _committed(
     context: KafkaContext, request: Request, group: str, wanted: RequestedTopics
 ) -> GroupOffsets:
     """Return the committed offsets of a group, for topics that the client may describe."""
-    access = request.access()
-    named = merged((each.name, each.partition_indexes) for each in wanted or ())
+    access, by_id = request.access(), request.version >= TOPIC_ID_VERSION
+    named = merged((_key(each, by_id), each.partition_indexes) for each in wanted or ())
     topics = [
-        (name, list(dict.fromkeys(numbers or ())), topic_code(name, access))
-        async for name, numbers in paced(named.items())
+        (key, *resolve(context.log, key, access), list(dict.fromkeys(numbers or ())))
+        async for key, numbers in paced(named.items())
     ]
     allowed = [
-        TopicPartition(name, n) for name, numbers, code in topics if not code for n in numbers
+        TopicPartition(name, n) for _, name, code, numbers in topics if not code for n in numbers
     ]
     try:
         check_group(request, group)
@@ -95,8 +97,12 @@ async def _committed(
             numbers_of.setdefault(topic, []).append(number)
         async for name, numbers in paced(numbers_of.items()):
             if access is None or access.allows(name):
-                topics.append((name, numbers, 0))
+                topics.append((find_uuid(context.log, name) if by_id else name, name, 0, numbers))
     return GroupOffsets(0, topics, found)
+
+
+def _key(topic: OffsetFetchRequestTopic | OffsetFetchRequestTopics, by_id: bool) -> str | bytes:
+    return topic.topic_id if by_id and isinstance(topic, OffsetFetchRequestTopics) else topic.name
 
 
 def _topics(
@@ -111,7 +117,7 @@ def _topics(
     and skip records.
     """
     topics = []
-    for name, numbers, refused in group.topics:
+    for key, name, refused, numbers in group.topics:
         code, partitions = request.note(group.code or refused), []
         for number in numbers:
             found = group.offsets.get(TopicPartition(name, number), NO_OFFSET)
@@ -124,8 +130,9 @@ def _topics(
                     error_code=code,
                 )
             )
-        topics.append(topic_type(name=name, partitions=partitions))
+        field = "topic_id" if isinstance(key, bytes) else "name"
+        topics.append(topic_type(**{field: key}, partitions=partitions))
     return topics
 
 
-APIS = (Api(OFFSET_FETCH, 1, 9, Operation.READ_OFFSETS, offset_fetch),)
+APIS = (Api(OFFSET_FETCH, 1, 10, Operation.READ_OFFSETS, offset_fetch),)

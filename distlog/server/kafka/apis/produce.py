@@ -41,6 +41,7 @@ from distlog.server.kafka.messages.produce import PRODUCE
 from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, paced
 from distlog.server.kafka.permission import TOPIC_NAME, KafkaRefusal, refusal_of
 from distlog.server.kafka.request import Api, Request, Rest
+from distlog.server.kafka.topic_ids import REFUSED, UUID_SIZE, resolve
 from distlog.state.commands import ProducerStamp
 from distlog.state.configs import LONG_MAX
 from distlog.state.results import AppendResult
@@ -50,6 +51,7 @@ ACKS = (-1, 0, 1)
 NO_TRANSACTIONS = "transactions are not supported: leave transactional.id out"
 # Earlier versions have no transactional id, and batches in formats that distlog does not store.
 FIRST_VERSION = 3
+TOPIC_ID_VERSION = 13
 NO_PARTITION = TopicPartition("", -1)
 RECORDS = attrgetter("records")
 # The functions that read the size of an array or of bytes, and that of a string.
@@ -95,8 +97,8 @@ class ProducedBatch:
         self.code, self.problem, self.records = code, problem, b""
 
 
-# The name of a topic, the bytes of its head, which the response repeats, and its batches.
-ProducedTopic = tuple[str, bytes, list[ProducedBatch]]
+# The name or the UUID of a topic, the bytes of its head, which the response repeats, and its batches.
+ProducedTopic = tuple[str | bytes, bytes, list[ProducedBatch]]
 Refusals = list[tuple[ProducedBatch, DistlogError]]
 
 
@@ -156,7 +158,7 @@ class Produce:
             elements_left = _left(min(most, ELEMENTS_PER_STEP) if is_short else most, count)
             for _ in range(count):
                 topic, position = _read_topic(
-                    frame, position, elements_left, is_flexible=is_flexible, is_kept=is_kept
+                    request, frame, position, elements_left, is_kept=is_kept
                 )
                 elements_left -= len(topic[2])
                 self.topics.append(topic)
@@ -308,7 +310,10 @@ def _admit(produce: Produce, topics: Sequence[ProducedTopic]) -> list[ProducedBa
     admitted = []
     for name, _, batches in topics:
         refused = refusal
-        if refused is None and (access is not None or not TOPIC_NAME.fullmatch(name)):
+        if isinstance(name, bytes):
+            name, code = resolve(context.log, name, access)
+            refused = refused or (KafkaRefusal(code, REFUSED) if code else None)
+        elif refused is None and (access is not None or not TOPIC_NAME.fullmatch(name)):
             refused = refusal_of(name, access)
         # The topic limits the size of a batch, or this node does.
         settings, limits = context.log.settings(name), context.limits
@@ -411,15 +416,20 @@ async def _refuse(context: KafkaContext, refused: Refusals) -> None:
 
 
 def _read_topic(
-    frame: memoryview, position: int, element_count_max: int, *, is_flexible: bool, is_kept: bool
+    request: Request, frame: memoryview, position: int, element_count_max: int, *, is_kept: bool
 ) -> tuple[ProducedTopic, int]:
     """Return the topic at `position`, and its end."""
+    is_flexible = request.is_flexible
     read_count, read_size = FLEXIBLE if is_flexible else CLASSIC
     start = position
-    size, position = read_size(frame, position)
-    if size < 0:
-        raise IndexError(NULL_STRING)
-    name = str(frame[position : position + size], "utf-8")
+    name: str | bytes
+    if request.version >= TOPIC_ID_VERSION:
+        size, name = UUID_SIZE, bytes(frame[position : position + UUID_SIZE])
+    else:
+        size, position = read_size(frame, position)
+        if size < 0:
+            raise IndexError(NULL_STRING)
+        name = str(frame[position : position + size], "utf-8")
     count, position = read_count(frame, position + size)
     head = bytes(frame[start:position])
     _left(element_count_max, count)
@@ -450,4 +460,4 @@ def _left(element_count_max: int, count: int) -> int:
 
 # Versions 0 to 2 have old message formats, and the node refuses all their batches.  It announces them because librdkafka before 2.11.1
 # compresses only for servers that know them.
-APIS = (Api(PRODUCE, 0, 12, Operation.WRITE_RECORDS, begin_with_records=begin, is_traced=True),)
+APIS = (Api(PRODUCE, 0, 13, Operation.WRITE_RECORDS, begin_with_records=begin, is_traced=True),)

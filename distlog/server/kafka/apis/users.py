@@ -9,8 +9,8 @@ from distlog.errors import DistlogError, InvalidRequest, UserNotFound
 from distlog.security.operations import Operation
 from distlog.security.passwords import Mechanism, credential_of
 from distlog.security.users import StoredUser
-from distlog.server.common.deadlines import write_deadline
-from distlog.server.common.gate import DONE
+from distlog.server.common.gate import DONE, Access
+from distlog.server.kafka.administration import persist
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, controller_code_of
 from distlog.server.kafka.messages.alter_user_scram_credentials import (
@@ -31,6 +31,7 @@ from distlog.server.kafka.messages.describe_user_scram_credentials import (
 from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.permission import NO_ERROR, cluster_refusal_of
 from distlog.server.kafka.request import Api, Request
+from distlog.state.commands import RemoveUser, SetUser
 
 
 async def describe_users(
@@ -80,7 +81,9 @@ async def alter_users(
         named.setdefault(upsertion.name, ([], []))[1].append(upsertion)
     results = []
     async for name, (deletions, upsertions) in paced(named.items()):
-        code, problem = refusal or await _alter(context, name, deletions, upsertions)
+        code, problem = refusal or await _alter(
+            context, request, access, name, deletions, upsertions
+        )
         results.append(
             AlterUserScramCredentialsResult(
                 user=name, error_code=request.note(code), error_message=problem
@@ -93,6 +96,8 @@ async def alter_users(
 
 async def _alter(
     context: KafkaContext,
+    request: Request,
+    access: Access | None,
     name: str,
     deletions: Sequence[ScramCredentialDeletion],
     upsertions: Sequence[ScramCredentialUpsertion],
@@ -106,14 +111,23 @@ async def _alter(
         credential_of(Mechanism(each.mechanism), each.iterations, each.salt, each.salted_password)
         for each in sorted(upsertions, key=lambda each: each.mechanism)
     )
+    removed = tuple(Mechanism(each.mechanism) for each in deletions)
+
+    async def alter() -> None:
+        if credentials:
+            await context.log.by_leader(SetUser(StoredUser(name, credentials)))
+        if removed:
+            # Second, because a user without credentials is deleted.
+            await context.log.by_leader(RemoveUser(name, removed))
+
+    def is_altered() -> bool:
+        user = context.log.users.find(name)
+        stored = () if user is None else user.credentials
+        has_new = all(each in stored for each in credentials)
+        return has_new and not any(each.mechanism in removed for each in stored)
+
     try:
-        async with write_deadline(context.limits.write_timeout_s):
-            if credentials:
-                await context.log.users.set(StoredUser(name, credentials))
-            if deletions:
-                # Second, because a user without credentials is deleted.
-                removed = tuple(Mechanism(each.mechanism) for each in deletions)
-                await context.log.users.remove(name, removed)
+        await persist(context, request, access, alter, is_altered)
     except UserNotFound as error:
         return Code.RESOURCE_NOT_FOUND, str(error)
     except InvalidRequest as error:

@@ -37,6 +37,7 @@ def sample(schema: Any) -> dict[str, Any]:
     return {
         each.name: SAMPLES[each.name] if each.name in SAMPLES else _value(each.type)
         for each in fields(schema)
+        if "tag" not in each.metadata
     }
 
 

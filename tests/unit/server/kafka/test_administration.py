@@ -32,9 +32,9 @@ def setting(name: str, value: str | None) -> dict[str, Any]:
         ({"replication_factor": 3}, Code.INVALID_REPLICATION_FACTOR, "1 members"),
         ({"replication_factor": 0}, Code.INVALID_REPLICATION_FACTOR, "1 members"),
         (
-            {"assignments": [{"partition_index": 0, "broker_ids": (1,)}]},
+            {"assignments": [{"partition_index": 0, "broker_ids": (2,)}]},
             Code.INVALID_REPLICA_ASSIGNMENT,
-            "leave the assignment out",
+            "of the brokers [1]",
         ),
         (setting("remote.storage.enable", "true"), Code.INVALID_CONFIG, "can only be false"),
         (setting("retention.mss", "1"), Code.INVALID_CONFIG, "retention.bytes, retention.ms"),
@@ -85,7 +85,7 @@ def test_topic_named_twice_is_not_created() -> None:
     serve(body)
 
 
-def test_delete_by_topic_id_is_refused() -> None:
+def test_delete_by_unknown_topic_id_is_refused() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
         values = {"topics": [{"name": None, "topic_id": UUID(int=1)}], "timeout": SECOND}
@@ -95,20 +95,21 @@ def test_delete_by_topic_id_is_refused() -> None:
     serve(body)
 
 
-def test_follower_redirects_topic_changes() -> None:
+def test_topic_change_without_leader_is_refused_after_its_timeout() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        server.fake.change_role(is_leader=False, has_leader=True)
-        (refused,) = await create(client, new_topic("orders"))
+        server.fake.change_role(is_leader=False, has_leader=False)
+        values = {"topics": [new_topic("orders")], "timeout": SECOND / 100, "validate_only": False}
+        (refused,) = (await client.call(Key.CREATE_TOPICS, 7, values)).topics
         assert refused.error_code == Code.NOT_CONTROLLER
 
     serve(body)
 
 
-def test_new_partitions_with_an_assignment_are_refused() -> None:
+def test_new_partitions_on_an_unknown_broker_are_refused() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        topics = [{"name": "default", "count": 2, "assignments": [{"broker_ids": (1,)}]}]
+        topics = [{"name": "default", "count": 2, "assignments": [{"broker_ids": (2,)}]}]
         values = {"topics": topics, "timeout": SECOND, "validate_only": False}
         (refused,) = (await client.call(Key.CREATE_PARTITIONS, 3, values)).results
         assert refused.error_code == Code.INVALID_REPLICA_ASSIGNMENT

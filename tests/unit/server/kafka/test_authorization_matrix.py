@@ -34,7 +34,7 @@ silent     ListGroups ListConfigResources
 denied     Produce Fetch ListOffsets Metadata InitProducerId OffsetForLeaderEpoch
 denied     CreateTopics DeleteTopics CreatePartitions DeleteRecords DescribeLogDirs DescribeTopicPartitions
 denied     DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeAcls CreateAcls DeleteAcls
-denied     DescribeUserScramCredentials AlterUserScramCredentials
+denied     DescribeQuorum DescribeUserScramCredentials AlterUserScramCredentials
 denied     JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups DeleteGroups
 """
 WORDS = [line.split() for line in TABLE.strip().splitlines()]
@@ -50,7 +50,8 @@ async def connect(server: Guarded, directory: Path, name: str) -> Client:
     context.load_verify_locations(server.ca)
     if name in ("root", "guest"):
         context.load_cert_chain(*write(directory, name, AUTHORITY.client(name, NOW, END)))
-    client = Client(*await asyncio.open_connection("127.0.0.1", server.server.port, ssl=context))
+    streams = await asyncio.open_connection("127.0.0.1", server.server.port, ssl=context)
+    client = Client(*streams, server.server.uuid_of)
     server.server.clients.append(client)
     if name in ("alice", "bob"):
         await client.call(Key.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})

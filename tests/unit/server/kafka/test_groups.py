@@ -128,14 +128,16 @@ def test_offsets_are_committed(version: int) -> None:
         topics = {"default": {0: 1, 7: 0}, "missing": {0: 0}}
         answer = await client.call(Key.OFFSET_COMMIT, version, committing(topics, OUTSIDE))
         codes = {
-            (topic.name, each.partition_index): each.error_code
-            for topic in answer.topics
+            (name, each.partition_index): each.error_code
+            for name, topic in zip(topics, answer.topics, strict=True)
             for each in topic.partitions
         }
         assert codes == {
             ("default", 0): Code.NONE,
             ("default", 7): Code.UNKNOWN_TOPIC_OR_PARTITION,
-            ("missing", 0): Code.UNKNOWN_TOPIC_OR_PARTITION,
+            ("missing", 0): Code.UNKNOWN_TOPIC_ID
+            if version >= 10
+            else Code.UNKNOWN_TOPIC_OR_PARTITION,
         }
         assert await committed(client) == (Code.NONE, {("default", 0): 1})
 

@@ -38,13 +38,12 @@ def test_operator_or_client_can_disable_creation(creates_topics: bool, client_wa
 def test_invalid_topic_name_creates_nothing() -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        found = await metadata(client, "a:1", "", "good", None)
+        found = await metadata(client, "a:1", "", "good")
         codes = {name: topic.error_code for name, topic in found.items()}
         assert codes == {
             "a:1": Code.INVALID_TOPIC,
             "": Code.INVALID_TOPIC,
             "good": Code.NONE,
-            None: Code.UNKNOWN_TOPIC_ID,
         }
         assert sorted(server.fake.topics) == ["default", "good"]
 

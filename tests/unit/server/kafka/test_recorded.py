@@ -127,9 +127,10 @@ async def metadata(r: Recorder) -> None:
         "include_topic_authorized_operations": True,
     }
     topics = [{"name": each, "topic_id": None} for each in NAMES]
-    if r.version >= 10:
-        topics.append({"name": None, "topic_id": UUID(int=1)})
     await r.record_all(topics=topics, **flags)
+    if r.version >= 12:
+        uuids = UUID(int=1), UUID(bytes=r.uuid_of("t"))
+        await r.record_all(topics=[{"name": None, "topic_id": each} for each in uuids], **flags)
     await r.prepare(Key.DELETE_TOPICS, 5, topic_names=["no"], timeout=SECOND)
     await r.record(topics=(), **flags)
     if r.version:
@@ -155,6 +156,7 @@ async def create_topics(r: Recorder) -> None:
         new_topic("a", 0),
         new_topic("b", replication_factor=4),
         new_topic("c", assignments=[{"partition_index": 0, "broker_ids": (1,)}]),
+        new_topic("e", -1, assignments=[{"partition_index": 0, "broker_ids": (9,)}]),
         new_topic("d", configs=[{"name": "retention.ms", "value": None}]),
     ]
     await r.record(topics=refused, timeout=SECOND)
@@ -171,7 +173,8 @@ async def create_partitions(r: Recorder) -> None:
 @scenario("DeleteTopics")
 async def delete_topics(r: Recorder) -> None:
     await with_topic(r)
-    topics = [{"name": each, "topic_id": UUID(int=1)} for each in (*NAMES, None)]
+    topics = [{"name": each, "topic_id": None} for each in (*NAMES, None)]
+    topics.append({"name": None, "topic_id": UUID(int=1)})
     await r.record_all(topic_names=NAMES, topics=topics, timeout=SECOND)
 
 
@@ -216,6 +219,14 @@ async def api_versions(r: Recorder) -> None:
 async def constant_response(r: Recorder) -> None:
     flags = ("include_cluster_authorized_operations", "include_fenced_brokers", "strict")
     await r.record_all(topics=None, components=(), **dict.fromkeys(flags, True))
+
+
+@scenario("DescribeQuorum")
+async def describe_quorum(r: Recorder) -> None:
+    partitions = [{"partition_index": 0}]
+    await r.record_all(topics=[{"topic_name": "t", "partitions": partitions}])
+    # The quorum itself has times and raft indexes: see test_any_node.py.
+    await r.record(DENIED, topics=[{"topic_name": "__cluster_metadata", "partitions": partitions}])
 
 
 @scenario("ListConfigResources")

@@ -58,7 +58,8 @@ def test_fetch(version: int) -> None:
         assert good.records == BATCH[:12] + b"\0\0\0\1" + BATCH[16:]
         assert not good.aborted_transactions
         assert missing.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
-        assert other.partitions[0].error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
+        unknown = Code.UNKNOWN_TOPIC_ID if version >= 13 else Code.UNKNOWN_TOPIC_OR_PARTITION
+        assert other.partitions[0].error_code == unknown
 
     serve(body)
 

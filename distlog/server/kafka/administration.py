@@ -1,0 +1,88 @@
+"""Carries an administrative request through elections, at any node.
+
+Kafka's brokers forward such requests, so most clients neither look for the leader nor try again.  The node does both for them:
+
+    catch up -> check the permission -> attempt, through the leader -> done
+       ^                                   |
+       +--- no leader, or outcome unknown -+      until the request's timeout
+
+The leader does not know the client.  So the node catches up before every attempt, and checks the present rules and users.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from distlog.errors import DistlogError, NoLeader, OutcomeUnknown
+from distlog.server.common.deadlines import catch_up, confirm_if_possible, write_deadline
+from distlog.server.common.gate import Access
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.request import Request
+from distlog.server.kafka.schema import Message
+
+RETRY_DELAY_S = 0.1
+
+
+async def begin_administration(context: KafkaContext, request: Request, body: Message) -> None:
+    """Wait for a leader, and catch up with it.  If that fails, the request's permission checks raise the error."""
+    # Some clients send 0 for "do not wait for the other brokers", and some requests have no timeout.
+    timeout_s = getattr(body, "timeout_ms", 0) / 1000
+    timeout_s = timeout_s if timeout_s > 0 else context.limits.read_timeout_s
+    request.retries_until_s = request.began_at_s + min(timeout_s, context.limits.leader_wait_max_s)
+    await request.caller.begin_administration(_catch_up(context, request))
+
+
+async def persist(
+    context: KafkaContext,
+    request: Request,
+    access: Access | None,
+    attempt: Callable[[], Awaitable[None]],
+    is_done: Callable[[], bool] = lambda: False,
+) -> None:
+    """Run `attempt` until a leader has answered it, or the time is over.  Raises its errors, and those of the permission check.
+
+    attempt: must be safe to repeat.
+    is_done(): tells from this node's state whether an attempt with an unknown outcome has succeeded.
+    """
+    unknown: OutcomeUnknown | None = None
+    while True:
+        try:
+            async with write_deadline(context.limits.write_timeout_s):
+                await attempt()
+            break
+        except (NoLeader, OutcomeUnknown) as error:
+            unknown = error if isinstance(error, OutcomeUnknown) else unknown
+            if not await _pause(context, request):
+                raise unknown or error from None
+        try:
+            await request.caller.catch_up(_catch_up(context, request))
+            if unknown is not None and is_done():
+                return
+            if access is not None:
+                for resource in access.topics:
+                    access.check_again(resource)
+        except DistlogError as error:
+            # Any other error would tell the client that nothing has changed.
+            raise unknown or error from None
+    if not context.log.is_leader:
+        # The client's next request to this node must see the change.
+        await confirm_if_possible(context.log, context.limits.read_timeout_s)
+
+
+async def _catch_up(context: KafkaContext, request: Request) -> None:
+    while True:
+        try:
+            return await catch_up(context.log, context.limits.read_timeout_s)
+        except NoLeader:
+            if not await _pause(context, request):
+                raise
+
+
+async def _pause(context: KafkaContext, request: Request) -> bool:
+    """Wait for the next attempt; return False at once if there is no time for one."""
+    is_late = asyncio.get_running_loop().time() + RETRY_DELAY_S >= request.retries_until_s
+    if is_late or context.is_stopping:
+        return False
+    await asyncio.sleep(RETRY_DELAY_S)
+    return True
