@@ -38,7 +38,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-newest check fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-clients test-newest check fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@sed -n 's/^\([a-z0-9 -]*\):.*## /\1: /p' $(MAKEFILE_LIST)
@@ -66,6 +66,9 @@ test: $(VENV)/installed-dev ## run all tests in parallel; TESTS=tests/unit/stora
 
 test-fast: $(VENV)/installed-dev ## run the unit tests without the marker `slow`; takes about a minute
 	@exec python -m pytest $(IN_WORKERS) tests/unit -m 'not slow'
+
+test-clients: $(VENV)/installed-dev ## install seven other Kafka clients and run a program with each; needs Go, Node.js, Java and Maven
+	@exec python -m pytest tests/clients --timeout 1200
 
 test-newest: $(UV) ## run all tests in a separate environment with the newest allowed dependencies
 	@mkdir -p $(VENV)/newest

@@ -20,6 +20,8 @@ from tests.support.crash_tally import CrashTally
 
 # Real and simulated clusters take most of the time of a run.
 LONG = ("tests/system/", "tests/simulation/")
+# These install other programs, and have targets of their own.
+collect_ignore = ["clients", "applications"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

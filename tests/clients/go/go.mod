@@ -1,0 +1,11 @@
+module clients
+
+go 1.24
+
+require (
+	github.com/IBM/sarama v1.62.0
+	github.com/Shopify/sarama v1.38.1
+	github.com/segmentio/kafka-go v0.4.51
+	github.com/twmb/franz-go v1.22.3
+	github.com/twmb/franz-go/pkg/kadm v1.20.0
+)

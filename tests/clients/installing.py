@@ -1,0 +1,64 @@
+"""Installs each client from its registry into .venv/clients, and returns the command of its program."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+
+from tests.support.paths import ROOT
+
+HERE = Path(__file__).parent
+INSTALLED = ROOT / ".venv" / "clients"
+INSTALL_TIMEOUT_S = 900
+
+
+def _run(directory: Path, *command: str) -> None:
+    subprocess.run(command, cwd=directory, check=True, timeout=INSTALL_TIMEOUT_S)
+
+
+def _copy(source: str, name: str) -> Path:
+    return shutil.copytree(HERE / source, INSTALLED / name, dirs_exist_ok=True)
+
+
+def _go(name: str, source: str) -> list[str]:
+    directory = _copy("go", name)
+    if name == "shopify-sarama":
+        main = directory / source / "main.go"
+        main.write_text(main.read_text().replace("IBM/sarama", "Shopify/sarama"))
+    _run(directory, "go", "build", "-mod=mod", "-buildvcs=false", "-o", "client", f"./{source}")
+    return [str(directory / "client")]
+
+
+def _kafkajs() -> list[str]:
+    directory = _copy("kafkajs", "kafkajs")
+    _run(directory, "npm", "install", "--silent", "--ignore-scripts", "--no-audit", "--no-fund")
+    return ["node", str(directory / "client.js")]
+
+
+def _kafka_python() -> list[str]:
+    """Python looks beside the program first, so it finds this version and not the one of the other tests."""
+    directory = _copy("kafka_python", "kafka-python")
+    pip = (sys.executable, "-m", "pip", "install", "--quiet", "--upgrade", "--target", ".")
+    _run(directory, *pip, "kafka-python==2.0.2")
+    return [sys.executable, str(directory / "client.py")]
+
+
+def _java() -> list[str]:
+    directory = _copy("java", "java")
+    _run(directory, "mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=.")
+    _run(directory, "javac", "-cp", "*", "Client.java")
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{directory}:{directory}/*", "Client"]
+
+
+INSTALLERS = {
+    "ibm-sarama": partial(_go, "ibm-sarama", "sarama"),
+    "shopify-sarama": partial(_go, "shopify-sarama", "sarama"),
+    "kafka-go": partial(_go, "kafka-go", "kafka-go"),
+    "franz-go": partial(_go, "franz-go", "franz-go"),
+    "kafkajs": _kafkajs,
+    "kafka-python": _kafka_python,
+    "java": _java,
+}
