@@ -18,7 +18,9 @@ def main(address, password, name, command, argument=""):
     if command == "create":
         KafkaAdminClient(**settings).create_topics([NewTopic(name, 3, 3)])
     elif command == "produce":
-        producer = KafkaProducer(**settings, compression_type=None if argument == "none" else argument)
+        producer = KafkaProducer(
+            **settings, compression_type=None if argument == "none" else argument
+        )
         for sent in [producer.send(name, line, line) for line in sys.stdin.buffer.read().split()]:
             sent.get()
     elif command == "consume":
@@ -32,7 +34,9 @@ def main(address, password, name, command, argument=""):
         admin.alter_configs([topic])
         admin.create_partitions({name: NewPartitions(4)})
         retention = admin.describe_configs([topic])[0].resources[0][4][0][1]
-        sys.stdout.write("\n".join([retention, *(each for each, _ in admin.list_consumer_groups())]))
+        sys.stdout.write(
+            "\n".join([retention, *(each for each, _ in admin.list_consumer_groups())])
+        )
     else:
         KafkaAdminClient(**settings).delete_topics([name])
 
