@@ -13,7 +13,7 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntFlag
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from distlog.errors import EntryUnknown, InvalidRequest
 from distlog.state.configs import (
@@ -224,7 +224,7 @@ def decode_settings_change(data: bytes) -> SettingsChange:
         position += VALUE.size * (mask >> number & 1)
     if position != len(data):
         raise ValueError(f"a change of {len(data)} bytes")
-    named = dict(zip(VALUE_NAMES, values, strict=True))
+    named: dict[str, Any] = dict(zip(VALUE_NAMES, values, strict=True))
     return SettingsChange(
         **named,
         explicit=ExplicitConfigs(explicit),

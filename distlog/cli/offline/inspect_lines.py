@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections import Counter
 from collections.abc import Iterator
 
@@ -19,6 +20,7 @@ from distlog.cli.offline.stored_records import (
     kafka_batch_line,
     producer_of,
 )
+from distlog.errors import EntryUnknown
 from distlog.records.block import ATTRIBUTE_STRUCTURED
 from distlog.state.checkpoint import (
     COMMITTED_OFFSETS,
@@ -29,6 +31,7 @@ from distlog.state.checkpoint import (
     PartitionImage,
 )
 from distlog.state.kafka_producers import is_kafka_row
+from distlog.state.settings import NO_SETTINGS, decode_settings_rows
 from distlog.storage.survey import SegmentSurvey
 
 
@@ -227,7 +230,20 @@ def _section_lines(image: CheckpointImage) -> list[str]:
         lines.append(count_text(counts[USERS], "user"))
     if TOPIC_SETTINGS in counts:
         lines.append(f"further settings of {count_text(counts[TOPIC_SETTINGS], 'topic')}")
+        lines += _config_lines(image)
     return lines
+
+
+def _config_lines(image: CheckpointImage) -> list[str]:
+    try:
+        settings = decode_settings_rows(image.sections[TOPIC_SETTINGS])
+    except (struct.error, ValueError, EntryUnknown) as error:
+        return [f"  unreadable: {error}"]
+    return [
+        f"  topic {each.name.topic}: {bytes_text(f'{name}={value}'.encode())}"
+        for each in image.partitions
+        for name, value in settings.get(each.partition_id, NO_SETTINGS).configs.pairs
+    ]
 
 
 def _image_lines(partition: PartitionImage, name: str) -> list[str]:

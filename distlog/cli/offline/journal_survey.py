@@ -36,6 +36,7 @@ from distlog.state.configuration import (
     decode_configuration_entry,
 )
 from distlog.state.machine import PARTITION_COUNT_MAX, PARTITION_ID_SHIFT
+from distlog.state.settings import TopicSettings
 from distlog.storage.invariants import Fault, Invariant, unreadable
 from distlog.storage.journal.format import Operation, OperationKind, decode_vote, file_path
 from distlog.storage.journal.journal import JournalEntry
@@ -258,6 +259,9 @@ def command_json(command: Command) -> dict[str, Any]:
         value = getattr(command, each.name)
         if isinstance(value, Block):
             fields |= {"record_count": value.record_count, "size": value.size}
+        elif isinstance(value, TopicSettings):
+            fields[each.name] = [value.record_size_max, value.min_insync_replicas, value.explicit]
+            fields["configs"] = dict(value.configs.pairs)
         elif dataclasses.is_dataclass(value) and not isinstance(value, type):
             fields[each.name] = dataclasses.asdict(value)
         else:

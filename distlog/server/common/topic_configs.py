@@ -144,7 +144,7 @@ def _long(lowest: int) -> Syntax:
 
 
 def _ratio(text: str) -> str:
-    is_number = re.fullmatch(r"\+?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?", text)
+    is_number = re.fullmatch(r"\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?", text)
     if not is_number or float(text) > 1:
         raise ValueError(f"is a number from 0 to 1, not {_quoted(text)}")
     return str(float(text))

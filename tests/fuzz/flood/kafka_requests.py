@@ -10,6 +10,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
+from distlog.server.common.topic_configs import CONFIGS
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.table import APIS
 from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, WIDE_TOPIC, Draw, Names
@@ -134,8 +135,10 @@ def describe_topic_partitions(draw: Draw) -> Fields:
 
 
 def _config(draw: Draw) -> Fields:
-    name = draw.choice("retention.ms", "retention.bytes", "segment.bytes", "max.message.bytes")
-    value = draw.choice(draw.text(str(draw.signed(1 << 40, 64))), None, "²", "٣", "7340032")
+    name = draw.choice("retention.ms", *CONFIGS)
+    value = draw.choice(
+        draw.text(str(draw.signed(1 << 40, 64))), None, "²", "٣", "7340032", "compact"
+    )
     return {"name": draw.text(name), "value": value, "config_operation": draw.signed(0, 8)}
 
 

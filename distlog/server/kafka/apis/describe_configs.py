@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache, partial
 
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
@@ -42,6 +43,8 @@ async def describe_configs(
     except DistlogError as error:
         unconfirmed = KafkaRefusal(metadata_code_of(error), str(error))
     access, results = request.access(), []
+    # Thousands of topics share most of their entries.
+    config_of = cache(partial(_config_of, body=body))
     # An empty list of keys means all, as null does.
     wanted = merged(
         ((each.resource_type, each.resource_name), each.configuration_keys or None)
@@ -60,7 +63,8 @@ async def describe_configs(
         (code, problem), entries = (
             (found, ()) if isinstance(found, KafkaRefusal) else (NO_ERROR, found)
         )
-        configs = [_config_of(each, body) for each in entries if keys is None or each.name in keys]
+        names = None if keys is None else set(keys)
+        configs = [config_of(each) for each in entries if names is None or each.name in names]
         results.append(
             DescribeConfigsResult(
                 error_code=request.note(code),

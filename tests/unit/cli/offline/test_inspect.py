@@ -22,8 +22,10 @@ from distlog.state.commands import (
     RaiseLevel,
     TrimTopic,
 )
+from distlog.state.configs import NO_CONFIGS
 from distlog.state.groups.stored import CommittedOffset
 from distlog.state.results import ProducerOpened
+from distlog.state.settings import TopicSettings
 from distlog.storage.log import Log, SegmentLimits
 from tests.support.directories import LIMITS, SEED, Capture, flip, json_of, topic_path, tree
 from tests.support.kafka_batches import GZIP, ZSTD, kafka_batch
@@ -380,6 +382,20 @@ def test_inspect_shows_state_of_newer_features(tmp_path: Path, capsys: Capture) 
     assert (shown["checkpoint"]["level"], shown["checkpoint"]["group_count"]) == (3, 1)
     assert main(["inspect", path, "--journal"]) == 0
     assert "commit offsets (" in capsys.readouterr().out
+
+
+def test_inspect_shows_configs(tmp_path: Path, capsys: Capture) -> None:
+    path = str(tmp_path / "node")
+    node = NodeFiles(RealDisk(), path, random=Random(1))
+    settings = TopicSettings(configs=NO_CONFIGS.changed([("cleanup.policy", "compact")]))
+    for command in (RaiseLevel(4), CreateTopic("users", LIMITS, settings=settings)):
+        node.commit(command, timestamp_ms=1_700_000_000_000)
+    node.checkpoint()
+    node.close()
+    assert main(["inspect", path, "--checkpoint"]) == 0
+    assert "  topic users: 'cleanup.policy=compact'" in capsys.readouterr().out.splitlines()
+    _, shown = json_of(capsys, "inspect", path, "--journal")
+    assert shown["operations"][-1]["commands"][0]["configs"] == {"cleanup.policy": "compact"}
 
 
 def test_inspect_shows_the_producers(tmp_path: Path, capsys: Capture) -> None:
