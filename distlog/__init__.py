@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from distlog.client import (
         NULL,
         Batch,
+        Change,
         Client,
         Consumer,
         GroupConsumer,
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
         SyncConsumer,
         SyncGroupConsumer,
         SyncProducer,
+        SyncTable,
+        Table,
         TimePosition,
         TopicPartition,
         TopicRange,
@@ -68,6 +71,7 @@ else:
 __all__ = [
     "NULL",
     "Batch",
+    "Change",
     "Client",
     "Consumer",
     "GroupConsumer",
@@ -94,6 +98,8 @@ __all__ = [
     "SyncConsumer",
     "SyncGroupConsumer",
     "SyncProducer",
+    "SyncTable",
+    "Table",
     "TimePosition",
     "TopicPartition",
     "TopicRange",

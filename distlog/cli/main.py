@@ -40,6 +40,7 @@ COMMANDS = (
         "produce", "distlog.cli.records.produce", "append each line of a file or a pipe as a record"
     ),
     Command("consume", "distlog.cli.records.consume", "print records"),
+    Command("get", "distlog.cli.records.get", "print the latest value of a key"),
     Command("cluster", "distlog.cli.admin.cluster", "show the nodes, and change the members"),
     Command(
         "leave", "distlog.cli.admin.leave", "remove a running node from its cluster, and stop it"

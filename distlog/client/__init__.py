@@ -7,7 +7,7 @@
         async with client.consume(start=offset) as records:
             async for record in records: ...
 
-Each package imports only those below it: `sync`, then `producing` and `consuming`, then `transport`.
+Each package imports only those below it: `sync`, then `tables`, then `producing` and `consuming`, then `transport`.
 
     SyncClient (the same API without `async`) -> LoopThread
        |
@@ -17,6 +17,7 @@ Each package imports only those below it: `sync`, then `producing` and `consumin
            |      +------ ProduceStream (one ProduceBatch call)
            -> GroupConsumer -- GroupSession -- GroupMembership (heartbeats, commits) -- Groups (the calls)
            |      +------ PartitionReader of each assigned partition
+           -> Table -- TableFollower -- PartitionReader of each partition
            -> Consumer -- PartitionReader -- BatchStream (one ConsumeBatch call, read ahead)
                   +-----------+--> Routing (chooses the node) -> generated stubs -> Connections (choose the connection)
                               attempts (classifies failures, paces retries)
@@ -57,6 +58,9 @@ from distlog.client.sync.sync_client import SyncClient
 from distlog.client.sync.sync_consumer import SyncConsumer
 from distlog.client.sync.sync_group_consumer import SyncGroupConsumer
 from distlog.client.sync.sync_producer import SyncProducer
+from distlog.client.sync.sync_table import SyncTable
+from distlog.client.tables.changes import Change
+from distlog.client.tables.table import Table
 from distlog.client.values import (
     NULL,
     Headers,
@@ -80,6 +84,7 @@ from distlog.client.values import (
 __all__ = [
     "NULL",
     "Batch",
+    "Change",
     "Client",
     "Consumer",
     "GroupConsumer",
@@ -106,6 +111,8 @@ __all__ = [
     "SyncConsumer",
     "SyncGroupConsumer",
     "SyncProducer",
+    "SyncTable",
+    "Table",
     "TimePosition",
     "TopicPartition",
     "TopicRange",

@@ -68,6 +68,8 @@ from distlog.client.responses import (
     rule_of,
     topic_range_of,
 )
+from distlog.client.tables.follower import TableFollower
+from distlog.client.tables.table import Table
 from distlog.client.traced import tracer_of
 from distlog.client.transport.attempts import (
     PAUSE_FIRST_S,
@@ -189,7 +191,7 @@ class Client:
         self._timeout_s = TIMEOUT_S if timeout_s is None else seconds("timeout_s", timeout_s)
         self._follower_timeout_s = math.inf if timeout_s is None else timeout_s
         # Producers and consumers of this client that may still be open: their tasks and streams must not outlive the connections.
-        self._open: list[Producer | Consumer | GroupSession] = []
+        self._open: list[Producer | Consumer | GroupSession | TableFollower] = []
         # Whether group sessions run in their own thread, and that thread from the first session on.
         self.needs_group_thread = carrier is None
         self._group_thread: GroupThread | None = None
@@ -244,6 +246,8 @@ class Client:
                 await each.give_up()
             elif isinstance(each, Consumer):
                 each.cut_off()
+            elif isinstance(each, TableFollower):
+                each.close()
         self._open.clear()
         if self._routing.is_of_this_loop:
             self._single.close()
@@ -509,6 +513,21 @@ class Client:
             partition=optional_number("partition", partition),
             describe=lambda: self.describe_topic(settings.topic, prefer=settings.prefer),
         )
+
+    def table(self, topic: str = "", *, prefix: bytes = b"") -> Table:
+        """Return the latest value of each key of a topic, as a read-only mapping that follows the topic.
+
+        Opening it reads the whole topic into memory, so the topic should be compacted.  Records without a key are ignored.
+        prefix: keep only the keys that begin with these bytes.
+        """
+        topic = topic_name(topic) or DEFAULT_TOPIC
+        settings = ReadSettings(
+            topic, False, "", timeout_s=self._timeout_s, outage_timeout_s=math.inf
+        )
+        describe = partial(self.describe_topic, topic)
+        follower = TableFollower(self._routing, settings, bytes_of(prefix, "a prefix"), describe)
+        self._keep(follower)
+        return Table(follower, partial(self.produce, topic))
 
     async def read(
         self,
@@ -958,7 +977,7 @@ class Client:
     def _deadline(self) -> Deadline:
         return Deadline(self._timeout_s)
 
-    def _keep(self, opened: Producer | Consumer | GroupSession) -> None:
+    def _keep(self, opened: Producer | Consumer | GroupSession | TableFollower) -> None:
         self._open = [
             each
             for each in self._open

@@ -609,6 +609,17 @@ class AnswerInvalid(DistlogError):
 
 
 @dataclass(eq=False)
+class KeyChanged(DistlogError):
+    """The key of a table does not have the expected record. Nothing was written. Read it again with `latest`, then decide."""
+
+    reason = "KEY_CHANGED"
+    text = "the value of key {key!r} is at offset {actual}, not {expected} (-1: it has none): read it again, then decide"
+    key: str
+    expected: int
+    actual: int
+
+
+@dataclass(eq=False)
 class ProducerStopped(DistlogError):
     """The producer was closed, or had stopped at an earlier record. This record was not written. Open a new producer."""
 

@@ -42,7 +42,7 @@ def environment(log: Cluster) -> dict[str, str]:
     [
         ("A script", "0 b'customer 7' b'2 apples'"),
         ("Event sourcing: decide, and write only if nothing has changed", "True False"),
-        ("The latest value of each key", "{b'apple': b'5', b'pear': b'4'}"),
+        ("A configuration store", "b'debug' b'3'"),
         ("CSV in, CSV out", ""),
         ("pandas and Arrow", "20.333333333333332"),
         ("A million messages, with progress", "1,000,000 of 1,000,000 are safe"),
@@ -65,6 +65,13 @@ def test_program_runs_to_completion(title: str, output: str, log: Cluster, tmp_p
         assert (tmp_path / "copy.csv").read_bytes().decode() == PEOPLE
     if title.startswith("pandas"):
         assert list(pd.read_parquet(tmp_path / "measures.parquet")["celsius"]) == [20.5, 21.0, 19.5]
+
+
+def test_programs_with_tables_run(log: Cluster) -> None:
+    page = PAGE.with_name("compaction.md").read_text("utf-8")
+    program = "\n".join(re.findall(r"^```python\n(.*?)^```", page, re.M | re.S))
+    told = subprocess.check_output([sys.executable, "-c", program], env=environment(log), text=True)
+    assert told == "b'Lima' Change(key=b'carol', value=b'Lima')\nb'Lima, Peru'\n"
 
 
 def test_workers_share_the_work(log: Cluster, tmp_path: Path) -> None:

@@ -55,6 +55,8 @@ class ReadSettings:
     outage_timeout_s: float
     record_timeout_s: float = RECORD_TIMEOUT_S
     prefetch_size: int = PREFETCH_SIZE
+    # Read only the topic with this id, and not a later one of the same name; 0: any.
+    topic_id: int = 0
 
 
 class PartitionReader:
@@ -83,6 +85,8 @@ class PartitionReader:
         # Whether the reader may skip trimmed records: only before the first batch.
         self._follows_trim = start is None
         self._end = end
+        # The records before this offset are known to exist.
+        self._due_offset = end or 0
         self._prefetch_size = prefetch_size
         self._request = log_pb2.ConsumeBatchRequest(
             topic=settings.topic,
@@ -92,6 +96,7 @@ class PartitionReader:
             else log_pb2.CONSISTENCY_LINEARIZABLE,
             attributes_known=ATTRIBUTE_KAFKA | KNOWS_GAPS,
             counts_partitions=counts_partitions,
+            topic_id=settings.topic_id,
         )
         self._stream: BatchStream | None = None
         # How often the reader changed the node; an index into the read order.
@@ -113,6 +118,7 @@ class PartitionReader:
             try:
                 if self._stream is None:
                     self._stream = await self._open()
+                    self._stream.expect(self._due_offset)
                 found = await self._stream.next()
             except DistlogError as error:
                 if not self._follow_trim(error):
@@ -124,6 +130,12 @@ class PartitionReader:
             return found
         self.close()
         return None
+
+    def expect(self, offset: int) -> None:
+        """Note that the log reaches `offset`, so that the reader leaves a node that does not send the records before it."""
+        self._due_offset = offset
+        if self._stream is not None:
+            self._stream.expect(offset)
 
     @property
     def is_at_end(self) -> bool:

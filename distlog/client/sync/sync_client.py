@@ -24,6 +24,8 @@ from distlog.client.producing.producer import Producer, is_orderly
 from distlog.client.sync.sync_consumer import SyncConsumer
 from distlog.client.sync.sync_group_consumer import SyncGroupConsumer
 from distlog.client.sync.sync_producer import SyncProducer
+from distlog.client.sync.sync_table import SyncTable
+from distlog.client.tables.table import Table
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -170,6 +172,14 @@ class SyncClient:
         if isinstance(consumer, Consumer):
             return SyncConsumer(self, self._thread, consumer)
         return SyncGroupConsumer(self, self._thread, session_of(consumer))
+
+    def table(self, topic: str = "", *, prefix: bytes = b"") -> SyncTable:
+        """Read a topic to its end, and return the latest value of each key; see `Client.table`."""
+
+        async def open_table() -> Table:
+            return await self._client.table(topic, prefix=prefix)
+
+        return SyncTable(self, self._thread, self._thread.run(open_table()))
 
     list_groups = _waiting(Client.list_groups)
     describe_group = _waiting(Client.describe_group)

@@ -185,6 +185,8 @@ class BatchStream:
         self._next_offset = request.offset
         self._partition = request.partition
         self._end = end
+        # The node must not stay silent before this offset.
+        self._due_offset = end or 0
         self._prefetch_size = prefetch_size
         self._silence_max_s = silence_max_s
         self._batches: deque[Batch | PartitionCount] = deque()
@@ -199,7 +201,7 @@ class BatchStream:
         self._idle_timeout = IdleTimeout(
             silence_max_s,
             progress=lambda: self._next_offset,
-            is_waiting=lambda: self._is_waiting,
+            is_waiting=lambda: self._is_waiting and self._next_offset < self._due_offset,
             cut=self._cut,
         )
         self._task = asyncio.create_task(self._read_all(), name=f"consume {node.address}")
@@ -209,7 +211,7 @@ class BatchStream:
         while not self._batches:
             if self._failure is not None:
                 raise self._failure
-            if self._end is not None:
+            if self._next_offset < self._due_offset:
                 self._idle_timeout.watch()
             self._ready.clear()
             self._is_waiting = True
@@ -222,6 +224,12 @@ class BatchStream:
             self._size -= len(found.frames)
             self._room.set()
         return found
+
+    def expect(self, offset: int) -> None:
+        """Limit the silence of the node as if the stream ended at `offset`."""
+        self._due_offset = offset
+        if self._is_waiting and self._next_offset < offset:
+            self._idle_timeout.watch()
 
     def close(self) -> None:
         """End the call and drop the prefetched batches."""

@@ -12,28 +12,39 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+import numpy as np
+
 from distlog.api.log.v1 import log_pb2
 from distlog.errors import InvalidRequest, RecordTooLarge
-from distlog.records.block import ATTRIBUTE_STRUCTURED, KAFKA_HEADER_SIZE, PREFIX_SIZE, Block
+from distlog.records.block import (
+    ATTRIBUTE_STRUCTURED,
+    KAFKA_HEADER_SIZE,
+    PREFIX_SIZE,
+    Block,
+    frame_positions,
+)
 from distlog.records.kafka import BatchRefused, check_batch
 from distlog.records.kafka.checking import RecordRules
 from distlog.records.kafka.packing import NO_TIME, TIME_MAX_MS, kafka_block, loose_record, stamped
-from distlog.records.kafka.refusals import BatchTooLarge, RecordTooOld
+from distlog.records.kafka.refusals import BatchTooLarge, KeyMissing, RecordTooOld
 from distlog.state.configs import TimestampLimits
 
 # Kafka's encoding adds at most this to a record, beside its value, key and headers.
 RECORD_OVERHEAD = 64
 # The event loop converts `ProduceBatchRequest.records` one by one, so their number is limited.
 RECORD_COUNT_MAX = 1000
+# Protobuf libraries write fields in the order of their numbers, so a `Record` with a key begins with this tag.
+KEY_TAG = 0x0A
 
 
 class LeaderTime(NamedTuple):
-    """The time that records without one get, and the time that those with one are checked against."""
+    """The time that records without one get, the time that those with one are checked against, and the topic's rules."""
 
     now_ms: int
     latest_ms: int
     # Those of the topic.
     limits: TimestampLimits = TimestampLimits()
+    needs_key: bool = False
 
     @property
     def earliest_ms(self) -> int:
@@ -45,6 +56,8 @@ def block_of(
 ) -> Block:
     """Return the record of a request as a block.  Raises RecordTooLarge, with the size that would be stored."""
     data, attributes = request.record, 0
+    if not request.HasField("key") and time().needs_key:
+        raise _key_missing()
     if request.headers or request.HasField("key"):
         key = request.key if request.HasField("key") else None
         record = log_pb2.NewRecord(key=key, headers=request.headers, value=data)
@@ -69,6 +82,8 @@ def block_of_records(
     block = Block.from_records([_stored(record) for record in records], ATTRIBUTE_STRUCTURED)
     # The limits apply to this form, so they are the same with and without nulls and times.
     check_block(block, record_size_max, batch_size_max)
+    if time.needs_key:
+        check_keys(block)
     if any(map(_needs_kafka, records)):
         return kafka_block([_loose(record, time) for record in records])
     return block
@@ -136,6 +151,19 @@ def check_block(block: Block, record_size_max: int, batch_size_max: int) -> None
         raise InvalidRequest(field="block", problem=problem)
 
 
+def check_keys(block: Block) -> None:
+    """Raise InvalidRequest unless every record has a key.  The block holds no Kafka batch."""
+    if not block.attributes & ATTRIBUTE_STRUCTURED or not block.lengths.all():
+        raise _key_missing()
+    starts = frame_positions(block.lengths).astype(np.intp) + PREFIX_SIZE
+    if (np.frombuffer(block.frames, dtype=np.uint8)[starts] != KEY_TAG).any():
+        raise _key_missing()
+
+
+def _key_missing() -> InvalidRequest:
+    return InvalidRequest("key", KeyMissing.text)
+
+
 def checked_kafka_block(
     block: Block, record_size_max: int, batch_size_max: int, time: LeaderTime
 ) -> Block:
@@ -146,18 +174,21 @@ def checked_kafka_block(
     is_one = block.record_count == 1
     size_max = record_size_max if is_one else batch_size_max
     records_size_max = size_max + RECORD_OVERHEAD * block.record_count
+    rules = RecordRules(needs_key=time.needs_key, earliest_ms=time.earliest_ms)
     try:
         found = check_batch(
             block.frames[PREFIX_SIZE:],
             size_max=KAFKA_HEADER_SIZE + RECORD_OVERHEAD + size_max,
             unpacked_size_max=records_size_max,
             record_size_max=record_size_max + RECORD_OVERHEAD,
-            rules=RecordRules(earliest_ms=time.earliest_ms) if time.earliest_ms > 0 else None,
+            rules=rules if time.needs_key or time.earliest_ms > 0 else None,
         )
     except BatchTooLarge as error:
         if is_one:
             raise RecordTooLarge(error.size, size_max) from None
         raise InvalidRequest("block", str(error)) from None
+    except KeyMissing:
+        raise _key_missing() from None
     except BatchRefused as error:
         raise InvalidRequest("block", str(error)) from None
     if found.oversize:

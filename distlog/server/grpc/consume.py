@@ -153,10 +153,18 @@ class ConsumeCalls:
                 if request.HasField("min_offset"):
                     await self._log.wait_for(name, request.min_offset)
                 await check_start(self._log, name, request.offset, consistency)
+                if not self._has_id(name, request.topic_id):
+                    await self._log.confirm()
             # As in `consume_stream`.
             await context.send_initial_metadata(())
+            if not self._has_id(name, request.topic_id):
+                raise not_found(name)
             with self.read_budget.reader(context.peer()) as reader:
                 await tail.run(reader)
+
+    def _has_id(self, name: TopicPartition, topic_id: int) -> bool:
+        """Tell whether the topic has this id here; 0 stands for any."""
+        return not topic_id or self._log.topic_id(name.topic) == topic_id
 
 
 def consistency_of(

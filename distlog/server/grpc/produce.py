@@ -49,6 +49,7 @@ from distlog.server.grpc.blocks import (
     block_of,
     block_of_records,
     check_block,
+    check_keys,
     checked_kafka_block,
 )
 from distlog.server.grpc.calls import OpenStreams
@@ -127,8 +128,9 @@ class ProduceCalls:
         return min(own, limits.topic_record_size_max) if own else limits.record_size_max
 
     def time(self, topic: str) -> LeaderTime:
-        limits = self.log.settings(topic).configs.timestamp_limits
-        return LeaderTime(self.log.wall_ms(), self.log.latest_ms(), limits)
+        settings = self.log.settings(topic)
+        limits, needs_key = settings.configs.timestamp_limits, settings.compaction is not None
+        return LeaderTime(self.log.wall_ms(), self.log.latest_ms(), limits, needs_key)
 
     async def propose(
         self,
@@ -358,6 +360,8 @@ class ProduceBatchCall:
         block = Block.decode(encoded, known=ATTRIBUTES_KNOWN)
         if not block.attributes & ATTRIBUTE_KAFKA:
             check_block(block, *limits)
+            if calls.log.settings(request.topic).compaction is not None:
+                check_keys(block)
             return block
         check = partial(checked_kafka_block, block, *limits, calls.time(request.topic))
         # Unpacking takes longer than an event loop should wait.

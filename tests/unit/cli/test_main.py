@@ -29,6 +29,7 @@ HELPS = {
     "serve": ["serve", "--help"],
     "produce": ["produce", "--help"],
     "consume": ["consume", "--help"],
+    "get": ["get", "--help"],
     "cluster": ["cluster", "--help"],
     "cluster_status": ["cluster", "status", "--help"],
     "cluster_rejoin": ["cluster", "rejoin", "--help"],

@@ -227,7 +227,7 @@ class Error(_message.Message):
     def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., text: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ConsumeBatchRequest(_message.Message):
-    __slots__ = ("topic", "offset", "consistency", "min_offset", "partition", "attributes_known", "counts_partitions")
+    __slots__ = ("topic", "offset", "consistency", "min_offset", "partition", "attributes_known", "counts_partitions", "topic_id")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
@@ -235,6 +235,7 @@ class ConsumeBatchRequest(_message.Message):
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     ATTRIBUTES_KNOWN_FIELD_NUMBER: _ClassVar[int]
     COUNTS_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     topic: str
     offset: int
     consistency: Consistency
@@ -242,7 +243,8 @@ class ConsumeBatchRequest(_message.Message):
     partition: int
     attributes_known: int
     counts_partitions: bool
-    def __init__(self, topic: _Optional[str] = ..., offset: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ..., attributes_known: _Optional[int] = ..., counts_partitions: _Optional[bool] = ...) -> None: ...
+    topic_id: int
+    def __init__(self, topic: _Optional[str] = ..., offset: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ..., attributes_known: _Optional[int] = ..., counts_partitions: _Optional[bool] = ..., topic_id: _Optional[int] = ...) -> None: ...
 
 class ConsumeBatchResponse(_message.Message):
     __slots__ = ("base_offset", "record_count", "attributes", "timestamp_ms", "data_crc32c", "frames", "partition", "partition_count")

@@ -1,0 +1,80 @@
+"""The changes of a table that one reader has not taken yet."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict, deque
+from typing import NamedTuple, Self
+
+from distlog.errors import DistlogError
+
+# A reader gets every change while it is at most this far behind, in changes and in bytes of their keys and values.
+CHANGE_COUNT_MAX = 10_000
+CHANGES_SIZE_MAX = 16 << 20
+
+
+class Change(NamedTuple):
+    """A key of a table and its new value."""
+
+    key: bytes
+    # None: the key was deleted.
+    value: bytes | None
+
+
+class Changes:
+    """Returned by `Table.changes`.  An async iterator of Change, which ends when the table is closed."""
+
+    def __init__(self) -> None:
+        self._queue: deque[Change] = deque()
+        self._size = 0
+        # Changes that found the queue full; they come after it.  By key: whether the reader knows a value, and the newest one.
+        # Invariant: each key is in the table, or the reader believes so.  So this never outgrows the table, and shares its values.
+        self._merged: OrderedDict[bytes, tuple[bool, bytes | None]] = OrderedDict()
+        self._arrived = asyncio.Event()
+        self._is_ended = False
+        self._failure: DistlogError | None = None
+
+    def add(self, change: Change, *, had_value: bool) -> None:
+        """Add a change.  had_value: whether its key was in the table before."""
+        key, value = change
+        if self._merged or len(self._queue) >= CHANGE_COUNT_MAX or self._size >= CHANGES_SIZE_MAX:
+            is_known, _ = self._merged.pop(key, (had_value, None))
+            if is_known or value is not None:
+                self._merged[key] = is_known, value
+        else:
+            self._queue.append(change)
+            self._size += _size_of(change)
+        self._arrived.set()
+
+    def end(self, failure: DistlogError | None = None) -> None:
+        """End the iteration after the remaining changes, with `failure` if there is one."""
+        self._is_ended, self._failure = True, failure
+        self._arrived.set()
+
+    async def wait(self) -> Change | None:
+        """Wait for the next change and return it; None at the end.  Safe to cancel."""
+        while not (self._queue or self._merged):
+            if self._failure is not None:
+                raise self._failure
+            if self._is_ended:
+                return None
+            self._arrived.clear()
+            await self._arrived.wait()
+        if not self._queue:
+            key, (_, value) = self._merged.popitem(last=False)
+            return Change(key, value)
+        self._size -= _size_of(self._queue[0])
+        return self._queue.popleft()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change:
+        change = await self.wait()
+        if change is None:
+            raise StopAsyncIteration
+        return change
+
+
+def _size_of(change: Change) -> int:
+    return len(change.key) + len(change.value or b"")

@@ -1,0 +1,234 @@
+"""Keeps a table up to date, in rounds.
+
+    describe the topic (linearizable) -> read up to its ends -> answer the callers who asked before the round began -> wait
+
+A round begins when a caller needs one, and otherwise every few seconds.  Between rounds the readers follow the topic by themselves.  A
+round starts a new load if the topic was created again, if retention has overtaken a reader, or if compaction may have removed a tombstone
+that the table has not read.  Lookups see the old contents until the new ones are complete.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from weakref import WeakSet
+
+from distlog.client.consuming.partition_reader import ReadSettings
+from distlog.client.forks import FORKS
+from distlog.client.tables.changes import Change, Changes
+from distlog.client.tables.load import Moment, TopicLoad, failure_of
+from distlog.client.transport.attempts import RETRIED
+from distlog.client.transport.routing import Routing
+from distlog.client.values import Record, TopicRange
+from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, TopicNotFound
+
+logger = logging.getLogger("distlog.client.table")
+
+# The longest time between two rounds, and the time after a failed one.
+ROUND_INTERVAL_S, RETRY_INTERVAL_S = 5.0, 1.0
+# A round fails after this many loads that could not be finished.
+LOAD_COUNT_MAX = 5
+
+
+class TableFollower:
+    """The contents of a table, and the task that keeps them up to date."""
+
+    def __init__(
+        self,
+        routing: Routing,
+        settings: ReadSettings,
+        prefix: bytes,
+        describe: Callable[[], Awaitable[TopicRange]],
+    ) -> None:
+        self.routing = routing
+        self.settings = settings
+        self.prefix = prefix
+        self._describe = describe
+        # The contents that lookups see, and their load; None: the table is not open yet, or its topic was deleted.
+        self.records: dict[bytes, Record] = {}
+        self.shown: TopicLoad | None = None
+        # The load that reads now: `shown`, or its successor.
+        self._load: TopicLoad | None = None
+        # Why lookups must fail; None while the table follows its topic, or waits for an outage to end.
+        self.failure: DistlogError | None = InvalidRequest(
+            "table", "it is not open: use `async with`, or await it"
+        )
+        # The error of the last round.
+        self.last_error: DistlogError | None = None
+        # The callers who wait for the next round, and those of the current one.
+        self._waiting: list[asyncio.Future[TopicLoad]] = []
+        self._served: list[asyncio.Future[TopicLoad]] = []
+        self._due = asyncio.Event()
+        self._changes = WeakSet[Changes]()
+        self._task: asyncio.Task[None] | None = None
+        self.is_closed = False
+
+    async def next_round(self) -> TopicLoad:
+        """Return the load after a round that begins after this call.  Raises the error of that round."""
+        FORKS.check()
+        if self.is_closed:
+            raise self.failure or _closed()
+        if self._task is None:
+            self._task = asyncio.create_task(self._run(), name=f"table {self.settings.topic}")
+            self._task.add_done_callback(lambda task: self.close(failure_of(task)))
+        answer: asyncio.Future[TopicLoad] = asyncio.get_running_loop().create_future()
+        self._waiting.append(answer)
+        self._due.set()
+        return await answer
+
+    async def current(self) -> TopicLoad:
+        """Return the load once it has every record that was acknowledged before this call, also those behind an open transaction."""
+        while True:
+            load = await self.next_round()
+            ends = {each.partition: each.high_watermark for each in load.topic.partitions}
+            if await reached(load, ends):
+                return load
+
+    def changes(self) -> Changes:
+        """Return the changes from now on."""
+        changes = Changes()
+        if self.is_closed:
+            changes.end(self.failure)
+        self._changes.add(changes)
+        return changes
+
+    def close(self, failure: DistlogError | None = None) -> None:
+        """Stop following.  Lookups keep working, unless there is a `failure`."""
+        if self.is_closed:
+            return
+        self.is_closed, self.failure = True, failure or self.failure
+        if self._task is not None:
+            self._task.cancel()
+        self._drop_load()
+        self._served += self._waiting
+        self._answer(failure or _closed())
+        self._end_changes(failure)
+
+    # --- Rounds ---
+
+    async def _run(self) -> None:
+        while True:
+            self._due.clear()
+            self._served, self._waiting = self._waiting, []
+            try:
+                load = await self._catch_up()
+            except DistlogError as error:
+                self._note_failure(error)
+                self._answer(error)
+            else:
+                self.failure = self.last_error = None
+                self._answer(load)
+            if self.last_error is not None and not self._waiting:
+                # A failed reader has asked for this round already.
+                self._due.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(
+                    RETRY_INTERVAL_S if self.last_error else ROUND_INTERVAL_S
+                ):
+                    await self._due.wait()
+
+    async def _catch_up(self) -> TopicLoad:
+        """Read to the end of the topic, with a new load if necessary, and show the result."""
+        attempt, was_slow = 0, False
+        while True:
+            asked_at = Moment()
+            topic = await self._describe()
+            load = self._load_for(topic)
+            attempt += 1
+            try:
+                is_complete = await load.catch_up(topic, asked_at)
+            except (OffsetOutOfRange, TopicNotFound):
+                if attempt >= LOAD_COUNT_MAX:
+                    raise
+                continue
+            if not is_complete and was_slow:
+                logger.warning(
+                    "loading the table takes longer than delete.retention.ms, so it may keep keys that were deleted meanwhile: raise "
+                    "that setting topic=%s delete_retention_ms=%d",
+                    *(topic.name, topic.delete_retention_ms),
+                )
+            elif not is_complete:
+                was_slow = load is not self.shown
+                self._drop_load()
+                continue
+            self._show(load)
+            return load
+
+    def _load_for(self, topic: TopicRange) -> TopicLoad:
+        """Return the current load, or a new one if it cannot continue."""
+        if self._load is not None and (
+            self._load.is_ended or self._load.topic.topic_id != topic.topic_id
+        ):
+            self._drop_load()
+        if self._load is None:
+            self._load = TopicLoad(self.routing, self.settings, topic, self.prefix, self._due.set)
+        return self._load
+
+    def _drop_load(self) -> None:
+        if self._load is not None:
+            self._load.close()
+            self._load = None
+
+    def _show(self, load: TopicLoad | None) -> None:
+        """Let lookups see the contents of a load, or nothing, and report the differences."""
+        if load is self.shown:
+            return
+        before, self.shown = self.records, load
+        self.records = records = {} if load is None else load.contents.records
+        if load is not None:
+            load.contents.on_change = self._tell
+        if self._changes:
+            for key in before.keys() - records.keys():
+                self._tell(key, before[key], None)
+            for key, record in records.items():
+                if key not in before or before[key].value != record.value:
+                    self._tell(key, before.get(key), record)
+
+    def _tell(self, key: bytes, old: Record | None, new: Record | None) -> None:
+        if self._changes:
+            change = Change(key, None if new is None else new.value)
+            for each in self._changes:
+                each.add(change, had_value=old is not None)
+
+    def _note_failure(self, error: DistlogError) -> None:
+        if self.last_error is None and self.failure is None:
+            logger.warning(
+                "the table cannot follow its topic, and keeps trying topic=%s problem=%s",
+                self.settings.topic,
+                error,
+            )
+        self.last_error = error
+        if isinstance(error, TopicNotFound):
+            self._drop_load()
+            self._show(None)
+        elif not isinstance(error, RETRIED):
+            self.failure = error
+            self._end_changes(error)
+
+    def _answer(self, outcome: TopicLoad | DistlogError) -> None:
+        served, self._served = self._served, []
+        for each in served:
+            if each.done():
+                continue
+            if isinstance(outcome, DistlogError):
+                each.set_exception(type(outcome)(**outcome.fields()))
+            else:
+                each.set_result(outcome)
+
+    def _end_changes(self, failure: DistlogError | None) -> None:
+        for each in self._changes:
+            each.end(failure)
+        self._changes.clear()
+
+
+async def reached(load: TopicLoad, ends: Mapping[int, int]) -> bool:
+    """Wait until a load has read up to `ends`; return False if it ends before."""
+    while not load.has_reached(ends) and not load.is_ended:
+        await load.moved()
+    return load.has_reached(ends)
+
+
+def _closed() -> InvalidRequest:
+    return InvalidRequest("table", "it is closed: open another one")

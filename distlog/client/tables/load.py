@@ -1,0 +1,169 @@
+"""One load of a table: reads all partitions of a topic from their starts, and then follows them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+from distlog.base.runtime import SystemClock
+from distlog.client.batches import Batch
+from distlog.client.consuming.consumer import PREFETCH_SIZE_MIN
+from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
+from distlog.client.tables.contents import Contents
+from distlog.client.transport.routing import Routing
+from distlog.client.values import TopicRange
+from distlog.errors import DistlogError, InvalidRequest, Unreachable
+
+
+class Moment:
+    """A point in time on two clocks: the loop's stands still while the machine sleeps, and the wall clock can be set back."""
+
+    def __init__(self) -> None:
+        self._loop_s = asyncio.get_running_loop().time()
+        self._wall_ms = SystemClock().wall_ms()
+
+    def age_ms(self) -> float:
+        now = Moment()
+        return max(1000 * (now._loop_s - self._loop_s), now._wall_ms - self._wall_ms)
+
+
+class TopicLoad:
+    """Keeps `contents` up to date with one topic, until `close` or a failure."""
+
+    def __init__(
+        self,
+        routing: Routing,
+        settings: ReadSettings,
+        topic: TopicRange,
+        prefix: bytes,
+        wake: Callable[[], None],
+    ) -> None:
+        """wake(): asks for a new description of the topic, because a reader has failed or has found more partitions."""
+        self._routing = routing
+        self._settings = replace(settings, topic_id=topic.topic_id)
+        self._wake = wake
+        # The newest description, and its start offsets by partition.
+        self.topic = topic
+        self._starts: dict[int, int] = {}
+        self.contents = Contents(prefix)
+        # By partition: the records before this offset are in `contents`.
+        self.positions: dict[int, int] = {}
+        # The table has all deletions up to this moment.  `_has_skipped`: it has passed a gap since that was checked.
+        self._current_at = Moment()
+        self._has_skipped = False
+        self._readers: dict[int, PartitionReader] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+        # Set when a position moves or the load ends.
+        self._moved = asyncio.Event()
+        self.failure: DistlogError | None = None
+        self.is_ended = False
+
+    async def catch_up(self, topic: TopicRange, asked_at: Moment) -> bool:
+        """Read the committed records of a description that was requested at `asked_at`; return False if a deletion may be missing.
+
+        Raises the error of a reader, and Unreachable if no record arrives for the client's timeout.
+        """
+        self._adopt(topic)
+        ends = {each.partition: each.high_watermark for each in topic.partitions}
+        for partition, end in ends.items():
+            self._readers[partition].expect(end)
+        while not self.has_reached(ends) and not self.is_ended:
+            try:
+                async with asyncio.timeout(self._settings.timeout_s):
+                    await self.moved()
+            except TimeoutError:
+                problem = f"no record of {topic.name} arrived for {self._settings.timeout_s:g} s"
+                raise Unreachable(", ".join(self._routing.addresses), problem) from None
+        if self.failure is not None:
+            raise self.failure
+        self.contents.settle(ends)
+        # The cleaner keeps a tombstone for at least this long after it was written, and removing one leaves a gap.
+        is_late = self._has_skipped and self._current_at.age_ms() >= topic.delete_retention_ms
+        self._current_at, self._has_skipped = asked_at, False
+        return not is_late
+
+    def has_reached(self, ends: Mapping[int, int]) -> bool:
+        return all(self.positions.get(partition, 0) >= end for partition, end in ends.items())
+
+    async def moved(self) -> None:
+        """Wait until a position moves, or the load ends."""
+        await self._moved.wait()
+
+    def close(self) -> None:
+        """Stop reading.  The contents stay."""
+        self.is_ended = True
+        for task in self._tasks:
+            task.cancel()
+        for reader in self._readers.values():
+            reader.close()
+        self._tell()
+
+    def _adopt(self, topic: TopicRange) -> None:
+        """Open new partitions, and forget the records that retention has removed."""
+        self.topic, partitions = topic, topic.partitions
+        self.contents.has_partitions = len(partitions) > 1
+        starts = {each.partition: each.start_offset for each in partitions}
+        if starts != self._starts:
+            self._starts = starts
+            self.contents.trim(starts)
+        for each in partitions[len(self._readers) :]:
+            reader = PartitionReader(
+                self._routing,
+                self._settings,
+                each.partition,
+                start=each.start_offset,
+                end=None,
+                prefetch_size=max(
+                    PREFETCH_SIZE_MIN, self._settings.prefetch_size // len(partitions)
+                ),
+                counts_partitions=each.partition == 0,
+            )
+            self._readers[each.partition], self.positions[each.partition] = (
+                reader,
+                each.start_offset,
+            )
+            self._tasks.append(task := asyncio.create_task(self._follow(reader)))
+            task.add_done_callback(self._has_stopped)
+
+    async def _follow(self, reader: PartitionReader) -> None:
+        while (found := await reader.next()) is not None:
+            if isinstance(found, Batch):
+                self._apply(found)
+            elif found > len(self._readers):
+                self._wake()
+            # Prefetched batches arrive without waiting, and the program's other tasks must run too.
+            await asyncio.sleep(0)
+
+    def _apply(self, batch: Batch) -> None:
+        records = list(batch.records())
+        self._has_skipped |= len(records) < len(batch.wanted)
+        # A batch that was under way may hold records that `_adopt` has trimmed already.
+        start = self._starts[batch.partition]
+        if batch.wanted.start < start:
+            records = [each for each in records if each.offset >= start]
+        self.contents.apply(records)
+        self.positions[batch.partition] = batch.wanted.stop
+        self._tell()
+
+    def _has_stopped(self, task: asyncio.Task[None]) -> None:
+        failure = failure_of(task)
+        if not self.is_ended:
+            self.failure = failure
+            self.close()
+            self._wake()
+
+    def _tell(self) -> None:
+        moved, self._moved = self._moved, asyncio.Event()
+        moved.set()
+
+
+def failure_of(task: asyncio.Task[None]) -> DistlogError:
+    """Return why a task of a table has ended."""
+    error = None if task.cancelled() else task.exception()
+    if isinstance(error, DistlogError):
+        return error
+    problem = "somebody cancelled its tasks" if error is None else f"it failed with {error!r}"
+    failure = InvalidRequest("table", f"{problem}: open it again")
+    failure.__cause__ = error
+    return failure

@@ -1,0 +1,260 @@
+"""`Table`: lookups, linearizable reads and conditional writes for the keys of a topic."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Generator,
+    ItemsView,
+    Iterator,
+    Mapping,
+    ValuesView,
+)
+from types import TracebackType
+from typing import Any, Self
+
+from distlog.client.arguments import bytes_of, optional_number
+from distlog.client.producing.partitioning import partition_of_key
+from distlog.client.tables.changes import Changes
+from distlog.client.tables.follower import TableFollower, reached
+from distlog.client.tables.load import TopicLoad
+from distlog.client.transport.attempts import Deadline
+from distlog.client.values import Record, partition_of
+from distlog.errors import DistlogError, InvalidRequest, KeyChanged, OffsetMismatch, Unreachable
+
+# The offset of a key that has no value.
+ABSENT = -1
+
+
+class TableView(Mapping[bytes, bytes]):
+    """The lookups of a table: a read-only mapping in the program's memory.  They work in any thread."""
+
+    def __init__(self, follower: TableFollower) -> None:
+        self._follower = follower
+        self.topic = follower.settings.topic
+
+    def __getitem__(self, key: bytes) -> bytes:
+        return self._records()[bytes_of(key, "a key")].value
+
+    def __len__(self) -> int:
+        return len(self._records())
+
+    def __iter__(self) -> Iterator[bytes]:
+        # A copy, because the table changes while the program iterates.
+        return iter(list(self._records()))
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        return self.snapshot().items()
+
+    def values(self) -> ValuesView[bytes]:
+        return self.snapshot().values()
+
+    def snapshot(self) -> dict[bytes, bytes]:
+        """Return a copy of the present contents."""
+        return {key: record.value for key, record in self._records().copy().items()}
+
+    def record(self, key: bytes) -> Record | None:
+        """Return the record with the value of a key, as far as the table has read; None if the key has no value."""
+        return self._records().get(bytes_of(key, "a key"))
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.topic!r} with {len(self._follower.records)} keys>"
+
+    def _records(self) -> dict[bytes, Record]:
+        if (failure := self._follower.failure) is not None:
+            raise failure.with_traceback(None)
+        return self._follower.records
+
+
+class Table(TableView):
+    """Returned by `Client.table`.  Open it with `async with`, or with `await`."""
+
+    def __init__(self, follower: TableFollower, produce: Callable[..., Awaitable[int]]) -> None:
+        """produce: `Client.produce` for the table's topic."""
+        super().__init__(follower)
+        self._produce = produce
+        self._timeout_s = follower.settings.timeout_s
+        # Conditional writes take turns: all but one would fail on the offset of their partition.
+        self._turn = asyncio.Lock()
+
+    async def __aenter__(self) -> Self:
+        """Read the topic to its end.  Raises TopicNotFound, and the last error if no record arrives for the client's `timeout_s`."""
+        try:
+            await self._follower.next_round()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    def changes(self) -> Changes:
+        """Return an iterator over the changes after this call.  A reader that is far behind gets only the last change of each key."""
+        self._records()
+        return self._follower.changes()
+
+    async def latest(self, key: bytes) -> Record | None:
+        """Return the record with the value of a key; None if it has none.  Sees every write that was acknowledged before the call.
+
+        Afterwards lookups of all other keys are as current.  Raises TopicNotFound, and Unreachable at the client's timeout.
+        """
+        key = self._checked(key)
+        async with self._until(Deadline(self._timeout_s)):
+            return (await self._follower.current()).contents.records.get(key)
+
+    async def put(
+        self, key: bytes, value: bytes, *, if_offset: int | None = None, if_absent: bool = False
+    ) -> int:
+        """Set the value of a key; return the offset of the record once lookups see it.
+
+        if_offset: only if the key's value is still the record with this offset.  if_absent: only if the key has no value.
+        Raises KeyChanged if the condition does not hold, OffsetMismatch if other writers came first until the client's timeout, and the
+        errors of `Client.produce`.
+        """
+        if if_absent and if_offset is not None:
+            raise InvalidRequest("if_absent", "does not go with if_offset")
+        expected = ABSENT if if_absent else optional_number("if_offset", if_offset)
+        return await self._write(self._checked(key), bytes_of(value), expected)
+
+    async def delete(self, key: bytes, *, if_offset: int | None = None) -> int:
+        """Delete a key by writing a tombstone, also if it has no value.  Returns and raises like `put`."""
+        return await self._write(self._checked(key), None, optional_number("if_offset", if_offset))
+
+    def close(self) -> None:
+        """Stop following the topic.  Lookups keep the last contents."""
+        self._follower.close()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self.close()
+
+    # --- Writing ---
+
+    async def _write(self, key: bytes, value: bytes | None, expected: int | None) -> int:
+        deadline = Deadline(self._timeout_s)
+        if expected is not None:
+            load, offset = await self._write_if(key, value, expected, deadline)
+        else:
+            shown = self._follower.shown
+            async with self._until(deadline):
+                load = shown if shown and not shown.is_ended else await self._follower.next_round()
+            # For a new key, `produce` finds out whether partitions were added.
+            record = load.contents.records.get(key)
+            offset = await self._append(load, key, value, record and record.partition, None)
+        # The record is written, so an error would tell the caller something wrong.
+        with contextlib.suppress(DistlogError):
+            async with self._until(deadline):
+                partition = partition_of(offset)
+                if partition not in load.positions or not await reached(
+                    load, {partition: offset + 1}
+                ):
+                    load = await self._follower.current()
+                await self._remove_copies(load, key)
+        return offset
+
+    async def _write_if(
+        self, key: bytes, value: bytes | None, expected: int, deadline: Deadline
+    ) -> tuple[TopicLoad, int]:
+        """Compare in the table, and append unless the partition has grown since."""
+        async with contextlib.AsyncExitStack() as stack:
+            async with self._until(deadline):
+                await stack.enter_async_context(self._turn)
+            while True:
+                async with self._until(deadline):
+                    load = await self._follower.current()
+                record = load.contents.records.get(key)
+                actual = ABSENT if record is None else int(record.offset)
+                if actual != expected:
+                    raise KeyChanged(key.decode(errors="backslashreplace"), expected, actual)
+                # All tables choose the same partition, so only one of their writes finds it unchanged.
+                partition = _home_of(load, key)
+                try:
+                    return load, await self._append(
+                        load, key, value, partition, load.positions[partition]
+                    )
+                except OffsetMismatch:
+                    if not deadline.allows():
+                        raise
+
+    def _append(
+        self,
+        load: TopicLoad,
+        key: bytes,
+        value: bytes | None,
+        partition: int | None,
+        expected_offset: int | None,
+    ) -> Awaitable[int]:
+        """Write a record that is later than those of its key in other partitions, even if their producer's clock is ahead."""
+        home = _home_of(load, key)
+        times = [
+            each.timestamp_ms for each in load.contents.copies_of(key) if each.partition != home
+        ]
+        leader_ms = max(each.last_timestamp_ms for each in load.topic.partitions)
+        timestamp_ms = max(times) + 1 if times and max(times) >= leader_ms else None
+        return self._produce(
+            value,
+            key=key,
+            partition=partition,
+            expected_offset=expected_offset,
+            timestamp_ms=timestamp_ms,
+        )
+
+    async def _remove_copies(self, load: TopicLoad, key: bytes) -> None:
+        """Delete older values of a key in other partitions.  They would come back when compaction removes the key's tombstone."""
+        latest = load.contents.records.get(key)
+        copies = [
+            each for each in load.contents.copies_of(key) if not (each.is_null or each is latest)
+        ]
+        for copy in copies:
+            while copy in load.contents.copies_of(key):
+                end = load.positions[copy.partition]
+                try:
+                    # With the time of the old value, the tombstone hides no newer one.
+                    await self._produce(
+                        None,
+                        key=key,
+                        partition=copy.partition,
+                        expected_offset=end,
+                        timestamp_ms=max(0, copy.timestamp_ms),
+                    )
+                except OffsetMismatch as error:
+                    end = max(end, error.actual - 1)
+                if not await reached(load, {copy.partition: end + 1}):
+                    return
+
+    def _checked(self, key: bytes) -> bytes:
+        key, prefix = bytes_of(key, "a key"), self._follower.prefix
+        if not key.startswith(prefix):
+            raise InvalidRequest("key", f"this table has only the keys that begin with {prefix!r}")
+        return key
+
+    @contextlib.asynccontextmanager
+    async def _until(self, deadline: Deadline) -> AsyncIterator[None]:
+        """Limit a wait for the table; raise the reason at the deadline."""
+        follower = self._follower
+        try:
+            async with asyncio.timeout_at(deadline.end):
+                yield
+        except TimeoutError:
+            problem = (
+                f"the table did not reach the end of {self.topic} in {self._timeout_s:g} s: the cluster has no leader, the table is "
+                "loading, or a transaction is open"
+            )
+            raise Unreachable(
+                ", ".join(follower.routing.addresses), problem
+            ) from follower.last_error
+
+
+def _home_of(load: TopicLoad, key: bytes) -> int:
+    """Return the partition to write a key to: the one that has its value, so that compaction replaces that value."""
+    record = load.contents.records.get(key)
+    return partition_of_key(key, len(load.topic.partitions)) if record is None else record.partition
