@@ -20,7 +20,7 @@ from distlog.cli.records.json_records import json_line
 EXAMPLES = (
     "distlog get users alice",
     "distlog get users alice --json",
-    "distlog get config log-level || echo info",
+    "distlog get config log-level --timeout 5",
 )
 TIMEOUT_S = 60.0
 EXIT_NO_VALUE = 3

@@ -186,6 +186,7 @@ CODES: dict[type[DistlogError], ErrorRow] = {
     errors.UnrecognizedError: NEVER,
     errors.Unreachable: NEVER,
     errors.AnswerInvalid: NEVER,
+    errors.KeyChanged: NEVER,
     errors.ProducerStopped: NEVER,
     errors.ClientForked: NEVER,
     errors.ConfigurationInvalid: NEVER,
