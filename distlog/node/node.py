@@ -22,6 +22,7 @@ from distlog.cluster.raft.rules import Rules, complete_rules
 from distlog.cluster.replica.checkpoints import Recovered
 from distlog.cluster.replica.formation import Formation
 from distlog.cluster.replica.members import ReplacementPolicy
+from distlog.cluster.replica.relay import Relay
 from distlog.cluster.replica.replica import GROUP, Replica, ReplicaInterfaces
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.snapshot.file_channel import FileChannel, FileChannelInterfaces
@@ -98,6 +99,10 @@ class Node:
             events=self,
         )
         self.peers = self._known_peers.peers
+        self.relay = Relay(
+            lambda node_id, payload: self.peers.send(node_id, Channel.CALLS, GROUP, payload),
+            self._known_peers.takes_calls,
+        )
         self.discovery = NodeDiscovery(
             settings, interfaces, self._known_peers, lambda: self.replica
         )
@@ -443,6 +448,7 @@ class Node:
         self.discovery.peer_connected(node_id)
 
     def peer_disconnected(self, node_id: str) -> None:
+        self.relay.peer_disconnected(node_id)
         if self.files is not None:
             self.files.peer_disconnected(node_id)
         if self.replica is not None:
@@ -457,6 +463,11 @@ class Node:
         elif is_known and channel is Channel.FILES:
             assert self.files is not None
             self.files.frame_received(node_id, payload)
+        elif is_known and channel is Channel.CALLS:
+            try:
+                self.relay.frame_received(node_id, payload)
+            except PeerRefused as error:
+                self.peers.refuse(node_id, error)
         elif is_known and channel is Channel.GOSSIP:
             if problem := self.discovery.frame_received(node_id, payload):
                 self.peers.refuse(node_id, PeerRefused(peer=node_id, problem=problem))

@@ -1,4 +1,4 @@
-"""Runs a node as a process: the gRPC server, Kafka, monitoring, signals and the log."""
+"""Runs a node as a process: the gRPC server, Kafka, monitoring, the console, signals and the log."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import logging
 import os
 import resource
 import secrets
+import shutil
 import signal
 import time
 from collections.abc import Callable, Sequence
@@ -27,6 +28,7 @@ from distlog.node.allocator import keep_buffers, return_memory
 from distlog.node.config import ServeConfig, unknown_variables
 from distlog.node.config.kinds import Address
 from distlog.node.config.table import REQUIRED
+from distlog.node.console_port import ConsoleInterfaces, ConsolePort
 from distlog.node.kafka_port import KafkaPort
 from distlog.node.logs import LogMemory, configure_logging, is_json, problem_with
 from distlog.node.monitoring.collector import SecurityCounters
@@ -38,7 +40,7 @@ from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
 from distlog.security.key_files import read_password
 from distlog.security.logins import Logins
-from distlog.security.network import HTTP, KAFKA, TlsNetwork
+from distlog.security.network import CONSOLE, HTTP, KAFKA, TlsNetwork
 from distlog.security.passwords import new_credentials
 from distlog.security.peer_name import peer_name_problem
 from distlog.security.rotated_file import RotatedFile
@@ -168,6 +170,7 @@ async def _run(
         kafka=kafka.listener,
         spans=tracing.counts,
     )
+    console = make_console(config, node, authorization, listener, credentials)
     port = await listener.start()
     address = client_address(config, port)
     _say_what_starts(config)
@@ -176,19 +179,21 @@ async def _run(
             # Before the node, which may take long to start: probes need a response in the meantime.
             await monitor.start(http, config.http_listen.host, config.http_listen.port)
         kafka_address = await kafka.start(kafka_clients)
+        url = await console.start(console_network(credentials))
         await node.start(address, kafka_address)
         authorization.start()
     except BaseException:
         # Otherwise gRPC prints a traceback below the line with the error.
         await listener.stop(0)
         await kafka.stop(0)
+        await console.stop(0)
         monitor.stop()
         raise
-    _announce_when_ready(node, config, address, kafka_address, announce)
+    _announce_when_ready(node, config, address, kafka_address, url, announce)
     await _take_part(node, config, credentials, stopping)
     stops_at = loop.time() + STOP_TIMEOUT_S
     try:
-        return await _shut_down(node, listener, kafka, Durability(config.durability))
+        return await _shut_down(node, (listener, kafka, console), Durability(config.durability))
     finally:
         monitor.stop()
         left_s = max(AUDIT_STOP_TIMEOUT_MIN_S, stops_at - loop.time())
@@ -288,7 +293,7 @@ async def _leave(node: Node) -> None:
 
 
 async def _shut_down(
-    node: Node, listener: Listener, kafka: KafkaPort, durability: Durability
+    node: Node, ports: Sequence[Listener | KafkaPort | ConsolePort], durability: Durability
 ) -> int:
     failure = node.failed.exception() if node.failed.done() else None
     if failure is not None:
@@ -299,12 +304,12 @@ async def _shut_down(
             what,
             exc_info=None if isinstance(failure, DistlogError) else failure,
         )
-        await asyncio.gather(listener.stop(0), kafka.stop(0))
+        await asyncio.gather(*(port.stop(0) for port in ports))
         return 1
     logger.info("stopping")
     await node.hand_over(HAND_OVER_TIMEOUT_S)
     node.replicated_log.refuse_new()
-    await asyncio.gather(listener.stop(CALLS_STOP_TIMEOUT_S), kafka.stop(CALLS_STOP_TIMEOUT_S))
+    await asyncio.gather(*(port.stop(CALLS_STOP_TIMEOUT_S) for port in ports))
     try:
         async with asyncio.timeout(NODE_STOP_TIMEOUT_S):
             await node.stop()
@@ -323,6 +328,7 @@ def _announce_when_ready(
     config: ServeConfig,
     address: str,
     kafka_address: str,
+    console_url: str,
     announce: Callable[[str], None] | None,
 ) -> None:
     """Print the next command when this node first knows a leader.  announce: None: only log an event."""
@@ -336,7 +342,10 @@ def _announce_when_ready(
         announced = True
         if announce is None:
             logger.info(
-                "this node is ready for clients address=%s kafka_address=%s", address, kafka_address
+                "this node is ready for clients address=%s kafka_address=%s console_url=%s",
+                address,
+                kafka_address,
+                console_url,
             )
             return
         kafka = f", and for Kafka clients at {kafka_address}" if kafka_address else ""
@@ -345,6 +354,8 @@ def _announce_when_ready(
         announce(
             f"{config.node_id} is ready for clients at {address}{kafka}. Type next: distlog produce --server {address}{flags} FILE"
         )
+        if console_url:
+            announce(f"{config.node_id} has a console at {console_url}")
 
     log.on_role_change(ready)
     ready()
@@ -374,6 +385,32 @@ def networks(
         handshake_count_max=KAFKA_HANDSHAKE_COUNT_MAX,
     )
     return peers, http, kafka
+
+
+def console_network(credentials: Credentials | None) -> Network:
+    """Return the network of the console.  As for monitoring, a client may show a certificate."""
+    if credentials is None:
+        return TcpNetwork()
+    return TlsNetwork(
+        TcpNetwork(), lambda _: credentials.http_context(), SystemClock(), what=CONSOLE
+    )
+
+
+def make_console(
+    config: ServeConfig,
+    node: Node,
+    authorization: Authorization,
+    listener: Listener,
+    credentials: Credentials | None,
+) -> ConsolePort:
+    def disk_size() -> int:
+        with contextlib.suppress(OSError):
+            return shutil.disk_usage(config.data_dir).total
+        return 0
+
+    worker = ThreadWorker(f"{config.node_id}-console")
+    interfaces = ConsoleInterfaces(SystemClock(), worker, TcpNetwork(), disk_size, credentials)
+    return ConsolePort(config, node, authorization.gate, listener.services, interfaces)
 
 
 def server_credentials(
@@ -425,7 +462,9 @@ def make_authorization(
             administrators=config.acl_administrators,
             node_name=config.tls_peer_name if config.tls_peer_ca is None else "",
             is_reachable=not all(
-                each.is_loopback for each in (config.listen, *config.kafka_listen)
+                each.is_loopback
+                for each in (config.listen, config.console_listen, *config.kafka_listen)
+                if each
             ),
             is_encrypted=config.tls_cert is not None,
             allows_anonymous=config.allow_anonymous,
@@ -466,6 +505,6 @@ def reached_by(config: ServeConfig) -> str:
     if config.tls_cert is not None:
         is_open = bool(config.kafka_listen) and config.kafka_client_certificates != REQUIRED
         return "passwords" if is_open or config.client_certificates != REQUIRED else "certificates"
-    interfaces = (config.listen, config.peer_listen, *config.kafka_listen)
-    is_here = all(address.is_loopback for address in interfaces)
+    interfaces = (config.listen, config.peer_listen, config.console_listen, *config.kafka_listen)
+    is_here = all(address.is_loopback for address in interfaces if address)
     return "loopback" if is_here else "anybody"

@@ -1,14 +1,22 @@
-"""The name of a partition: a typed value inside a node, and a text in checkpoints and in the offline tools' output.
+"""The name of a partition, and the partition of a key.
 
+The name is a typed value inside a node, and a text in checkpoints and in the offline tools' output.
 As text, partition 0 of the topic `orders` is `orders`, and partition 3 is `orders:3`.  Topic names contain no colon, so the text is
 unambiguous.
 """
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import NamedTuple
 
 SEPARATOR = ":"
+# Constants of MurmurHash2 in 32 bits; the seed is that of Kafka.
+SEED = 0x9747B28C
+MULTIPLIER = 0x5BD1E995
+MASK = 0xFFFF_FFFF
+# The size of the cache of partitions by key.  Computing one takes more than a microsecond.
+KEPT_COUNT_MAX = 1 << 14
 
 
 class TopicPartition(NamedTuple):
@@ -28,3 +36,25 @@ def split_log_name(name: str) -> TopicPartition:
     """Parse a text from `log_name`.  Raises ValueError if the partition is not a number."""
     topic, _, partition = name.partition(SEPARATOR)
     return TopicPartition(topic, int(partition or 0))
+
+
+@lru_cache(maxsize=KEPT_COUNT_MAX)
+def partition_of_key(key: bytes, partition_count: int) -> int:
+    """Return the partition of records with a key."""
+    # Java makes the hash positive by dropping its sign bit.
+    return (murmur2(key) & 0x7FFF_FFFF) % partition_count
+
+
+def murmur2(data: bytes) -> int:
+    """Return the MurmurHash2 of `data` as in Kafka's Java client, from 0 to 2^32 - 1."""
+    size = len(data)
+    number = SEED ^ size
+    whole = size & ~3
+    for position in range(0, whole, 4):
+        word = int.from_bytes(data[position : position + 4], "little") * MULTIPLIER & MASK
+        word = (word ^ word >> 24) * MULTIPLIER & MASK
+        number = number * MULTIPLIER & MASK ^ word
+    if whole < size:
+        number = (number ^ int.from_bytes(data[whole:], "little")) * MULTIPLIER & MASK
+    number = (number ^ number >> 13) * MULTIPLIER & MASK
+    return number ^ number >> 15

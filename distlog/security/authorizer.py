@@ -70,6 +70,11 @@ class Authorizer:
         return is_empty and not self.is_behind and not self._needs_login
 
     @property
+    def needs_login(self) -> bool:
+        """Tell whether anonymous clients may do nothing, unless a rule for everybody allows it."""
+        return self._needs_login
+
+    @property
     def answer_count(self) -> int:
         """Return the number of cached decisions."""
         return len(self._answers)

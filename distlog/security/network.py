@@ -67,6 +67,7 @@ HANDSHAKE_TIMEOUT = "SSL handshake is taking longer than"
 # What the log calls a connection, by port.
 PEER = "peer"
 HTTP = "connection for monitoring"
+CONSOLE = "connection to the console"
 KAFKA = "Kafka client"
 
 

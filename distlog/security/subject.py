@@ -13,6 +13,14 @@ ALTERNATIVE_NAMES, ADDRESSES = "x509_subject_alternative_name", "peer_ip"
 COMMON_NAME = "x509_common_name"
 CERTIFICATE = "x509_pem_cert"
 TRANSPORT = "transport_security_type"
+# The properties for each kind of name in a certificate.
+KINDS = {
+    "URI": (ALTERNATIVE_NAMES,),
+    "DNS": (ALTERNATIVE_NAMES,),
+    "EMAIL": (ALTERNATIVE_NAMES,),
+    "IP": (ALTERNATIVE_NAMES, ADDRESSES),
+    "CN": (COMMON_NAME,),
+}
 # Characters that a subject must not contain: controls, blanks, characters that change the direction or the form of a line, and invalid
 # ones.  The list is fixed, because rules are part of the replicated format, and the Python versions in a cluster may have different Unicode
 # tables.
@@ -45,6 +53,16 @@ def subject_of(auth_context: Mapping[str, Sequence[bytes]]) -> str:
     except UnicodeDecodeError:
         return ANONYMOUS
     return name if is_subject(name) else ANONYMOUS
+
+
+def auth_context_of(names: Sequence[str]) -> dict[str, list[bytes]]:
+    """Convert the names in a certificate, from `names_in`, to the form that gRPC has and `subject_of` expects."""
+    found: dict[str, list[bytes]] = {}
+    for name in names:
+        kind, _, value = name.partition(":")
+        for key in KINDS.get(kind, ()):
+            found.setdefault(key, []).append(value.encode())
+    return found
 
 
 def is_encrypted(auth_context: Mapping[str, Sequence[bytes]]) -> bool:

@@ -13,7 +13,12 @@ from distlog.errors import InvalidRequest
 from distlog.testing.supervisor import Supervisor
 
 # Tests kill processes but cut no power.  Written data survives that, so no test waits for the disk.
-SETTINGS = {"durability": "os", "http_listen": "none", "log_format": "text"}
+SETTINGS = {
+    "durability": "os",
+    "http_listen": "none",
+    "console_listen": "none",
+    "log_format": "text",
+}
 # For several nodes: tests wait for elections, but the machine may be busy with other tests.
 CLUSTER_SETTINGS = {
     "election_timeout_min_s": "0.3",

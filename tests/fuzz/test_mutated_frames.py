@@ -30,6 +30,7 @@ from distlog.cluster.raft.messages import (
     VoteRequest,
 )
 from distlog.cluster.raft.rules import ConsensusViolated
+from distlog.cluster.replica import relay
 from distlog.cluster.snapshot.messages import decode as decode_file
 from distlog.cluster.transport.connection import (
     Frame,
@@ -105,6 +106,10 @@ class Judge:
                     if event.channel == Channel.FILES:
                         # File messages change nothing in a `State`.
                         decode_file(event.payload, HOSTILE)
+                        continue
+                    if event.channel == Channel.CALLS:
+                        # A simulated node serves no relayed calls.
+                        relay.decode(event.payload, HOSTILE)
                         continue
                     message = messages.decode(event.payload, HOSTILE)
                     messages.check_term(message, own_term, HOSTILE)

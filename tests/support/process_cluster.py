@@ -57,9 +57,10 @@ def environment() -> dict[str, str]:
         for name, value in os.environ.items()
         if not name.startswith(("DISTLOG_", "GRPC_", "OTEL_"))
     }
-    # Concurrent nodes would compete for the default monitoring and Kafka ports.  Tests read logs as text.
+    # Concurrent nodes would compete for the default ports.  Tests read logs as text.
     ours = {
         "DISTLOG_HTTP_LISTEN": "none",
+        "DISTLOG_CONSOLE_LISTEN": "none",
         "DISTLOG_KAFKA_LISTEN": "none",
         "DISTLOG_LOG_FORMAT": "text",
     }

@@ -7,40 +7,13 @@ partitions in short turns, so that a few jobs already reach all workers.  Each p
 from __future__ import annotations
 
 from collections import defaultdict
-from functools import lru_cache
 
-# Constants of MurmurHash2 in 32 bits; the seed is that of Kafka.
-SEED = 0x9747B28C
-MULTIPLIER = 0x5BD1E995
-MASK = 0xFFFF_FFFF
-# The size of the cache of partitions by key.  Computing one takes more than a microsecond.
-KEPT_COUNT_MAX = 1 << 14
+from distlog.records.partitions import partition_of_key
+
 # The cluster lets one producer write to this many partitions.
 SPREAD_COUNT_MAX = 1000
 # Each partition needs a block of its own.  So once this many blocks are open, a turn takes more records, up to RUN_COUNT_MAX.
 OPEN_COUNT, RUN_COUNT_MAX = 8, 16
-
-
-@lru_cache(maxsize=KEPT_COUNT_MAX)
-def partition_of_key(key: bytes, partition_count: int) -> int:
-    """Return the partition of records with a key."""
-    # Java makes the hash positive by dropping its sign bit.
-    return (murmur2(key) & 0x7FFF_FFFF) % partition_count
-
-
-def murmur2(data: bytes) -> int:
-    """Return the MurmurHash2 of `data` as in Kafka's Java client, from 0 to 2^32 - 1."""
-    size = len(data)
-    number = SEED ^ size
-    whole = size & ~3
-    for position in range(0, whole, 4):
-        word = int.from_bytes(data[position : position + 4], "little") * MULTIPLIER & MASK
-        word = (word ^ word >> 24) * MULTIPLIER & MASK
-        number = number * MULTIPLIER & MASK ^ word
-    if whole < size:
-        number = (number ^ int.from_bytes(data[whole:], "little")) * MULTIPLIER & MASK
-    number = (number ^ number >> 13) * MULTIPLIER & MASK
-    return number ^ number >> 15
 
 
 class Turns:

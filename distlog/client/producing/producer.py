@@ -27,7 +27,7 @@ from distlog.client.arguments import key_of, record_time, several
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import check_timers
 from distlog.client.producing.identities import open_identity
-from distlog.client.producing.partitioning import Turns, partition_of_key
+from distlog.client.producing.partitioning import Turns
 from distlog.client.producing.window import BATCH_SIZE_MAX, BatchLimits, Window
 from distlog.client.records import (
     NULLABLE,
@@ -59,6 +59,7 @@ from distlog.errors import (
 )
 from distlog.records.block import PREFIX_SIZE, Block
 from distlog.records.kafka.packing import NO_TIME
+from distlog.records.partitions import partition_of_key
 
 logger = logging.getLogger("distlog.client.producer")
 

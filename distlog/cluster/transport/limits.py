@@ -10,6 +10,8 @@ MIB = 1 << 20
 
 # The channel of the handshake.  Its frames never reach the events.
 CONTROL = 0
+# The largest frame of a relayed call.
+CALL_SIZE_MAX = 16 * MIB
 
 
 class Channel(IntEnum):
@@ -18,6 +20,7 @@ class Channel(IntEnum):
     RAFT = 1
     GOSSIP = 2
     FILES = 3
+    CALLS = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +41,7 @@ class PeerLimits:
     raft: ChannelLimits = ChannelLimits(frame_size_max=32 * MIB, queue_size_max=32 * MIB)
     gossip: ChannelLimits = ChannelLimits(frame_size_max=64 * KIB, queue_size_max=4 * MIB)
     files: ChannelLimits = ChannelLimits(frame_size_max=4 * MIB, queue_size_max=8 * MIB)
+    calls: ChannelLimits = ChannelLimits(frame_size_max=CALL_SIZE_MAX, queue_size_max=CALL_SIZE_MAX)
     # The bytes that a connection may receive until both ends have accepted each other; afterwards, the size of a control frame.
     handshake_size_max: int = 64 * KIB
     # From the open connection to the last Accepted.  Opening the connection may take as long again.
@@ -54,9 +58,12 @@ class PeerLimits:
 
     def of_channel(self, channel: int) -> ChannelLimits:
         """Return the limits of one channel."""
-        return {Channel.RAFT: self.raft, Channel.GOSSIP: self.gossip, Channel.FILES: self.files}[
-            Channel(channel)
-        ]
+        return {
+            Channel.RAFT: self.raft,
+            Channel.GOSSIP: self.gossip,
+            Channel.FILES: self.files,
+            Channel.CALLS: self.calls,
+        }[Channel(channel)]
 
     def payload_size_max(self) -> dict[int, int]:
         """Return the largest payload of each channel that a decoder accepts."""

@@ -154,6 +154,7 @@ def _check(config: ServeConfig, given: Iterable[str]) -> ServeConfig:
         ("--listen", config.listen),
         ("--peer-listen", config.peer_listen),
         ("--http-listen", config.http_listen),
+        ("--console-listen", config.console_listen),
         *(("--kafka-listen", each) for each in config.kafka_listen),
     ):
         if address is None or address.is_loopback:

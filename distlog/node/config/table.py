@@ -46,6 +46,8 @@ REQUIRED, OPTIONAL, NONE = "required", "optional", "none"
 # The usual port of Kafka.  If it is taken, a node runs without Kafka, unless the user has set an address.  `ServeConfig.kafka_listen` is
 # this very object if the user has not.
 KAFKA_LISTEN_DEFAULT = (Address("127.0.0.1", 9092),)
+# The same for the console.  A node with TLS does not use this default.
+CONSOLE_LISTEN_DEFAULT = Address("127.0.0.1", 8405)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +133,20 @@ class ServeConfig:
         SWITCH,
         False,
         "with --tls-cert: serve /metrics and /status to clients without a certificate, too; /livez and /readyz never need one",
+    )
+    console_listen: Address | None = setting(  # noqa: RUF009 (its values are immutable)
+        ADDRESS_OR_NONE,
+        CONSOLE_LISTEN_DEFAULT,
+        "address of the web console and the JSON API, which read and write records; none: no console. Without this flag, the node "
+        "also starts if the port is taken",
+        derived="127.0.0.1:8405, but none with --tls-cert",
+    )
+    console_hosts: tuple[str, ...] = setting(
+        NAMES,
+        (),
+        "further host names by which browsers reach the console, such as that of a proxy. IP addresses, localhost, and the names in "
+        "--advertise and --tls-cert always work",
+        derived="none",
     )
     advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)
         ADDRESS, None, "address at which clients reach this node", derived="--listen"

@@ -66,7 +66,11 @@ class EmbeddedNode:
     @classmethod
     async def _start(cls, path: str, durability: str) -> EmbeddedNode:
         config = ServeConfig(
-            data_dir=path, durability=durability, http_listen=None, kafka_listen=()
+            data_dir=path,
+            durability=durability,
+            http_listen=None,
+            console_listen=None,
+            kafka_listen=(),
         )
         worker = ThreadWorker("distlog-embedded")
         try:

@@ -16,6 +16,7 @@ from distlog.base.addresses import address_text, host_and_port
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.replica.formation import OLD_COPY, PASSING, REMOVED, Formation
+from distlog.cluster.replica.relay import RELAY_LEVEL
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.transport.handshake import Hello
 from distlog.cluster.transport.network import PeerEvents, PeerNetwork
@@ -233,6 +234,14 @@ class KnownPeers:
             hello = self.peers.connected_hello(node_id)
             if replica is not None and hello.level < replica.level.reached:
                 self.peers.refuse(node_id, _too_old(hello, replica.level.reached))
+
+    def takes_calls(self, node_id: str) -> bool | None:
+        """Tell whether a node answers relayed calls; None unless it is a connected member."""
+        replica = self._replica()
+        is_member = replica is not None and node_id in replica.configuration.members
+        if not is_member or node_id not in self.peers.connected_ids:
+            return None
+        return self.peers.connected_hello(node_id).level >= RELAY_LEVEL
 
     def kafka_address_of(self, node_id: str) -> str:
         """Return the addresses of a node for Kafka clients, separated by commas; "" if it has none or is not connected."""

@@ -27,7 +27,8 @@ from distlog.node.monitoring.collector import (
 )
 from distlog.node.node import Node
 from distlog.server.grpc.about import About
-from distlog.server.http.listener import JSON, HttpLimits, HttpServer, Page, text_page
+from distlog.server.http.listener import HttpLimits, HttpServer
+from distlog.server.http.monitoring import JSON, MonitoringApp, Page, text_page
 
 UNAVAILABLE = 503
 # These pages need a certificate, because they name topics, nodes and addresses.  Probes have no certificate, and need only the others.
@@ -74,12 +75,13 @@ class Monitor:
         if with_process:
             ProcessCollector(namespace="distlog", registry=self.registry)
         self._server = HttpServer(
-            pages_of(self, self.exposition), clock, limits, () if is_open else GUARDED
+            MonitoringApp(pages_of(self, self.exposition), clock, () if is_open else GUARDED),
+            limits,
         )
 
     async def start(self, network: Network, host: str, port: int) -> int:
         """Listen; return the port.  Raises AddressUnavailable."""
-        return await self._server.start(network, host, port)
+        return await self._server.start(network, host, port, "--http-listen")
 
     def stop(self) -> None:
         """Close the port."""

@@ -9,7 +9,7 @@ The batches of a log cover its offsets without a break, but an offset need not h
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import dropwhile, pairwise, repeat, takewhile
 from typing import NamedTuple, Protocol
@@ -128,6 +128,14 @@ def records_from(stored: StoredRecords, offset: int, size_max: int) -> ReadRecor
             records += dropwhile(lambda record: record.offset < offset, _records(unpacked, first))
             size, next_offset = size + len(unpacked.data), end
     return ReadRecords(records, size, next_offset)
+
+
+def records_if(
+    batch: bytes, base_offset: int, is_wanted: Callable[[bytes], object]
+) -> tuple[Iterable[KafkaRecord], int]:
+    """Return the records of one Kafka batch, and their unpacked size.  Decode none unless `is_wanted` accepts their unpacked bytes."""
+    unpacked = _unpacked(batch)
+    return _records(unpacked, base_offset) if is_wanted(unpacked.data) else (), len(unpacked.data)
 
 
 def first_at_or_after(stored: StoredRecords, timestamp_ms: int) -> tuple[int, int] | None:

@@ -111,6 +111,8 @@ class Calls:
         self._tracer = tracer
         # By the full name of the method: log.v1.Log.Produce.
         self.ended: dict[str, CallStats] = {}
+        # The handlers of calls with one request and one response, by the same name, for the HTTP API.
+        self.unary: dict[str, Handler] = {}
         # New calls are refused.
         self.stopping = False
         # Calls that run now.
@@ -166,6 +168,7 @@ class Calls:
             return grpc.unary_stream_rpc_method_handler(guarded, None, None)
         if method.server_streaming:
             return grpc.unary_stream_rpc_method_handler(guarded, None, serialize)
+        self.unary[method.full_name] = guarded
         return grpc.unary_unary_rpc_method_handler(guarded, None, serialize)
 
     def _guarded(

@@ -57,6 +57,8 @@ class ClusterService:
         self._itself = itself
         self._view = view
         self._about = about
+        # A node that runs as a process replaces this.
+        self.vitals: Callable[[], log_pb2.Vitals | None] = lambda: None
 
     async def status(self, request: log_pb2.StatusRequest, context: Any) -> log_pb2.StatusResponse:
         """Describe this node and the state that it knows.  It asks no other node, so this works without a leader."""
@@ -96,11 +98,12 @@ class ClusterService:
             problem=readiness.problem,
             level=status.level,
             group_count=status.group_count,
+            vitals=self.vitals(),
         )
         add_about(response, self._about())
         # A node that waits for its cluster, or gets a copy of the state, has no topics.
         with contextlib.suppress(NoLeader):
-            if not self._policy.is_joining:
+            if not (self._policy.is_joining or request.without_topics):
                 await self._add_topics(response)
         return response
 

@@ -71,7 +71,7 @@ class Listener:
         self._port = port
         self._insecure = insecure
         self._credentials = credentials
-        self._services = Services(
+        self.services = Services(
             log,
             random_bytes=random_bytes,
             now=now,
@@ -83,9 +83,9 @@ class Listener:
             tracer=tracer,
             worker=worker,
         )
-        self.limits, self.budget = self._services.limits, self._services.budget
-        self.calls = self._services.calls
-        log_handlers, *others = self._services.handlers
+        self.limits, self.budget = self.services.limits, self.services.budget
+        self.calls = self.services.calls
+        log_handlers, *others = self.services.handlers
         with all_wake_ups_read():
             # All have the same address.  In a busy process, one server accepts so few calls that new clients would wait for seconds.
             self._servers = [
@@ -152,24 +152,24 @@ class Listener:
         loop = asyncio.get_running_loop()
         end = loop.time() + timeout_s
         self._connections.stop()
-        await self._services.stop(timeout_s)
+        await self.services.stop(timeout_s)
         left_s = max(0.0, end - loop.time())
         await asyncio.gather(*(server.stop(left_s) for server in self._servers))
 
     @property
     def tail_count(self) -> int:
         """How many tails are open."""
-        return self._services.tail_count
+        return self.services.tail_count
 
     @property
     def unread_size(self) -> int:
         """Bytes that were read for consumers that have not taken them."""
-        return self._services.unread_size
+        return self.services.unread_size
 
     @property
     def answered(self) -> Mapping[str, CallStats]:
         """Answered requests of ProduceStream and ProduceBatch, by the method of the stream."""
-        return self._services.answered
+        return self.services.answered
 
 
 def server_options(limits: ServerLimits) -> list[tuple[str, int]]:

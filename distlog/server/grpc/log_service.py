@@ -43,7 +43,7 @@ class LogService:
         """
         self._log = log
         self._limits = limits
-        produce = ProduceCalls(log, limits, streams, budget, refused, tracer, worker)
+        self.writes = produce = ProduceCalls(log, limits, streams, budget, refused, tracer, worker)
         self.produce, self.produce_stream = produce.produce, produce.produce_stream
         self.produce_batch = produce.produce_batch
         self._consume = consume = ConsumeCalls(log, limits, streams, worker)

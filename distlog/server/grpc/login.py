@@ -24,11 +24,12 @@ async def admit(
     if not operation.needs_permission:
         return None
     login = told_login(context.invocation_metadata() or ()) if gate.has_users else None
-    user = None if login is None else await _log_in(gate, login, method, context)
+    user = None if login is None else await log_in(gate, login, method, context)
     return gate.enter(method, operation, context, is_stream=is_stream, user=user)
 
 
-async def _log_in(gate: Gate, login: tuple[str, str], method: str, context: Any) -> StoredUser:
+async def log_in(gate: Gate, login: tuple[str, str], method: str, context: Any) -> StoredUser:
+    """Return the user with this name and password.  Raises as `admit` does."""
     logins = gate.logins
     assert logins is not None, "without users there are no logins"
     if not (logins.takes_open_passwords or is_encrypted(context.auth_context())):

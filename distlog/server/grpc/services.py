@@ -61,38 +61,39 @@ class Services:
         self.budget = WriteBudget(
             self.limits.small_writes_size_max, self.limits.large_writes_size_max
         )
-        self._streams = OpenStreams(self.limits.tail_count_max)
+        self.streams = OpenStreams(self.limits.tail_count_max)
         gate = gate or Gate(Authorizer.open_to_all(), NoAudit(), random_bytes)
         self.calls = Calls(
             random_bytes, now, gate, lambda: catch_up(log, self.limits.read_timeout_s), tracer
         )
-        self._health = Health(log, self._streams)
+        self._health = Health(log, self.streams)
         self._log_service = LogService(
-            log, self.limits, self._streams, self.budget, self.calls.refused, tracer, worker
+            log, self.limits, self.streams, self.budget, self.calls.refused, tracer, worker
         )
         policy = PolicyCalls(log, self.limits, gate.authorizer)
-        cluster = ClusterService(log, self.limits, __version__, policy, itself, view, about)
+        self.produce = self._log_service.writes
+        self.cluster = ClusterService(log, self.limits, __version__, policy, itself, view, about)
         # gRPC looks for a handler in this order, so the most frequent calls come first.
         self.handlers: Sequence[grpc.GenericRpcHandler] = (
             self.calls.handlers(LOG, self._log_service),
-            self.calls.handlers(CLUSTER, cluster),
+            self.calls.handlers(CLUSTER, self.cluster),
             self.calls.handlers(GROUPS, GroupService(log, self.limits)),
             self.calls.handlers(HEALTH, self._health, while_stopping=True),
             self.calls.handlers(
-                REFLECTION, Reflection((LOG, CLUSTER, GROUPS, HEALTH, REFLECTION), self._streams)
+                REFLECTION, Reflection((LOG, CLUSTER, GROUPS, HEALTH, REFLECTION), self.streams)
             ),
         )
 
     async def stop(self, timeout_s: float) -> None:
         """Refuse new calls, end every stream, and return when the other calls have ended, or after `timeout_s`."""
         self._health.stop()
-        self._streams.end_all()
+        self.streams.end_all()
         await self.calls.drain(timeout_s)
 
     @property
     def tail_count(self) -> int:
         """How many tails are open."""
-        return self._streams.tail_count
+        return self.streams.tail_count
 
     @property
     def unread_size(self) -> int:
@@ -102,4 +103,4 @@ class Services:
     @property
     def answered(self) -> Mapping[str, CallStats]:
         """Answered requests of ProduceStream and ProduceBatch, by the method of the stream."""
-        return self._streams.answered
+        return self.streams.answered

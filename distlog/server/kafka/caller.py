@@ -14,17 +14,9 @@ from distlog.errors import DistlogError, NotAuthenticated
 from distlog.security.certificates import names_in
 from distlog.security.operations import Operation
 from distlog.security.scram import ServerExchange
-from distlog.security.subject import ADDRESSES, ALTERNATIVE_NAMES, COMMON_NAME, subject_of
+from distlog.security.subject import COMMON_NAME, auth_context_of, subject_of
 from distlog.security.users import StoredUser
 from distlog.server.common.gate import LOGGED_OUT, Access, Gate
-
-KINDS = {
-    "URI": (ALTERNATIVE_NAMES,),
-    "DNS": (ALTERNATIVE_NAMES,),
-    "EMAIL": (ALTERNATIVE_NAMES,),
-    "IP": (ALTERNATIVE_NAMES, ADDRESSES),
-    "CN": (COMMON_NAME,),
-}
 
 
 @dataclass(slots=True)
@@ -110,13 +102,3 @@ class Caller:
 
     def peer(self) -> str:
         return self.address
-
-
-def auth_context_of(names: Sequence[str]) -> dict[str, list[bytes]]:
-    """Convert the names in a certificate, from `names_in`, to the form that gRPC has and `subject_of` expects."""
-    found: dict[str, list[bytes]] = {}
-    for name in names:
-        kind, _, value = name.partition(":")
-        for key in KINDS.get(kind, ()):
-            found.setdefault(key, []).append(value.encode())
-    return found

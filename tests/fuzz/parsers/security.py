@@ -24,7 +24,8 @@ from distlog.security.peer_name import peer_name_problem
 from distlog.security.policy import Action, Permission, Policy, RoleMembership, Rule
 from distlog.security.policy_file import PolicyFile
 from distlog.security.subject import is_subject, subject_of
-from distlog.server.http.listener import HttpLimits, HttpServer, _HttpConnection, text_page
+from distlog.server.http.listener import HttpConnection, HttpServer
+from distlog.server.http.monitoring import MonitoringApp, text_page
 from distlog.state.access import decode_change, encode_change
 from distlog.state.commands import ChangePolicy, decode_entry
 from distlog.state.machine import check_change
@@ -291,20 +292,30 @@ class FarEnd(asyncio.Transport):
 
     abort = close
 
+    def is_closing(self) -> bool:
+        return self.is_closed
+
+    def pause_reading(self) -> None:
+        """Do nothing: the reader sends at most two pieces."""
+
+    resume_reading = pause_reading
+
 
 def request_reader() -> Callable[[bytes], object]:
     """Return a reader that sends a request to a server in two pieces and checks the response."""
     loop = asyncio.new_event_loop()
-    server = HttpServer({"/page": lambda: text_page("a page")}, SystemClock(), HttpLimits())
+    server = HttpServer(MonitoringApp({"/page": lambda: text_page("a page")}, SystemClock()))
 
     async def ask(data: bytes) -> list[int]:
-        far_end, connection = FarEnd(), _HttpConnection(server)
+        far_end, connection = FarEnd(), HttpConnection(server)
         connection.connection_made(far_end)
         middle = len(data) // 2
         for part in (data[:middle], data[middle:]):
             if part and not far_end.is_closed:
                 connection.data_received(part)
+                await asyncio.sleep(0)
         connection.connection_lost(None)
+        await asyncio.gather(*server.state.tasks)
         if b"HEAD" in data:
             # Parsing a response without a body requires knowing its request.
             assert not far_end.written or far_end.written.startswith(b"HTTP/1.1 ")

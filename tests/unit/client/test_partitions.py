@@ -12,7 +12,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import Consumer, NewRecord, Record, partition_of
-from distlog.client.producing.partitioning import partition_of_key
 from distlog.client.producing.producer import OUT_OF_SEQUENCE_COUNT_MAX
 from distlog.errors import (
     AnswerInvalid,
@@ -23,6 +22,7 @@ from distlog.errors import (
     ProducerStopped,
     RecordTooLarge,
 )
+from distlog.records.partitions import partition_of_key
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run

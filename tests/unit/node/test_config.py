@@ -31,6 +31,8 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "peer_listen": ("[::1]:9000", Address("::1", 9000)),
     "http_listen": ("none", None),
     "http_open": ("true", True),
+    "console_listen": ("127.0.0.2:0", Address("127.0.0.2", 0)),
+    "console_hosts": ("a.example,b.example", ("a.example", "b.example")),
     "advertise": ("n2.example:8410", Address("n2.example", 8410)),
     "kafka_listen": ("127.0.0.2:0", (Address("127.0.0.2", 0),)),
     "kafka_advertise": ("n2.example:9092", (Address("n2.example", 9092),)),

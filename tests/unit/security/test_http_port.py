@@ -18,7 +18,8 @@ from distlog.security import network as tls_network
 from distlog.security.certificates import TlsPaths
 from distlog.security.network import HTTP, TlsNetwork
 from distlog.security.tls import Credentials
-from distlog.server.http.listener import HttpServer, text_page
+from distlog.server.http.listener import HttpServer
+from distlog.server.http.monitoring import MonitoringApp, text_page
 from tests.support.authorities import Pki
 
 LOOPBACK = "127.0.0.1"
@@ -90,8 +91,8 @@ def monitored(
             what=HTTP,
         )
         pages = dict.fromkeys(("/livez", "/readyz", *sorted(GUARDED)), lambda: text_page("fine"))
-        server = HttpServer(pages, SystemClock(), guarded=guarded)
-        port = await server.start(network, LOOPBACK, 0)
+        server = HttpServer(MonitoringApp(pages, SystemClock(), guarded))
+        port = await server.start(network, LOOPBACK, 0, "--http-listen")
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 await body(Monitored(pki, credentials, network, port))

@@ -475,11 +475,13 @@ class UserDescription(_message.Message):
     def __init__(self, user: _Optional[str] = ..., mechanisms: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("without_topics",)
+    WITHOUT_TOPICS_FIELD_NUMBER: _ClassVar[int]
+    without_topics: bool
+    def __init__(self, without_topics: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "cluster_id", "role", "term", "leader_id", "leader_address", "commit_index", "applied_index", "last_index", "checkpoint_index", "journal_size", "members", "topics", "version", "storage_full", "stall_max_ms", "stall_count", "durability", "copy", "scrub", "target", "planned", "ready", "state", "problem", "uptime_s", "disk_free", "reserve", "reserve_max", "last_problems", "level", "group_count")
+    __slots__ = ("node_id", "cluster_id", "role", "term", "leader_id", "leader_address", "commit_index", "applied_index", "last_index", "checkpoint_index", "journal_size", "members", "topics", "version", "storage_full", "stall_max_ms", "stall_count", "durability", "copy", "scrub", "target", "planned", "ready", "state", "problem", "uptime_s", "disk_free", "reserve", "reserve_max", "last_problems", "level", "group_count", "vitals")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -512,6 +514,7 @@ class StatusResponse(_message.Message):
     LAST_PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     GROUP_COUNT_FIELD_NUMBER: _ClassVar[int]
+    VITALS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cluster_id: str
     role: str
@@ -544,7 +547,38 @@ class StatusResponse(_message.Message):
     last_problems: _containers.RepeatedCompositeFieldContainer[LogLine]
     level: int
     group_count: int
-    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., checkpoint_index: _Optional[int] = ..., journal_size: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[TopicStatus, _Mapping]]] = ..., version: _Optional[str] = ..., storage_full: _Optional[bool] = ..., stall_max_ms: _Optional[float] = ..., stall_count: _Optional[int] = ..., durability: _Optional[str] = ..., copy: _Optional[_Union[CopyStatus, _Mapping]] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., target: _Optional[int] = ..., planned: _Optional[_Iterable[_Union[PlannedChange, _Mapping]]] = ..., ready: _Optional[bool] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., uptime_s: _Optional[float] = ..., disk_free: _Optional[int] = ..., reserve: _Optional[int] = ..., reserve_max: _Optional[int] = ..., last_problems: _Optional[_Iterable[_Union[LogLine, _Mapping]]] = ..., level: _Optional[int] = ..., group_count: _Optional[int] = ...) -> None: ...
+    vitals: Vitals
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., checkpoint_index: _Optional[int] = ..., journal_size: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[TopicStatus, _Mapping]]] = ..., version: _Optional[str] = ..., storage_full: _Optional[bool] = ..., stall_max_ms: _Optional[float] = ..., stall_count: _Optional[int] = ..., durability: _Optional[str] = ..., copy: _Optional[_Union[CopyStatus, _Mapping]] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., target: _Optional[int] = ..., planned: _Optional[_Iterable[_Union[PlannedChange, _Mapping]]] = ..., ready: _Optional[bool] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., uptime_s: _Optional[float] = ..., disk_free: _Optional[int] = ..., reserve: _Optional[int] = ..., reserve_max: _Optional[int] = ..., last_problems: _Optional[_Iterable[_Union[LogLine, _Mapping]]] = ..., level: _Optional[int] = ..., group_count: _Optional[int] = ..., vitals: _Optional[_Union[Vitals, _Mapping]] = ...) -> None: ...
+
+class Vitals(_message.Message):
+    __slots__ = ("time_ms", "kafka_address", "disk_size", "certificate_expires_ms", "authority_expires_ms", "records_written", "bytes_written", "records_read", "bytes_read", "commit_bounds_s", "commit_counts", "commit_total_s", "transaction_age_ms")
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    KAFKA_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    DISK_SIZE_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    AUTHORITY_EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_WRITTEN_FIELD_NUMBER: _ClassVar[int]
+    BYTES_WRITTEN_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_READ_FIELD_NUMBER: _ClassVar[int]
+    BYTES_READ_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_BOUNDS_S_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_COUNTS_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_TOTAL_S_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    time_ms: int
+    kafka_address: str
+    disk_size: int
+    certificate_expires_ms: int
+    authority_expires_ms: int
+    records_written: int
+    bytes_written: int
+    records_read: int
+    bytes_read: int
+    commit_bounds_s: _containers.RepeatedScalarFieldContainer[float]
+    commit_counts: _containers.RepeatedScalarFieldContainer[int]
+    commit_total_s: float
+    transaction_age_ms: int
+    def __init__(self, time_ms: _Optional[int] = ..., kafka_address: _Optional[str] = ..., disk_size: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., authority_expires_ms: _Optional[int] = ..., records_written: _Optional[int] = ..., bytes_written: _Optional[int] = ..., records_read: _Optional[int] = ..., bytes_read: _Optional[int] = ..., commit_bounds_s: _Optional[_Iterable[float]] = ..., commit_counts: _Optional[_Iterable[int]] = ..., commit_total_s: _Optional[float] = ..., transaction_age_ms: _Optional[int] = ...) -> None: ...
 
 class LogLine(_message.Message):
     __slots__ = ("time_ms", "level", "logger", "text")
@@ -966,8 +1000,10 @@ class FetchOffsetsResponse(_message.Message):
     def __init__(self, offsets: _Optional[_Iterable[_Union[GroupOffset, _Mapping]]] = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("finds_stalls",)
+    FINDS_STALLS_FIELD_NUMBER: _ClassVar[int]
+    finds_stalls: bool
+    def __init__(self, finds_stalls: _Optional[bool] = ...) -> None: ...
 
 class ListGroupsResponse(_message.Message):
     __slots__ = ("groups",)
@@ -976,20 +1012,22 @@ class ListGroupsResponse(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[_Union[GroupSummary, _Mapping]]] = ...) -> None: ...
 
 class GroupSummary(_message.Message):
-    __slots__ = ("group", "state", "protocol", "member_count", "lag", "topics")
+    __slots__ = ("group", "state", "protocol", "member_count", "lag", "topics", "stalled_ms")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     MEMBER_COUNT_FIELD_NUMBER: _ClassVar[int]
     LAG_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
+    STALLED_MS_FIELD_NUMBER: _ClassVar[int]
     group: str
     state: str
     protocol: str
     member_count: int
     lag: int
     topics: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., member_count: _Optional[int] = ..., lag: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ...) -> None: ...
+    stalled_ms: int
+    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., member_count: _Optional[int] = ..., lag: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., stalled_ms: _Optional[int] = ...) -> None: ...
 
 class DescribeGroupRequest(_message.Message):
     __slots__ = ("group",)

@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner.default import murmur2 as murmur2_of_kafka_python
 
-from distlog.client.producing.partitioning import SPREAD_COUNT_MAX, Turns, murmur2, partition_of_key
+from distlog.client.producing.partitioning import SPREAD_COUNT_MAX, Turns
+from distlog.records.partitions import murmur2, partition_of_key
 
 # From Kafka's own tests, where the numbers are signed.
 KNOWN = {

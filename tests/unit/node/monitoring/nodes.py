@@ -19,7 +19,7 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import Calls, CallStats, OpenStreams
 from distlog.server.grpc.health import ALIVE, LEADER, READY, SERVING, Health
-from distlog.server.http.listener import Page
+from distlog.server.http.monitoring import Page
 from tests.support.replica_nodes import NodeCluster, on_virtual_time
 from tests.support.virtual_loop import VirtualClock
 

@@ -11,9 +11,10 @@ import pytest
 
 from distlog.base.runtime import SystemClock, TcpNetwork
 from distlog.errors import AddressUnavailable
-from distlog.server.http.listener import HttpLimits, HttpServer, Page, text_page
+from distlog.server.http.listener import HttpLimits, HttpServer
+from distlog.server.http.monitoring import MonitoringApp, Page, text_page
 
-LIMITS = HttpLimits(connection_count_max=4, request_size_max=1024, page_age_max_s=0.0)
+LIMITS = HttpLimits(connection_count_max=4, request_size_max=1024)
 GET = b"GET /page HTTP/1.1\r\nHost: n1\r\n\r\n"
 CLOSING = b"GET /page HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n"
 
@@ -40,7 +41,11 @@ class Serving:
         return answer
 
 
-def serve(body: Callable[[Serving], Awaitable[None]], limits: HttpLimits = LIMITS) -> None:
+def serve(
+    body: Callable[[Serving], Awaitable[None]],
+    limits: HttpLimits = LIMITS,
+    page_age_max_s: float = 0.0,
+) -> None:
     async def run() -> None:
         made: list[str] = []
 
@@ -48,8 +53,9 @@ def serve(body: Callable[[Serving], Awaitable[None]], limits: HttpLimits = LIMIT
             made.append("page")
             return text_page(f"made {len(made)}")
 
-        server = HttpServer({"/page": page, "/broken": broken}, SystemClock(), limits)
-        port = await server.start(TcpNetwork(), "127.0.0.1", 0)
+        app = MonitoringApp({"/page": page, "/broken": broken}, SystemClock(), (), page_age_max_s)
+        server = HttpServer(app, limits)
+        port = await server.start(TcpNetwork(), "127.0.0.1", 0, "--http-listen")
         try:
             async with asyncio.timeout(20):
                 await body(Serving(server, port, made))
@@ -160,6 +166,17 @@ def test_keep_alive_works_but_not_pipelining() -> None:
     serve(body)
 
 
+def test_half_closed_client_gets_its_response() -> None:
+    async def body(serving: Serving) -> None:
+        reader, writer = await serving.open()
+        writer.write(GET)
+        writer.write_eof()
+        assert (await reader.read()).endswith(b"made 1\n")
+        writer.close()
+
+    serve(body)
+
+
 def test_trickling_request_times_out() -> None:
     async def body(serving: Serving) -> None:
         for beginning in (b"", b"GET /pa", GET + b"GET /pa"):
@@ -168,14 +185,14 @@ def test_trickling_request_times_out() -> None:
             await reader.read()
             writer.close()
 
-    serve(body, HttpLimits(exchange_timeout_s=0.05, page_age_max_s=0.0))
+    serve(body, HttpLimits(exchange_timeout_s=0.05))
 
 
 def test_unread_response_blocks_next_one() -> None:
     size = 16 << 20
 
     async def body(serving: Serving) -> None:
-        serving.server._pages = {"/page": lambda: Page(bytes(size))}
+        serving.server.app._pages = {"/page": lambda: Page(bytes(size))}
         reader, writer = await serving.open()
         for _ in range(3):
             # Send each request separately, as a client that reads would.
@@ -222,14 +239,14 @@ def test_page_rendering_is_rate_limited() -> None:
             assert (await serving.answer(CLOSING)).endswith(b"made 1\n")
         assert serving.made == ["page"]
 
-    serve(body, HttpLimits(page_age_max_s=60))
+    serve(body, HttpLimits(), page_age_max_s=60)
 
 
 def test_address_in_use_error_names_flag() -> None:
     async def body(serving: Serving) -> None:
-        other = HttpServer({}, SystemClock())
+        other = HttpServer(serving.server.app)
         with pytest.raises(AddressUnavailable) as caught:
-            await other.start(TcpNetwork(), "127.0.0.1", serving.port)
+            await other.start(TcpNetwork(), "127.0.0.1", serving.port, "--http-listen")
         assert "choose another --http-listen" in str(caught.value)
 
     serve(body)

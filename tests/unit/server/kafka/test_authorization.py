@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 
 from distlog.security.policy import Permission, Policy
-from distlog.security.subject import subject_of
-from distlog.server.kafka.caller import auth_context_of
+from distlog.security.subject import auth_context_of, subject_of
 from distlog.server.kafka.error_codes import Code
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import Key, fetch_values, produce_values

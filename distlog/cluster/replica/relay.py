@@ -1,0 +1,173 @@
+"""Carries calls of the HTTP API from one member to another, over their peer connection.
+
+    asking node   Ask(number, call) ->  the other node   runs `serve`
+                  <- Reply(number, response or error)
+
+A call names its caller, and the other node believes it: a member can change the replicated state anyway.  The relay knows nothing about the
+content of a call, and never repeats one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Annotated
+
+import msgspec
+
+from distlog.cluster.raft.read_index import no_leader
+from distlog.cluster.replica.delegation import CLASSES
+from distlog.cluster.transport.limits import CALL_SIZE_MAX
+from distlog.errors import (
+    DistlogError,
+    InternalError,
+    OutcomeUnknown,
+    Overloaded,
+    PeerRefused,
+    UpgradeNeeded,
+)
+
+logger = logging.getLogger("distlog.peer.relay")
+
+# Versions that do not know this cluster level lack the channel, and would close the connection.
+RELAY_LEVEL = 4
+# The calls that a node runs for other nodes at the same time.
+COUNT_MAX = 1000
+
+Text = Annotated[str, msgspec.Meta(max_length=1000)]
+
+
+class RelayedCall(msgspec.Struct, array_like=True, frozen=True):
+    """A request, with the subject and the address of its caller."""
+
+    method: Text
+    subject: Text
+    address: Text
+    request: bytes
+
+
+class Ask(msgspec.Struct, array_like=True, tag=1):
+    number: int
+    call: RelayedCall
+
+
+class Reply(msgspec.Struct, array_like=True, tag=2):
+    """The response, or the reason and the fields of an error."""
+
+    number: int
+    response: bytes = b""
+    reason: Text = ""
+    fields: dict[str, str] = {}
+
+
+_decoder: msgspec.msgpack.Decoder[Ask | Reply] = msgspec.msgpack.Decoder(Ask | Reply)
+
+
+def decode(payload: bytes, sender: str) -> Ask | Reply:
+    """Parse one message.  Raises PeerRefused."""
+    try:
+        return _decoder.decode(payload)
+    except (msgspec.MsgspecError, RecursionError, ValueError) as error:
+        raise PeerRefused(peer=sender, problem=f"malformed relayed call ({error})") from error
+
+
+class Relay:
+    """Both ends of the calls of one node."""
+
+    def __init__(
+        self, send: Callable[[str, bytes], bool], takes_calls: Callable[[str], bool | None]
+    ) -> None:
+        """send(node_id, payload): as `PeerNetwork.send`.  takes_calls(node_id): None unless that node is a connected member."""
+        self._send = send
+        self._takes_calls = takes_calls
+        # serve(sender, call) returns the response; None: this node takes no calls.
+        self.serve: Callable[[str, RelayedCall], Awaitable[bytes]] | None = None
+        self._number = 0
+        # By the node that was asked, and the number of the call.
+        self._asked: dict[tuple[str, int], asyncio.Future[Reply | None]] = {}
+        # The calls that run for other nodes, each with its sender.
+        self._tasks: dict[asyncio.Task[None], str] = {}
+
+    async def ask(self, node_id: str, call: RelayedCall, timeout_s: float) -> bytes:
+        """Return the response of another node, or raise its error.
+
+        Raises OutcomeUnknown if no reply comes.  After NoLeader, Overloaded and UpgradeNeeded from this end, nothing was sent.
+        """
+        takes_calls = self._takes_calls(node_id)
+        if takes_calls is None:
+            raise no_leader(f"this node has no connection to {node_id}")
+        if not takes_calls:
+            raise UpgradeNeeded("requests through another node's console", f"{node_id} (too old)")
+        self._number += 1
+        key = node_id, self._number
+        if not self._sent(node_id, Ask(self._number, call)):
+            raise Overloaded(f"the connection to {node_id}", CALL_SIZE_MAX)
+        future = self._asked[key] = asyncio.get_running_loop().create_future()
+        try:
+            await asyncio.wait([future], timeout=timeout_s)
+        finally:
+            del self._asked[key]
+        reply = future.result() if future.done() else None
+        if reply is None:
+            raise OutcomeUnknown(cause=f"{node_id} did not reply")
+        if reply.reason:
+            raise _error_of(node_id, reply)
+        return reply.response
+
+    def frame_received(self, sender: str, payload: bytes) -> None:
+        """Handle a request or a reply.  Raises PeerRefused."""
+        message = decode(payload, sender)
+        if isinstance(message, Reply):
+            future = self._asked.get((sender, message.number))
+            if future is not None and not future.done():
+                future.set_result(message)
+        elif self.serve is None or self._takes_calls(sender) is None:
+            self._refuse(sender, message, no_leader(f"{sender} is not a member"))
+        elif len(self._tasks) >= COUNT_MAX:
+            self._refuse(sender, message, Overloaded("calls for other nodes", COUNT_MAX))
+        else:
+            task = asyncio.get_running_loop().create_task(self._answer(sender, message))
+            self._tasks[task] = sender
+            task.add_done_callback(self._tasks.pop)
+
+    def peer_disconnected(self, node_id: str) -> None:
+        """End the calls to a node, and those for it: after a restart, it would take their replies for those of its new calls."""
+        for (asked_id, _), future in self._asked.items():
+            if asked_id == node_id and not future.done():
+                future.set_result(None)
+        for task, sender in self._tasks.items():
+            if sender == node_id:
+                task.cancel()
+
+    async def _answer(self, sender: str, ask: Ask) -> None:
+        assert self.serve is not None
+        try:
+            response = await self.serve(sender, ask.call)
+        except DistlogError as error:
+            self._refuse(sender, ask, error)
+        except Exception:
+            incident_id = f"{sender}-{ask.number}"
+            logger.exception(
+                "internal error: please report it, with the lines below incident_id=%s", incident_id
+            )
+            self._refuse(sender, ask, InternalError(incident_id))
+        else:
+            if not self._sent(sender, Reply(ask.number, response)):
+                self._refuse(
+                    sender, ask, OutcomeUnknown("the response does not fit the connection")
+                )
+
+    def _refuse(self, sender: str, ask: Ask, error: DistlogError) -> None:
+        self._sent(sender, Reply(ask.number, b"", error.reason, error.metadata()))
+
+    def _sent(self, node_id: str, message: Ask | Reply) -> bool:
+        payload = msgspec.msgpack.encode(message)
+        return len(payload) <= CALL_SIZE_MAX and self._send(node_id, payload)
+
+
+def _error_of(node_id: str, reply: Reply) -> DistlogError:
+    try:
+        return CLASSES[reply.reason].from_metadata(reply.fields)
+    except (KeyError, ValueError):
+        return OutcomeUnknown(cause=f"{node_id} replied {reply.reason}")

@@ -1,0 +1,162 @@
+"""Assembles the console, and opens its port as the operator's settings say.
+
+Without `--console-listen`, the port is open only on loopback and only on a node without TLS, so an upgrade shows records to nobody new.  If
+that default port is taken, the node runs without it.  A node without the port still answers the calls of other nodes' consoles.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.runtime import Clock, Network, Worker
+from distlog.errors import AddressUnavailable
+from distlog.node.config import Address, ServeConfig
+from distlog.node.config.table import CONSOLE_LISTEN_DEFAULT, REQUIRED
+from distlog.node.node import Node
+from distlog.security.tls import Credentials
+from distlog.server.common.gate import Gate
+from distlog.server.grpc.services import Services
+from distlog.server.http.console import ConsoleApp
+from distlog.server.http.gateway import Gateway
+from distlog.server.http.limits import ConsoleLimits
+from distlog.server.http.listener import HttpLimits, HttpServer
+from distlog.server.http.routes.access import AccessRoutes
+from distlog.server.http.routes.cluster import ClusterRoutes
+from distlog.server.http.routes.groups import GroupRoutes
+from distlog.server.http.routes.reading import ReadRoutes
+from distlog.server.http.routes.tail import TailRoutes
+from distlog.server.http.routes.topics import TopicRoutes
+from distlog.server.http.routes.writing import WriteRoutes
+from distlog.server.http.scan import Scanner
+from distlog.server.http.sessions import Sessions
+
+logger = logging.getLogger("distlog.server.console")
+
+
+@dataclass(frozen=True, slots=True)
+class ConsoleInterfaces:
+    """The machine, as the console needs it."""
+
+    clock: Clock
+    # Decodes records.
+    worker: Worker
+    # Probes advertised addresses.
+    network: Network
+    # Returns the bytes of the data directory's file system; 0 if they are unknown.
+    disk_size: Callable[[], int] = lambda: 0
+    credentials: Credentials | None = None
+
+
+class ConsolePort:
+    """The console of one node."""
+
+    def __init__(
+        self,
+        config: ServeConfig,
+        node: Node,
+        gate: Gate,
+        services: Services,
+        interfaces: ConsoleInterfaces,
+        limits: ConsoleLimits | None = None,
+    ) -> None:
+        self._config = config
+        self._node = node
+        self._interfaces = interfaces
+        limits = limits or ConsoleLimits()
+        node_id, log, clock = config.node_id, node.replicated_log, interfaces.clock
+        services.cluster.vitals = self._vitals
+        gateway, scanner = (
+            Gateway(node_id, log, gate, services, node.relay),
+            Scanner(log, interfaces.worker),
+        )
+        admits_anonymous = config.tls_cert is None or config.client_certificates != REQUIRED
+        sessions = Sessions(node_id, gate, clock, limits, admits_anonymous=admits_anonymous)
+        routes = [
+            *ClusterRoutes(gateway, clock, interfaces.network).routes,
+            *TopicRoutes(gateway).routes,
+            *WriteRoutes(gateway, limits).routes,
+            *ReadRoutes(gateway, scanner, limits).routes,
+            *TailRoutes(gateway, scanner, limits).routes,
+            *GroupRoutes(gateway).routes,
+            *AccessRoutes(gateway).routes,
+        ]
+        self.app = ConsoleApp(gateway, sessions, routes, limits, self._host_names)
+        self._server = HttpServer(
+            self.app,
+            HttpLimits(
+                limits.connection_count_max, limits.request_size_max, limits.exchange_timeout_s
+            ),
+        )
+
+    async def start(self, network: Network) -> str:
+        """Listen; return the URL, or "" if there is none.  Raises AddressUnavailable if the operator has named an address."""
+        config, listen = self._config, self._config.console_listen
+        if listen is None or (listen is CONSOLE_LISTEN_DEFAULT and config.tls_cert is not None):
+            return ""
+        try:
+            port = await self._server.start(network, listen.host, listen.port, "--console-listen")
+        except AddressUnavailable as error:
+            if listen is not CONSOLE_LISTEN_DEFAULT:
+                raise
+            logger.warning(
+                "this node has no console because the port is taken: set --console-listen to another address, or to none "
+                "address=%s problem=%s",
+                listen,
+                error.problem,
+            )
+            return ""
+        host = (config.advertise or config.listen).host if listen.is_wildcard else listen.host
+        return f"{'http' if config.tls_cert is None else 'https'}://{Address(host, port)}"
+
+    async def stop(self, timeout_s: float) -> None:
+        """Answer the requests that have begun, within `timeout_s`, and close the port."""
+        await self._server.drain(timeout_s)
+        self._server.stop()
+        self._interfaces.worker.close()
+
+    def _host_names(self) -> set[str]:
+        config, credentials = self._config, self._interfaces.credentials
+        names = [
+            each.host for each in (config.console_listen, config.listen, config.advertise) if each
+        ]
+        if credentials is not None:
+            names += [each[4:] for each in credentials.identity.names if each.startswith("DNS:")]
+        return {name.lower().removesuffix(".") for name in (*names, *config.console_hosts)}
+
+    def _vitals(self) -> log_pb2.Vitals:
+        log, replica, credentials = (
+            self._node.replicated_log,
+            self._node.replica,
+            self._interfaces.credentials,
+        )
+        vitals = log_pb2.Vitals(
+            time_ms=self._interfaces.clock.wall_ms(),
+            kafka_address=log.kafka_address_of(self._config.node_id).partition(",")[0],
+            disk_size=self._interfaces.disk_size(),
+            records_read=log.served.record_count,
+            bytes_read=log.served.size,
+        )
+        if credentials is not None:
+            own_s, authority_s = credentials.expires_at_s
+            vitals.certificate_expires_ms, vitals.authority_expires_ms = (
+                int(own_s * 1000),
+                int(authority_s * 1000),
+            )
+        if replica is not None:
+            state, commits = replica.state_machine, log.proposals.durations
+            vitals.records_written, vitals.bytes_written = (
+                state.appended_record_count,
+                state.appended_size,
+            )
+            vitals.commit_bounds_s.extend(commits.bounds)
+            vitals.commit_counts.extend(commits.counts)
+            vitals.commit_total_s = commits.total
+            now_ms = log.wall_ms()
+            began_ms = min(
+                (each.began_ms for each in state.transactions.open_rows()), default=now_ms
+            )
+            vitals.transaction_age_ms = max(0, now_ms - began_ms)
+        return vitals

@@ -1,0 +1,299 @@
+"""Finds what is wrong with a cluster, for the console and for `distlog doctor`.
+
+Each of the two collects a `Survey` in its own way, and `examine` judges it.  An error needs action now.  A warning can wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal, NamedTuple, cast
+
+import msgspec
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.addresses import host_and_port, is_loopback
+from distlog.base.runtime import Network
+
+PROBE_TIMEOUT_S = 2.0
+CLOCK_SKEW_MAX_MS = 2000
+# A disk is nearly full if it has less than the first size, or less than the share and the second size.
+DISK_FREE_MIN, DISK_SHARE_MIN, DISK_FREE_AMPLE = 256 << 20, 0.1, 10 << 30
+CERTIFICATE_LIFETIME_MIN_MS = 14 * 86_400_000
+LAG_MAX = 10_000
+GROUP_STALL_MAX_MS = 300_000
+TRANSACTION_AGE_MAX_MS = 60_000
+# Findings about groups beyond this number become one.
+GROUP_COUNT_MAX = 20
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """A problem and its remedy. The subject is a node or a group, or empty for the cluster."""
+
+    check: str
+    severity: Literal["error", "warning"]
+    subject: str
+    problem: str
+    remedy: str
+
+
+class NodeAnswer(NamedTuple):
+    """The status of a node, and when it was asked for and arrived, by the clock of the one who asked."""
+
+    status: log_pb2.StatusResponse
+    asked_ms: int
+    answered_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The answers of the nodes by id.  There is at least one, and the first is that of the nearest node."""
+
+    answers: Mapping[str, NodeAnswer]
+
+    @property
+    def status(self) -> log_pb2.StatusResponse:
+        """The best view of the cluster: that of the newest leader, or else of the nearest node."""
+        statuses = [each.status for each in self.answers.values()]
+        leaders = [each for each in statuses if each.role == "leader"]
+        return max(leaders, key=lambda each: each.term, default=statuses[0])
+
+    @property
+    def members(self) -> Sequence[log_pb2.MemberStatus]:
+        return self.status.members
+
+    def addresses(self) -> Iterator[tuple[str, str, str]]:
+        """Yield each advertised address of the nodes that are up, after its node and its flag."""
+        for member in self.members:
+            answer = self.answers.get(member.node_id)
+            if member.client_address and (answer or member.connected):
+                yield member.node_id, "--advertise", member.client_address
+            if answer and answer.status.vitals.kafka_address:
+                yield member.node_id, "--kafka-advertise", answer.status.vitals.kafka_address
+
+
+async def unreachable_addresses(survey: Survey, network: Network) -> dict[str, str]:
+    """Connect to each advertised address; return those that fail, each with the reason."""
+    addresses = list({address for _, _, address in survey.addresses()})
+    problems = await asyncio.gather(*(_probe(each, network) for each in addresses))
+    return {
+        address: problem for address, problem in zip(addresses, problems, strict=True) if problem
+    }
+
+
+class _HangUp(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        cast(asyncio.Transport, transport).close()
+
+
+async def _probe(address: str, network: Network) -> str:
+    place = host_and_port(address)
+    if place is None:
+        return "it is not HOST:PORT"
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            await network.connect(_HangUp, *place)
+    except TimeoutError:
+        return f"no answer within {PROBE_TIMEOUT_S:g} s"
+    except ConnectionRefusedError:
+        return "the connection is refused"
+    except (OSError, UnicodeError) as error:
+        return getattr(error, "strerror", None) or str(error)
+    return ""
+
+
+def examine(
+    survey: Survey, unreachable: Mapping[str, str], groups: Sequence[log_pb2.GroupSummary]
+) -> list[Finding]:
+    """Return all findings, errors first.  unreachable: from `unreachable_addresses`."""
+    found = [
+        *_leader(survey),
+        *_members(survey),
+        *_addresses(survey, unreachable),
+        *_clocks(survey),
+    ]
+    for answer in survey.answers.values():
+        found += (*_state(answer.status), *_disk(answer.status), *_certificates(answer.status))
+    found += (*_versions(survey), *_voters(survey), *_groups(groups), *_transactions(survey.status))
+    return sorted(found, key=lambda each: (each.severity, each.check, each.subject))
+
+
+def _leader(survey: Survey) -> Iterator[Finding]:
+    status = survey.status
+    if not status.leader_id:
+        problem = "The cluster has no leader, so it takes no writes."
+        remedy = (
+            "Start a majority of the voters, and check that they reach each other's peer addresses."
+        )
+        yield Finding("leader", "error", "", problem, remedy)
+
+
+def _members(survey: Survey) -> Iterator[Finding]:
+    for member in survey.members:
+        name = member.node_id
+        if not member.connected:
+            state = "runs, but" if name in survey.answers else "is down, or"
+            problem = f"{name} {state} has no connection to {survey.status.node_id}."
+            remedy = f"Start it, and check its peer address {member.peer_address}. If it is gone for good: `distlog cluster remove {name}`."
+            yield Finding("node", "warning" if member.learner else "error", name, problem, remedy)
+        elif member.lag > LAG_MAX:
+            problem = f"{name} is {member.lag:,} entries behind the leader."
+            yield Finding(
+                "lag",
+                "warning",
+                name,
+                problem,
+                "If the lag does not fall, check the node's disk and network.",
+            )
+
+
+def _state(status: log_pb2.StatusResponse) -> Iterator[Finding]:
+    name = status.node_id
+    if status.state and not status.ready and status.state != "leaderless":
+        problem = f"{name} is {status.state}, and serves no clients: {status.problem}."
+        yield Finding("node", "warning", name, problem, "If this lasts, read the node's log.")
+    if status.scrub.damaged:
+        problem = f"{name} has damaged files that it could not repair: {status.scrub.damaged[0]}."
+        yield Finding(
+            "disk",
+            "error",
+            name,
+            problem,
+            "Stop the node, and follow the advice of `distlog verify` for its data directory.",
+        )
+
+
+def _addresses(survey: Survey, unreachable: Mapping[str, str]) -> Iterator[Finding]:
+    peer_hosts = [
+        place[0] for each in survey.members if (place := host_and_port(each.peer_address))
+    ]
+    spans_machines = len({host for host in peer_hosts if not is_loopback(host)}) > 1
+    for name, flag, address in survey.addresses():
+        remedy = f"Restart {name} with a `{flag}` that clients can reach, or open the port."
+        host, _ = host_and_port(address) or ("", 0)
+        if address in unreachable:
+            problem = f"{name} advertises {address}, which is unreachable from here: {unreachable[address]}."
+            yield Finding("address", "error", name, problem, remedy)
+        elif spans_machines and is_loopback(host):
+            problem = (
+                f"{name} advertises {address}, which only clients on its own machine can reach."
+            )
+            yield Finding("address", "warning", name, problem, remedy)
+
+
+def _clocks(survey: Survey) -> Iterator[Finding]:
+    timed = {name: each for name, each in survey.answers.items() if each.status.vitals.time_ms}
+    # A node read its clock between the question and the answer, so it is ahead by an amount in this range.
+    ahead = {
+        name: (
+            each.status.vitals.time_ms - each.answered_ms,
+            each.status.vitals.time_ms - each.asked_ms,
+        )
+        for name, each in timed.items()
+    }
+    for name, (least_ms, most_ms) in ahead.items():
+        early_ms = least_ms - statistics.median_high(most for _, most in ahead.values())
+        late_ms = statistics.median_high(least for least, _ in ahead.values()) - most_ms
+        if max(early_ms, late_ms) > CLOCK_SKEW_MAX_MS:
+            direction = "ahead of" if early_ms > late_ms else "behind"
+            problem = f"The clock of {name} is {_duration(max(early_ms, late_ms))} {direction} the other nodes."
+            remedy = "Synchronise the clocks by NTP: record times, retention and timeouts follow the leader's clock."
+            yield Finding("clock", "warning", name, problem, remedy)
+
+
+def _disk(status: log_pb2.StatusResponse) -> Iterator[Finding]:
+    name, free = status.node_id, status.disk_free
+    remedy = "Free space, enlarge the disk, or keep less with `distlog topic configure`."
+    is_low = free < DISK_FREE_MIN or free < min(
+        DISK_SHARE_MIN * status.vitals.disk_size, DISK_FREE_AMPLE
+    )
+    if status.storage_full:
+        yield Finding(
+            "disk",
+            "error",
+            name,
+            f"The disk of {name} is full, so the node takes no writes.",
+            remedy,
+        )
+    elif status.HasField("disk_free") and is_low:
+        yield Finding(
+            "disk", "warning", name, f"The disk of {name} has only {free >> 20:,} MiB free.", remedy
+        )
+
+
+def _certificates(status: log_pb2.StatusResponse) -> Iterator[Finding]:
+    name, vitals = status.node_id, status.vitals
+    for what, flag, expires_ms in (
+        (f"The certificate of {name}", "--tls-cert", vitals.certificate_expires_ms),
+        (f"An authority that {name} trusts", "--tls-ca", vitals.authority_expires_ms),
+    ):
+        left_ms, remedy = (
+            expires_ms - vitals.time_ms,
+            f"Replace the file of `{flag}`. The node reloads it without a restart.",
+        )
+        if expires_ms and left_ms <= 0:
+            yield Finding(
+                "certificate",
+                "error",
+                name,
+                f"{what} has expired, so new connections fail.",
+                remedy,
+            )
+        elif expires_ms and left_ms < CERTIFICATE_LIFETIME_MIN_MS:
+            yield Finding(
+                "certificate", "warning", name, f"{what} expires in {_duration(left_ms)}.", remedy
+            )
+
+
+def _versions(survey: Survey) -> Iterator[Finding]:
+    versions = {name: each.status.version for name, each in survey.answers.items()}
+    # The console cannot ask nodes of older releases, but their cluster level shows them.
+    level_max = max((each.level_max for each in survey.members), default=0)
+    for member in survey.members:
+        if 0 < member.level_max < level_max:
+            versions.setdefault(member.node_id, "an older version")
+    if len(set(versions.values())) > 1:
+        listed = ", ".join(f"{name} runs {versions[name]}" for name in sorted(versions))
+        remedy = "Finish the upgrade, one node at a time. New features wait for the oldest node."
+        yield Finding("version", "warning", "", f"The versions differ: {listed}.", remedy)
+
+
+def _voters(survey: Survey) -> Iterator[Finding]:
+    count = sum(not each.learner for each in survey.members)
+    if count and count % 2 == 0:
+        problem = (
+            f"The cluster has {count} voters, which survive no more failures than {count - 1}."
+        )
+        remedy = (
+            "Add a node with `distlog serve --join`, or remove one with `distlog cluster remove`."
+        )
+        yield Finding("voters", "warning", "", problem, remedy)
+
+
+def _groups(groups: Sequence[log_pb2.GroupSummary]) -> Iterator[Finding]:
+    stuck = [each for each in groups if each.stalled_ms >= GROUP_STALL_MAX_MS]
+    remedy = "Check the consumers' logs for a record that they cannot process, or for repeated rebalances."
+    for group in stuck[:GROUP_COUNT_MAX]:
+        problem = (
+            f"The group {group.group} has members and a lag of {group.lag:,}, but has not advanced in a partition "
+            f"for {_duration(group.stalled_ms)}."
+        )
+        yield Finding("group", "warning", group.group, problem, remedy)
+    if more_count := len(stuck[GROUP_COUNT_MAX:]):
+        yield Finding("group", "warning", "", f"{more_count:,} more groups do not advance.", remedy)
+
+
+def _transactions(status: log_pb2.StatusResponse) -> Iterator[Finding]:
+    if status.vitals.transaction_age_ms >= TRANSACTION_AGE_MAX_MS:
+        problem = f"A transaction has been open for {_duration(status.vitals.transaction_age_ms)}. Consumers wait for its end."
+        remedy = "Find it with `distlog transaction list`. Restart its producer, or end it with `distlog transaction abort`."
+        yield Finding("transaction", "warning", "", problem, remedy)
+
+
+def _duration(milliseconds: float) -> str:
+    for unit, size_ms in (("days", 86_400_000), ("hours", 3_600_000), ("minutes", 60_000)):
+        if milliseconds >= 2 * size_ms:
+            return f"{milliseconds / size_ms:.0f} {unit}"
+    return f"{milliseconds / 1000:.0f} seconds"

@@ -1,0 +1,195 @@
+"""The application of the console's port: the page, the API, and the checks that keep other web pages out.
+
+Any page in the user's browser can send requests to this port, and the default port needs no login.  Two checks stop them.  `Host` must
+be a name of this node, so a foreign name that resolves to this address gets nothing (DNS rebinding).  And the API refuses every request
+that the browser marks as coming from another origin, which includes other ports of the same host.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+import re
+from collections.abc import Callable, Collection, Sequence
+from contextlib import ExitStack
+from functools import cache
+from importlib.resources import files
+from typing import Any
+
+from starlette.datastructures import Headers
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
+from starlette.routing import compile_path
+from starlette.staticfiles import StaticFiles
+from starlette.types import Message, Receive, Scope, Send
+
+from distlog.api.status import CODES
+from distlog.cluster.replica.replicated_log import STOP_RETRY_DELAY_S
+from distlog.errors import DistlogError, InternalError, ShuttingDown
+from distlog.server.grpc.calls import INCIDENT_ID_SIZE
+from distlog.server.http.gateway import Gateway
+from distlog.server.http.limits import ConsoleLimits, Quota
+from distlog.server.http.openapi import describe_api
+from distlog.server.http.routing import (
+    Call,
+    HttpRefusal,
+    Route,
+    error_body,
+    json_response,
+    status_of,
+)
+from distlog.server.http.sessions import Sessions
+
+logger = logging.getLogger("distlog.server.console")
+
+# The paths at which the page shows a view.
+VIEWS = re.compile(r"/|/(topics|groups|search|transactions|access|cluster)(/.*)?")
+HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::[0-9]{1,5})?")
+POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; connect-src 'self'; "
+    "base-uri 'none'; form-action 'self'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+)
+HEADERS = [
+    (b"content-security-policy", POLICY.encode()),
+    (b"x-content-type-options", b"nosniff"),
+    (b"x-frame-options", b"DENY"),
+    (b"referrer-policy", b"same-origin"),
+    (b"cross-origin-opener-policy", b"same-origin"),
+    (b"cross-origin-resource-policy", b"same-origin"),
+]
+
+
+class ConsoleApp:
+    """An ASGI application."""
+
+    def __init__(
+        self,
+        gateway: Gateway,
+        sessions: Sessions,
+        routes: Sequence[Route],
+        limits: ConsoleLimits,
+        host_names: Callable[[], Collection[str]],
+    ) -> None:
+        """host_names(): the names of this node beside localhost, in lower case.  `*.example.com` stands for one more label."""
+        self._gateway = gateway
+        self._sessions = sessions
+        self._limits = limits
+        self._host_names = host_names
+        self._bodies = Quota("the bytes of HTTP requests under way", limits.bodies_size_max)
+        self.routes = [
+            *sessions.routes,
+            *routes,
+            Route("GET", "/v1/openapi.json", self.get_description, is_public=True),
+        ]
+        self._patterns = [(compile_path(route.path)[0], route) for route in self.routes]
+        self._description = cache(lambda: describe_api(self.routes))
+        self._files = StaticFiles(directory=str(files(__package__) / "page"), check_dir=False)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        request = Request(scope, receive)
+        is_api = scope["path"].startswith("/v1/")
+
+        async def send_with_headers(message: Message) -> None:
+            if "headers" in message:
+                caching = (b"cache-control", b"no-store" if is_api else b"no-cache")
+                message["headers"] = [*message["headers"], *HEADERS, caching]
+            await send(message)
+
+        with ExitStack() as held:
+            try:
+                self._check_host(request.headers.get("host", ""))
+                response = await (self._api(request, held) if is_api else self._page(request))
+            except ClientDisconnect:
+                return
+            except Exception as error:
+                response = self._refusal(request, error)
+            await response(scope, receive, send_with_headers)
+
+    async def get_description(self, call: Call) -> dict:  # type: ignore[type-arg]
+        """Describe this API in OpenAPI 3.1."""
+        return self._description()
+
+    def _check_host(self, header: str) -> None:
+        found = HOST.fullmatch(header.lower())
+        name = (found[1] or found[2]).removesuffix(".") if found else ""
+        if name == "localhost" or name.endswith(".localhost") or _is_ip_address(name):
+            return
+        if not name or {name, f"*.{name.partition('.')[2]}"}.isdisjoint(self._host_names()):
+            problem = f"{header!r} is not a name of this node: use its address, or add the name to --console-hosts"
+            raise HttpRefusal(421, "Host", problem)
+
+    async def _page(self, request: Request) -> Response:
+        path: str = request.scope["path"]
+        try:
+            if VIEWS.fullmatch(request.scope["raw_path"].decode()):
+                return await self._files.get_response("index.html", request.scope)
+            if re.fullmatch(r"/page(/\w[\w.-]{0,99})+", path, re.ASCII):
+                return await self._files.get_response(path.removeprefix("/page/"), request.scope)
+        except HTTPException as error:
+            if error.status_code == 405:
+                return _wrong_method(["GET", "HEAD"])
+        raise HttpRefusal(404, "path", "there is no such page; the API begins with /v1/")
+
+    async def _api(self, request: Request, held: ExitStack) -> Response:
+        _check_origin(request.headers)
+        if self._gateway.services.calls.stopping:
+            raise ShuttingDown(STOP_RETRY_DELAY_S)
+        # The path as it was sent, because the name of a group may contain a slash.
+        path = request.scope["raw_path"].decode()
+        found = {
+            route.method: (route, match)
+            for pattern, route in self._patterns
+            if (match := pattern.match(path))
+        }
+        if not found:
+            raise HttpRefusal(404, "path", "there is no such operation: see /v1/openapi.json")
+        if request.method not in found:
+            return _wrong_method(list(found))
+        route, match = found[request.method]
+        request.scope["path_params"] = match.groupdict()
+        method = f"{route.method} {route.path}"
+        caller = await self._sessions.identify(request, method, is_public=route.is_public)
+        return await route.respond(Call(request, caller, method, held), self._limits, self._bodies)
+
+    def _refusal(self, request: Request, error: Exception) -> Response:
+        if isinstance(error, HttpRefusal):
+            return json_response(error_body(error.error), error.status)
+        if not isinstance(error, DistlogError) or type(error) not in CODES:
+            incident_id = self._gateway.gate.random_bytes(INCIDENT_ID_SIZE).hex()
+            logger.error(
+                "internal error: please report it, with the lines below incident_id=%s",
+                incident_id,
+                exc_info=error,
+            )
+            error = InternalError(incident_id)
+        status = status_of(error)
+        headers: dict[str, Any] = {"retry-after": "1"} if status in (429, 503) else {}
+        if status == 401:
+            # For Basic, a browser would open a dialog of its own, and keep the password beyond a logout.
+            scheme = "Session" if "sec-fetch-site" in request.headers else "Basic"
+            headers["www-authenticate"] = f'{scheme} realm="distlog"'
+        return json_response(error_body(error), status, headers)
+
+
+def _check_origin(headers: Headers) -> None:
+    """Refuse a request that another web page has caused.  Programs send neither header."""
+    host, origin = headers.get("host", "").lower(), headers.get("origin")
+    # A proxy may have ended TLS, so this node does not know the scheme.
+    is_own = origin is None or origin.lower() in (f"http://{host}", f"https://{host}")
+    if not is_own or headers.get("sec-fetch-site", "none") not in ("none", "same-origin"):
+        raise HttpRefusal(403, "Origin", "other web pages may not use this API")
+
+
+def _wrong_method(allowed: Sequence[str]) -> Response:
+    methods = ", ".join(allowed)
+    refusal = HttpRefusal(405, "method", f"must be one of {methods}")
+    return json_response(error_body(refusal.error), refusal.status, {"allow": methods})
+
+
+def _is_ip_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True

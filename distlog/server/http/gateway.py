@@ -1,0 +1,153 @@
+"""Makes calls for the callers of the JSON API: at this node, or through the relay at another one.
+
+The node that a caller reaches finds out who it is.  The node that runs the call checks the caller's permissions and writes its audit log,
+as if the caller had come by gRPC.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, NoReturn
+
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+from distlog.api.log.v1 import log_pb2
+from distlog.api.status import error_from_status
+from distlog.cluster.replica.relay import Relay, RelayedCall
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import InvalidRequest, NoLeader, NotAuthenticated, NotLeader
+from distlog.security.operations import Operation
+from distlog.security.subject import COMMON_NAME, TRANSPORT
+from distlog.security.users import StoredUser
+from distlog.server.common.deadlines import (
+    FIRST_CATCH_UP_S,
+    RETRY_DELAY_S,
+    catch_up,
+    confirm_if_possible,
+)
+from distlog.server.common.gate import LOGGED_OUT, Access, Gate
+from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.grpc.services import Services
+
+# How long a call waits for an election, and for the leader's reply: longer than the leader's own time limits.
+LEADER_WAIT_S = 3.0
+REPLY_TIMEOUT_S = 25.0
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """Who makes a request.  It also implements the part of gRPC's call context that the services use."""
+
+    subject: str
+    address: str
+    is_encrypted: bool = False
+    # None: nobody has logged in with a password.
+    user: StoredUser | None = None
+    # Tells whether the login still holds.
+    is_current: Callable[[], bool] = lambda: True
+
+    def check_current(self) -> None:
+        """Raise NotAuthenticated if the caller's login has ended."""
+        if not self.is_current():
+            raise NotAuthenticated(f"the session has ended, or {LOGGED_OUT}")
+
+    def auth_context(self) -> Mapping[str, Sequence[bytes]]:
+        transport = [b"ssl"] if self.is_encrypted else []
+        return {COMMON_NAME: [self.subject.encode()], TRANSPORT: transport}
+
+    def peer(self) -> str:
+        return self.address
+
+    def invocation_metadata(self) -> tuple[()]:
+        return ()
+
+    async def abort(
+        self, _code: Any, _text: str, trailers: Sequence[tuple[str, bytes]]
+    ) -> NoReturn:
+        error = error_from_status(trailers[0][1])
+        assert error is not None, "the services refuse only with errors of distlog"
+        raise error
+
+
+# handler(caller, request) returns the response.  Both are encoded.
+Handler = Callable[[Caller, bytes], Awaitable[bytes]]
+
+
+class Gateway:
+    """The way from routes to the rest of the node.  Every node has one, because any node may lead."""
+
+    def __init__(
+        self, node_id: str, log: ReplicatedLog, gate: Gate, services: Services, relay: Relay
+    ) -> None:
+        self.node_id = node_id
+        self.log = log
+        self.gate = gate
+        self.services = services
+        self.relay = relay
+        # Calls between nodes that gRPC does not have, by name.
+        self.handlers: dict[str, Handler] = {}
+        relay.serve = self._serve
+
+    def access(self, caller: Caller, method: str, operation: Operation) -> Access:
+        """Return what checks the permissions of a request that is no gRPC call."""
+        caller.check_current()
+        access = self.gate.enter(method, operation, caller, is_stream=True, user=caller.user)
+        assert access is not None, "streams are always checked"
+        return access
+
+    async def confirm(self) -> None:
+        """Catch up with the leader if there is one, so that callers see their own changes at any node."""
+        await confirm_if_possible(self.log, FIRST_CATCH_UP_S)
+
+    async def call(self, caller: Caller, request: Message, *, is_local: bool = False) -> Any:
+        """Make the unary gRPC call that takes this request, at the leader unless `is_local`.  Return its response, or raise its error."""
+        name = request.DESCRIPTOR.name.removesuffix("Request")
+        services = log_pb2.DESCRIPTOR.services_by_name.values()
+        (method,) = (
+            each.methods_by_name[name] for each in services if name in each.methods_by_name
+        )
+        if caller.user is not None and OPERATIONS[method.full_name].is_administrative:
+            # The user may be gone.
+            await catch_up(self.log, LEADER_WAIT_S)
+        run = self._run if is_local else self.at_leader
+        response = await run(caller, method.full_name, request.SerializeToString())
+        return GetMessageClass(method.output_type).FromString(response)
+
+    async def at_leader(self, caller: Caller, method: str, request: bytes) -> bytes:
+        """Run a gRPC call or one of `handlers` at the leader.  Repeats it for a while if it is refused for lack of a leader."""
+        loop = asyncio.get_running_loop()
+        gives_up_at_s = loop.time() + LEADER_WAIT_S
+        while True:
+            caller.check_current()
+            try:
+                leader_id = self.log.nodes().leader_id
+                if leader_id == self.node_id:
+                    return await self._run(caller, method, request)
+                if not leader_id:
+                    raise NoLeader(
+                        "an election is under way, or too few nodes are up", RETRY_DELAY_S
+                    )
+                call = RelayedCall(method, caller.subject, caller.address, request)
+                return await self.relay.ask(leader_id, call, REPLY_TIMEOUT_S)
+            except (NotLeader, NoLeader) as error:
+                if loop.time() >= gives_up_at_s:
+                    problem = error.problem if isinstance(error, NoLeader) else "the leader changes"
+                    raise NoLeader(problem, RETRY_DELAY_S) from None
+            await asyncio.sleep(RETRY_DELAY_S)
+
+    async def _serve(self, sender: str, call: RelayedCall) -> bytes:
+        return await self._run(
+            Caller(call.subject, f"{call.address} via {sender}"), call.method, call.request
+        )
+
+    async def _run(self, caller: Caller, method: str, request: bytes) -> bytes:
+        if handler := self.handlers.get(method):
+            return await handler(caller, request)
+        guarded = self.services.calls.unary.get(method)
+        if guarded is None:
+            raise InvalidRequest("method", f"{self.node_id} does not know {method}: upgrade it")
+        response: bytes = (await guarded(request, caller)).SerializeToString()
+        return response

@@ -1,0 +1,60 @@
+"""The limits of the console's port, in one table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from distlog.errors import Overloaded
+
+KIB, MIB = 1 << 10, 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class ConsoleLimits:
+    """Sizes in bytes, times in seconds."""
+
+    # As in `HttpLimits`.  A head has the cookies of all programs on the same host.
+    connection_count_max: int = 256
+    request_size_max: int = 32 * KIB
+    exchange_timeout_s: float = 20.0
+    # A body with records, any other body, and all bodies under way.
+    records_body_size_max: int = 12 * MIB
+    body_size_max: int = 256 * KIB
+    bodies_size_max: int = 48 * MIB
+    # Pages and search steps under way, until the client has taken the response.
+    read_count_max: int = 32
+    # A page or a search step ends with the record that reaches this size, or after this time.
+    page_size_max: int = 1 * MIB
+    step_timeout_s: float = 0.25
+    # Open tails, and the partitions of one.
+    tail_count_max: int = 64
+    tail_partition_count_max: int = 256
+    # Sessions of all users, and of one.  A further login ends the oldest.
+    session_count_max: int = 10_000
+    user_session_count_max: int = 20
+    session_lifetime_s: float = 12 * 3600.0
+    # Appends with an idempotency key in each period.  Keys share a table with Kafka's producers, and must leave room for them.
+    idempotency_key_count_max: int = 50_000
+    idempotency_period_s: float = 300.0
+
+
+class Quota:
+    """An amount that requests share."""
+
+    def __init__(self, name: str, limit: int) -> None:
+        self._name = name
+        self._limit = limit
+        self._used = 0
+
+    @contextmanager
+    def hold(self, amount: int = 1) -> Iterator[None]:
+        """Hold a part during the body.  Raises Overloaded if it does not fit."""
+        if self._used + amount > self._limit:
+            raise Overloaded(self._name, self._limit)
+        self._used += amount
+        try:
+            yield
+        finally:
+            self._used -= amount

@@ -1,0 +1,98 @@
+"""The application of the monitoring port: a few generated pages, for GET and HEAD.  With TLS, some pages need a client certificate."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from distlog.base.runtime import Clock
+
+logger = logging.getLogger("distlog.monitoring.http")
+
+TEXT = "text/plain; charset=utf-8"
+JSON = "application/json; charset=utf-8"
+# How long a generated page is reused for all requests.
+PAGE_AGE_MAX_S = 0.25
+STRANGER = (
+    "this page needs a client certificate that an authority of --tls-ca has signed; with --http-open, the node shows it to "
+    "everybody"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """A response."""
+
+    body: bytes
+    status: int = 200
+    content_type: str = TEXT
+
+
+def text_page(text: str, status: int = 200) -> Page:
+    """Return a plain text page."""
+    return Page(f"{text}\n".encode(), status)
+
+
+class MonitoringApp:
+    """An ASGI application."""
+
+    def __init__(
+        self,
+        pages: Mapping[str, Callable[[], Page]],
+        clock: Clock,
+        guarded: Collection[str] = (),
+        page_age_max_s: float = PAGE_AGE_MAX_S,
+    ) -> None:
+        """pages: the function that generates each page, by path.  It must be fast.
+
+        guarded: paths that need a client certificate on encrypted connections.
+        """
+        self._pages = pages
+        self._clock = clock
+        self._guarded = guarded
+        self._page_age_max_s = page_age_max_s
+        # The last generated version of each page, with its time.
+        self._made: dict[str, tuple[float, Page]] = {}
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        request, tls = Request(scope), scope["state"]["tls"]
+        headers = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
+        if request.method not in ("GET", "HEAD"):
+            page = text_page("only GET and HEAD are supported", 405)
+            headers |= {"allow": "GET, HEAD", "connection": "close"}
+        elif (
+            "transfer-encoding" in request.headers
+            or request.headers.get("content-length", "0") != "0"
+        ):
+            page = text_page("requests must not have a body", 413)
+            headers["connection"] = "close"
+        else:
+            is_stranger = tls is not None and tls.getpeercert(True) is None
+            page = self._page(scope["path"], is_stranger=is_stranger)
+        headers["content-type"] = page.content_type
+        await Response(page.body, page.status, headers)(scope, receive, send)
+
+    def _page(self, path: str, *, is_stranger: bool) -> Page:
+        make = self._pages.get(path)
+        if make is None:
+            return text_page(f"no such page; use one of {', '.join(self._pages)}", 404)
+        if is_stranger and path in self._guarded:
+            return text_page(STRANGER, 403)
+        now = self._clock.monotonic()
+        made_at, page = self._made.get(path, (float("-inf"), None))
+        if page is None or now - made_at >= self._page_age_max_s:
+            try:
+                page = make()
+            except Exception:
+                logger.exception(
+                    "cannot generate a page: please report this with the following lines path=%s",
+                    path,
+                )
+                return text_page("internal error: the log of the node has the details", 500)
+            self._made[path] = (now, page)
+        return page

@@ -1,0 +1,86 @@
+"""Generates the OpenAPI description from the routes and their declared types."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from distlog.base.version import __version__
+from distlog.server.http.routing import EVENTS, JSON, EventStream, Route
+from distlog.server.http.schemas import Error, Record
+
+REFERENCE = "#/components/schemas/{name}"
+
+
+def describe_api(routes: Sequence[Route]) -> dict[str, Any]:
+    """Return the description, in OpenAPI 3.1."""
+    declared = [route.types.get(name) for route in routes for name in ("query", "body", "return")]
+    structs = [each for each in declared if isinstance(each, msgspec.StructMeta)]
+    _, schemas = msgspec.json.schema_components([Error, Record, *structs], ref_template=REFERENCE)
+    paths: dict[str, dict[str, Any]] = {}
+    for route in routes:
+        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schemas)
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "distlog", "version": __version__},
+        "paths": paths,
+        # A cluster without users needs no login.
+        "security": [{}, {"password": []}, {"certificate": []}],
+        "components": {
+            "schemas": schemas,
+            "securitySchemes": {
+                "password": {"type": "http", "scheme": "basic"},
+                "certificate": {"type": "mutualTLS"},
+            },
+        },
+    }
+
+
+def _operation(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
+    summary, _, description = (inspect.getdoc(route.handler) or "").partition("\n\n")
+    operation = {
+        "operationId": route.handler.__name__,
+        "summary": summary,
+        "description": description,
+        "parameters": _parameters(route, schemas),
+        "responses": {
+            str(route.status): {"description": "Done.", **_content(route.types["return"])},
+            "default": {"description": "Refused or failed.", **_content(Error)},
+        },
+    }
+    if body := route.types.get("body"):
+        operation["requestBody"] = {"required": body is not bytes, **_content(body)}
+    return operation
+
+
+def _parameters(route: Route, schemas: dict[str, Any]) -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = [
+        {"name": name, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1}}
+        for name in re.findall(r"{(\w+)}", route.path)
+    ]
+    found += [
+        {"name": name, "in": "header", "description": text, "schema": {"type": "string"}}
+        for name, text in route.headers.items()
+    ]
+    if query := route.types.get("query"):
+        fields = schemas.pop(query.__name__)
+        found += [
+            {"name": name, "in": "query", "required": name in fields["required"], "schema": schema}
+            for name, schema in fields["properties"].items()
+        ]
+    return found
+
+
+def _content(kind: Any) -> dict[str, Any]:
+    if kind is type(None):
+        return {}
+    if kind is bytes:
+        return {"content": {"application/octet-stream": {}}}
+    if kind is EventStream:
+        return {"content": {EVENTS: {"schema": {"type": "string"}}}}
+    schema = {"$ref": REFERENCE.format(name=kind.__name__)}
+    return {"content": {JSON: {"schema": schema if kind is not dict else {"type": "object"}}}}

@@ -1,0 +1,183 @@
+"""The routes about the cluster: its nodes and traffic, what is wrong with it, and its leader.
+
+The node asks the other members for their status through the relay.  All viewers share one such survey for a moment, so their number costs
+the other nodes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from typing import Generic, TypeVar
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.runtime import Clock, Network
+from distlog.cluster.replica.relay import RelayedCall
+from distlog.errors import DistlogError
+from distlog.security.operations import Operation
+from distlog.server.common.findings import NodeAnswer, Survey, examine, unreachable_addresses
+from distlog.server.http import schemas
+from distlog.server.http.gateway import Caller, Gateway
+from distlog.server.http.routing import Call, Route
+
+STATUS = "status"
+# How long a survey waits for a node, and how long viewers share it.
+ANSWER_TIMEOUT_S = 1.0
+SURVEY_AGE_MAX_S = 0.9
+# Each probe of an advertised address may leave a line in that node's log.
+PROBE_AGE_MAX_S = 60.0
+
+Result = TypeVar("Result")
+
+
+class Shared(Generic[Result]):
+    """The result of a coroutine, which all callers share for a while."""
+
+    def __init__(self, make: Callable[[], Awaitable[Result]], age_max_s: float) -> None:
+        self._make = make
+        self._age_max_s = age_max_s
+        self._task: asyncio.Future[Result] | None = None
+        self._began_at_s = 0.0
+
+    async def get(self) -> Result:
+        now_s = asyncio.get_running_loop().time()
+        if self._task is None or (
+            self._task.done() and now_s - self._began_at_s >= self._age_max_s
+        ):
+            self._task, self._began_at_s = asyncio.ensure_future(self._make()), now_s
+        return await asyncio.shield(self._task)
+
+    def forget(self) -> None:
+        self._task = None
+
+
+class ClusterRoutes:
+    def __init__(self, gateway: Gateway, clock: Clock, network: Network) -> None:
+        """network: probes the advertised addresses."""
+        self._gateway = gateway
+        self._clock = clock
+        self._network = network
+        self._survey = Shared(self._ask_all, SURVEY_AGE_MAX_S)
+        self._probes = Shared(self._probe, PROBE_AGE_MAX_S)
+        gateway.handlers[STATUS] = self._own_status
+        gateway.log.on_role_change(self._survey.forget)
+        self.routes = [
+            Route("GET", "/v1/cluster", self.describe_cluster),
+            Route("GET", "/v1/cluster/findings", self.list_findings),
+            Route("POST", "/v1/cluster/leader", self.transfer_leadership),
+        ]
+
+    async def describe_cluster(self, call: Call) -> schemas.Cluster:
+        """Describe the nodes and the traffic, as they were within the last second. This works without a leader."""
+        self._check(call)
+        survey = await self._survey.get()
+        status = survey.status
+        return schemas.Cluster(
+            cluster_id=status.cluster_id,
+            node_id=self._gateway.node_id,
+            leader_id=status.leader_id,
+            term=str(status.term),
+            level=status.level,
+            time_ms=self._clock.wall_ms(),
+            nodes=[_node(member, survey.answers.get(member.node_id)) for member in survey.members],
+            traffic=_traffic(survey),
+        )
+
+    async def list_findings(self, call: Call) -> schemas.Findings:
+        """List what is wrong with the cluster, each with its remedy, as `distlog doctor` does."""
+        self._check(call)
+        survey, unreachable = await self._survey.get(), await self._probes.get()
+        groups = log_pb2.ListGroupsResponse()
+        if survey.status.leader_id:
+            with contextlib.suppress(DistlogError):
+                groups = await self._gateway.call(
+                    call.caller, log_pb2.ListGroupsRequest(finds_stalls=True)
+                )
+        return schemas.Findings(examine(survey, unreachable, groups.groups))
+
+    async def transfer_leadership(self, call: Call, body: schemas.LeaderChange) -> schemas.Leader:
+        """Make another node the leader."""
+        request = log_pb2.TransferLeadershipRequest(node_id=body.node_id)
+        return schemas.Leader((await self._gateway.call(call.caller, request)).leader_id)
+
+    def _check(self, call: Call) -> None:
+        # As for gRPC's Status: operators must see why a node does not join.
+        if not self._gateway.gate.authorizer.is_joining:
+            self._gateway.access(
+                call.caller, call.method, Operation.DESCRIBE_CLUSTER
+            ).check_cluster()
+
+    async def _ask_all(self) -> Survey:
+        own_id = self._gateway.node_id
+        members = self._gateway.log.status(with_topics=False).members
+        node_ids = list(dict.fromkeys([own_id, *(each.node_id for each in members)]))
+        answers = await asyncio.gather(*map(self._ask, node_ids))
+        return Survey({each.status.node_id: each for each in answers if each is not None})
+
+    async def _ask(self, node_id: str) -> NodeAnswer | None:
+        asked_ms = self._clock.wall_ms()
+        try:
+            if node_id == self._gateway.node_id:
+                data = await self._own_status(Caller("", ""), b"")
+            else:
+                data = await self._gateway.relay.ask(
+                    node_id, RelayedCall(STATUS, "", "", b""), ANSWER_TIMEOUT_S
+                )
+        except DistlogError:
+            return None
+        return NodeAnswer(log_pb2.StatusResponse.FromString(data), asked_ms, self._clock.wall_ms())
+
+    async def _own_status(self, caller: Caller, _request: bytes) -> bytes:
+        """Return the status without a check: the asking node checks each viewer."""
+        request = log_pb2.StatusRequest(without_topics=True)
+        data: bytes = (
+            await self._gateway.services.cluster.status(request, caller)
+        ).SerializeToString()
+        return data
+
+    async def _probe(self) -> dict[str, str]:
+        return await unreachable_addresses(await self._survey.get(), self._network)
+
+
+def _node(member: log_pb2.MemberStatus, answer: NodeAnswer | None) -> schemas.Node:
+    status = log_pb2.StatusResponse() if answer is None else answer.status
+    return schemas.Node(
+        node_id=member.node_id,
+        role=status.role
+        or ("leader" if member.is_leader else "learner" if member.learner else "follower"),
+        is_voter=not member.learner,
+        # A node of an older version is connected, but takes no calls.
+        is_up=answer is not None or member.connected,
+        state=status.state,
+        problem=status.problem,
+        version=status.version,
+        client_address=member.client_address,
+        kafka_address=status.vitals.kafka_address,
+        peer_address=member.peer_address,
+        lag=member.lag if member.HasField("lag") else None,
+        disk_free=status.disk_free if status.HasField("disk_free") else None,
+        disk_size=status.vitals.disk_size or None,
+        uptime_s=None if answer is None else status.uptime_s,
+    )
+
+
+def _traffic(survey: Survey) -> schemas.Traffic | None:
+    leader = survey.answers.get(survey.status.leader_id)
+    if leader is None:
+        return None
+    vitals, everybody = (
+        leader.status.vitals,
+        [each.status.vitals for each in survey.answers.values()],
+    )
+    return schemas.Traffic(
+        node_id=leader.status.node_id,
+        time_ms=vitals.time_ms,
+        records_written=vitals.records_written,
+        bytes_written=vitals.bytes_written,
+        records_read=sum(each.records_read for each in everybody),
+        bytes_read=sum(each.bytes_read for each in everybody),
+        write_latency=schemas.Latency(
+            list(vitals.commit_bounds_s), list(vitals.commit_counts), vitals.commit_total_s
+        ),
+    )

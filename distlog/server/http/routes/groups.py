@@ -1,0 +1,108 @@
+"""The routes about consumer groups.  Each is one gRPC call at the leader."""
+
+from __future__ import annotations
+
+from msgspec import UNSET
+
+from distlog.api.log.v1 import log_pb2
+from distlog.errors import InvalidRequest
+from distlog.server.http import schemas
+from distlog.server.http.gateway import Gateway
+from distlog.server.http.routing import Call, Route
+
+
+class GroupRoutes:
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self.routes = [
+            Route("GET", "/v1/groups", self.list_groups),
+            Route("GET", "/v1/groups/{group}", self.describe_group),
+            Route("DELETE", "/v1/groups/{group}", self.delete_group, 204),
+            Route("POST", "/v1/groups/{group}/reset", self.reset_group),
+        ]
+
+    async def list_groups(self, call: Call) -> schemas.Groups:
+        """List the groups that the caller may describe."""
+        found = await self._gateway.call(call.caller, log_pb2.ListGroupsRequest())
+        groups = [
+            schemas.GroupSummary(
+                each.group,
+                each.state,
+                each.protocol,
+                each.member_count,
+                each.lag,
+                list(each.topics),
+            )
+            for each in found.groups
+        ]
+        return schemas.Groups(self._gateway.log.wall_ms(), groups)
+
+    async def describe_group(self, call: Call, group: str) -> schemas.Group:
+        """Describe the members, the offsets and the lag of a group."""
+        found = await self._gateway.call(call.caller, log_pb2.DescribeGroupRequest(group=group))
+        members, owners = [], {}
+        for member in found.members:
+            owned = [
+                schemas.PartitionName(each.topic, each.partition) for each in member.partitions
+            ]
+            members.append(schemas.Member(member.member_id, member.client_id, member.host, owned))
+            owners |= {(each.topic, each.partition): member.member_id for each in owned}
+        partitions = [
+            schemas.GroupPartition(
+                topic=each.topic,
+                partition=each.partition,
+                offset=str(each.offset) if each.HasField("offset") else None,
+                start_offset=str(each.start_offset),
+                high_watermark=str(each.high_watermark),
+                lag=each.lag,
+                member_id=owners.get((each.topic, each.partition), ""),
+            )
+            for each in found.partitions
+        ]
+        return schemas.Group(
+            time_ms=self._gateway.log.wall_ms(),
+            name=found.group,
+            state=found.state,
+            protocol=found.protocol,
+            generation=found.generation,
+            lag=sum(each.lag for each in partitions),
+            members=members,
+            partitions=partitions,
+        )
+
+    async def delete_group(self, call: Call, group: str) -> None:
+        """Delete a group that has no members, and its offsets."""
+        await self._gateway.call(call.caller, log_pb2.DeleteGroupRequest(group=group))
+
+    async def reset_group(self, call: Call, group: str, body: schemas.Reset) -> schemas.Resets:
+        """Move the offsets of a group that has no members."""
+        for field, target, value in (
+            ("time_ms", "time", body.time_ms),
+            ("offset", "offset", body.offset),
+        ):
+            if (body.to == target) == (value is UNSET):
+                raise InvalidRequest(
+                    field, f'is required if "to" is "{target}", and not allowed otherwise'
+                )
+        request = log_pb2.ResetOffsetsRequest(
+            group=group,
+            topic=body.topic,
+            partitions=body.partitions,
+            earliest=body.to == "earliest" or None,
+            latest=body.to == "latest" or None,
+            timestamp_ms=None if body.time_ms is UNSET else body.time_ms,
+            offset=None if body.offset is UNSET else schemas.int64("offset", body.offset),
+            dry_run=body.dry_run,
+        )
+        found = await self._gateway.call(call.caller, request)
+        return schemas.Resets(
+            [
+                schemas.OffsetReset(
+                    each.topic,
+                    each.partition,
+                    str(each.old_offset) if each.HasField("old_offset") else None,
+                    str(each.new_offset),
+                )
+                for each in found.resets
+            ]
+        )

@@ -1,0 +1,286 @@
+"""The routes that read records: pages, searches, and the latest record of a key.
+
+A search takes one step for each request, partition after partition.  The cursor holds its whole state, so the node keeps nothing, a
+search stops when its client does, and any node can continue it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import codecs
+from collections.abc import Iterable, Sequence
+from typing import Annotated
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from distlog.errors import InvalidRequest, TopicNotFound
+from distlog.records.kafka import KafkaRecord
+from distlog.records.partitions import TopicPartition, partition_of_key
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import read_deadline
+from distlog.server.common.gate import Access
+from distlog.server.grpc.requests import check_topic
+from distlog.server.http import schemas
+from distlog.server.http.gateway import Gateway
+from distlog.server.http.limits import ConsoleLimits, Quota
+from distlog.server.http.routing import Call, Route
+from distlog.server.http.scan import EVERYTHING, Budget, Filter, Scan, Scanner, filter_for
+from distlog.server.http.schemas import INT64_MAX, int64
+
+Unsigned = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
+
+
+class SearchCursor(msgspec.Struct, array_like=True):
+    """The position of a search."""
+
+    topic_id: Unsigned
+    # At the start of the search.
+    partition_count: Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
+    # The number of partitions that are done, and the offsets that are left in the next one; None: it has not begun.
+    done_count: Unsigned = 0
+    rest: tuple[Unsigned, Unsigned] | None = None
+    # In a search for the latest record: the partition and the offset of the best one so far.
+    best: tuple[Unsigned, Unsigned] | None = None
+
+    def text(self) -> str:
+        return base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
+
+    def advance(self, rest: range) -> None:
+        self.rest = (rest.start, rest.stop) if rest else None
+        self.done_count += not rest
+
+
+def parse_cursor(text: str) -> SearchCursor:
+    """Raises InvalidRequest."""
+    try:
+        return msgspec.msgpack.decode(base64.urlsafe_b64decode(text + "=="), type=SearchCursor)
+    except (ValueError, msgspec.DecodeError):
+        raise InvalidRequest("cursor", "is not from a response of this search") from None
+
+
+class ReadRoutes:
+    def __init__(self, gateway: Gateway, scanner: Scanner, limits: ConsoleLimits) -> None:
+        self._gateway = gateway
+        self._log = gateway.log
+        self._scanner = scanner
+        self._limits = limits
+        self._reads = Quota("the number of pages and searches under way", limits.read_count_max)
+        self.routes = [
+            Route("GET", "/v1/topics/{topic}/records", self.read_records),
+            Route("GET", "/v1/topics/{topic}/search", self.search_records),
+            Route("GET", "/v1/topics/{topic}/latest", self.find_latest),
+        ]
+
+    async def read_records(
+        self, call: Call, topic: str, query: schemas.PageQuery
+    ) -> schemas.RecordPage:
+        """Read a page of one partition.
+
+        The page begins at `offset`, at `time_ms` or at the start, or it ends at `before`. It may have fewer records than `limit`.
+        """
+        if [query.offset, query.time_ms, query.before].count(UNSET) < 2:
+            raise InvalidRequest("query", "name only one of offset, time_ms and before")
+        access, name = await self._admit(call, topic), TopicPartition(topic, query.partition)
+        start, stop = await self._start_at(name, query.time_ms), INT64_MAX
+        if query.offset is not UNSET:
+            start = int64("offset", query.offset)
+        if query.before is not UNSET and query.before != "end":
+            stop = int64("before", query.before)
+        readable, is_backward = self._scanner.readable(name), query.before is not UNSET
+        budget = self._budget(query.limit, query.size_max)
+        offsets = range(start, min(stop, readable.stop))
+        scan = await self._scanner.scan(name, offsets, EVERYTHING, budget, is_backward=is_backward)
+        access.check_response()
+        records = reversed(scan.records) if is_backward else scan.records
+        return schemas.RecordPage(
+            partition=query.partition,
+            records=shown_records(query.partition, records, query.size_max),
+            from_offset=str(scan.covered.start),
+            to_offset=str(scan.covered.stop),
+            start_offset=str(readable.start),
+            end_offset=str(readable.stop),
+        )
+
+    async def search_records(
+        self, call: Call, topic: str, query: schemas.SearchQuery
+    ) -> schemas.SearchStep:
+        """Take one step of a search for bytes in keys, values and headers.
+
+        Repeat the request with the cursor of the response until that is null. The search covers each partition up to the end that it has
+        when the search reaches it.
+        """
+        if query.ignore_case and query.encoding != "text":
+            raise InvalidRequest("ignore_case", "works only for text")
+        needle = _bytes_of("q", query.q, query.encoding)
+        access, cursor = await self._admit(call, topic), self._cursor(topic, query.cursor)
+        wanted = filter_for(needle, query.within, exact=query.exact, ignore_case=query.ignore_case)
+        partitions = (
+            range(cursor.partition_count) if query.partition is UNSET else [query.partition]
+        )
+        step, budget = (
+            schemas.SearchStep([], [], 0, 0, None),
+            self._budget(query.limit, query.size_max),
+        )
+        while cursor.done_count < len(partitions):
+            name = TopicPartition(topic, partitions[cursor.done_count])
+            start = 0 if cursor.rest else await self._start_at(name, query.from_time_ms)
+            scan = await self._continue(
+                cursor, name, start, wanted, budget, query.order == "newest"
+            )
+            cursor.advance(scan.rest)
+            step.records += shown_records(name.partition, scan.records, query.size_max)
+            if covered := scan.covered:
+                step.covered.append(
+                    schemas.Covered(name.partition, str(covered.start), str(covered.stop))
+                )
+                step.scanned_count += len(covered)
+            if budget.is_spent:
+                break
+        step.remaining_count, step.cursor = self._outlook(topic, partitions, cursor)
+        access.check_response()
+        return step
+
+    async def find_latest(
+        self, call: Call, topic: str, query: schemas.LatestQuery
+    ) -> schemas.Latest:
+        """Take one step of a search for the latest record with a key.
+
+        Repeat the request with the cursor of the response until that is null. The search covers all partitions, because clients differ
+        in where they put a key. Among partitions, the time of the records decides.
+        """
+        key = _bytes_of("key", query.key, query.encoding)
+        access, cursor = await self._admit(call, topic), self._cursor(topic, query.cursor)
+        wanted, count = filter_for(key, "key", exact=True), cursor.partition_count
+        usual = partition_of_key(key, count)
+        partitions = [*range(usual, count), *range(usual)]
+        budget, best = self._budget(1, UNSET), None
+        if cursor.best is not None:
+            partition, offset = cursor.best
+            name, offsets = TopicPartition(topic, partition), range(offset, offset + 1)
+            found = await self._scanner.scan(name, offsets, wanted, self._budget(1, UNSET))
+            best = next(iter(found.records), None)
+            if best is None:
+                # Retention or compaction has removed it, so the search begins again.
+                cursor = self._cursor(topic, "")
+        while cursor.done_count < count:
+            name = TopicPartition(topic, partitions[cursor.done_count])
+            budget = Budget(1, budget.size, budget.ends_at_s)
+            scan = await self._continue(cursor, name, 0, wanted, budget, is_backward=True)
+            cursor.advance(range(0) if scan.records else scan.rest)
+            for record in scan.records:
+                if best is None or record.timestamp_ms > best.timestamp_ms:
+                    best, cursor.best = record, (name.partition, record.offset)
+            if asyncio.get_running_loop().time() >= budget.ends_at_s:
+                break
+        access.check_response()
+        shown = (
+            shown_records(cursor.best[0], [best], query.size_max)[0]
+            if best and cursor.best
+            else None
+        )
+        return schemas.Latest(shown, *self._outlook(topic, partitions, cursor))
+
+    async def _admit(self, call: Call, topic: str) -> Access:
+        access = await admit_reader(self._gateway, call, topic)
+        call.held.enter_context(self._reads.hold())
+        return access
+
+    def _budget(self, count: int, size_max: int | UnsetType) -> Budget:
+        return budget_for(self._limits, count, size_max)
+
+    def _cursor(self, topic: str, text: str) -> SearchCursor:
+        first = SearchCursor(self._log.topic_id(topic), self._log.partition_count(topic))
+        cursor = parse_cursor(text) if text else first
+        if cursor.topic_id != first.topic_id or cursor.partition_count > first.partition_count:
+            raise TopicNotFound(f"{topic} with id {cursor.topic_id}")
+        return cursor
+
+    async def _start_at(self, name: TopicPartition, time_ms: int | UnsetType) -> int:
+        if time_ms is UNSET:
+            return 0
+        async with read_deadline(self._gateway.services.limits.read_timeout_s):
+            return (await self._log.offset_for_time(name, time_ms)).offset
+
+    async def _continue(
+        self,
+        cursor: SearchCursor,
+        name: TopicPartition,
+        start: int,
+        wanted: Filter,
+        budget: Budget,
+        is_backward: bool,
+    ) -> Scan:
+        await asyncio.sleep(0)
+        if cursor.rest and cursor.rest[1] > self._scanner.readable(name).stop:
+            problem = "is ahead of this node: continue at the node that began the search, or later"
+            raise InvalidRequest("cursor", problem)
+        offsets = range(*cursor.rest) if cursor.rest else range(start, INT64_MAX)
+        return await self._scanner.scan(name, offsets, wanted, budget, is_backward=is_backward)
+
+    def _outlook(
+        self, topic: str, partitions: Sequence[int], cursor: SearchCursor
+    ) -> tuple[int, str | None]:
+        """Return the number of offsets that are left, and the cursor."""
+        if cursor.done_count >= len(partitions):
+            return 0, None
+        later = partitions[cursor.done_count + (cursor.rest is not None) :]
+        count = sum(len(self._scanner.readable(TopicPartition(topic, each))) for each in later)
+        return count + (len(range(*cursor.rest)) if cursor.rest else 0), cursor.text()
+
+
+async def admit_reader(gateway: Gateway, call: Call, topic: str) -> Access:
+    """Catch up, and check that the caller may read a topic."""
+    check_topic(topic)
+    await gateway.confirm()
+    access = gateway.access(call.caller, call.method, Operation.READ_RECORDS)
+    access.check(topic)
+    return access
+
+
+def budget_for(limits: ConsoleLimits, count: int, size_max: int | UnsetType) -> Budget:
+    """Return the budget of one response that begins now."""
+    budget = Budget(
+        count, limits.page_size_max, asyncio.get_running_loop().time() + limits.step_timeout_s
+    )
+    if size_max is not UNSET:
+        budget.field_size_max = size_max
+    return budget
+
+
+def _bytes_of(field: str, text: str, encoding: str) -> bytes:
+    try:
+        return bytes.fromhex(text) if encoding == "hex" else text.encode()
+    except ValueError:
+        raise InvalidRequest(field, "must be pairs of hexadecimal digits") from None
+
+
+def shown_records(
+    partition: int, records: Iterable[KafkaRecord], size_max: int | UnsetType
+) -> list[schemas.Record]:
+    cut = None if size_max is UNSET else size_max
+    return [
+        schemas.Record(
+            partition,
+            str(record.offset),
+            record.timestamp_ms,
+            _shown(record.key, cut),
+            _shown(record.value, cut),
+            [schemas.Header(name, _shown(value, cut)) for name, value in record.headers],
+        )
+        for record in records
+    ]
+
+
+def _shown(data: bytes | None, size_max: int | None) -> schemas.Data | None:
+    if data is None:
+        return None
+    part = data[:size_max]
+    is_cut = len(part) < len(data)
+    try:
+        # A cut may split the last character.
+        text, _ = codecs.utf_8_decode(part, "strict", not is_cut)
+    except UnicodeDecodeError:
+        return schemas.Data(len(data), base64=part, truncated=is_cut)
+    return schemas.Data(len(data), text, truncated=is_cut)

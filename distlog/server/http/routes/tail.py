@@ -1,0 +1,154 @@
+"""The route that follows a topic by Server-Sent Events.
+
+The id of an event is the topic's id and the next offset of each partition, so a client resumes at any node without a gap or a repeat.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from functools import partial
+
+from msgspec import UNSET
+
+from distlog.errors import InvalidRequest, OffsetOutOfRange, TopicNotFound
+from distlog.records.partitions import TopicPartition
+from distlog.server.common.gate import Access
+from distlog.server.http import schemas
+from distlog.server.http.gateway import Gateway
+from distlog.server.http.limits import ConsoleLimits, Quota
+from distlog.server.http.routes.reading import admit_reader, budget_for, shown_records
+from distlog.server.http.routing import Call, EventStream, Route, Write, event
+from distlog.server.http.scan import EVERYTHING, Scanner
+from distlog.server.http.schemas import INT64_MAX, int64
+
+EVENT_ID = re.compile(r"([0-9]{1,19}):([0-9]{1,19}(?:,[0-9]{1,19})*)")
+EVENT_RECORD_COUNT_MAX = 500
+# A tail that has caught up pauses, so that a busy topic costs few events.
+PAUSE_S, SAMPLE_PAUSE_S = 0.05, 1.0
+# An idle tail sends a comment at this interval, so that proxies keep it open.  It then also finds new partitions.
+IDLE_S = 10.0
+
+
+class TailRoutes:
+    def __init__(self, gateway: Gateway, scanner: Scanner, limits: ConsoleLimits) -> None:
+        self._gateway = gateway
+        self._log = gateway.log
+        self._scanner = scanner
+        self._limits = limits
+        self._tails = Quota("the number of tails by HTTP", limits.tail_count_max)
+        headers = {"Last-Event-ID": "Resume after this event."}
+        self.routes = [
+            Route("GET", "/v1/topics/{topic}/tail", self.follow_records, headers=headers)
+        ]
+
+    async def follow_records(self, call: Call, topic: str, query: schemas.TailQuery) -> EventStream:
+        """Follow one partition or all of them, by Server-Sent Events.
+
+        The data of the event `records` is an array of `Record`, which may be empty. The event `failure` has an `Error`, and is the last.
+        """
+        access = await admit_reader(self._gateway, call, topic)
+        call.held.enter_context(self._tails.hold())
+        topic_id, names = self._log.topic_id(topic), self._partitions(topic, query)
+        if last_id := call.request.headers.get("last-event-id") or query.after:
+            known_id, offsets = parse_event_id(last_id)
+            if known_id != topic_id:
+                raise TopicNotFound(f"{topic} with id {known_id}")
+            if len(offsets) > len(names):
+                raise InvalidRequest("Last-Event-ID", "is from a tail of other partitions")
+        elif query.offset is not UNSET:
+            if query.partition is UNSET and len(names) > 1:
+                raise InvalidRequest("offset", "needs a partition")
+            offsets = [int64("offset", query.offset)]
+            readable = self._scanner.readable(names[0])
+            if not readable.start <= offsets[0] <= self._log.extent(names[0]).high_watermark:
+                raise OffsetOutOfRange(offsets[0], readable.start, readable.stop)
+        else:
+            ranges = map(self._scanner.readable, names)
+            offsets = [max(each.start, each.stop - query.last) for each in ranges]
+        positions = dict(zip(names, offsets, strict=False))
+        return EventStream(partial(self._follow, call, access, query, topic_id, positions))
+
+    def _partitions(self, topic: str, query: schemas.TailQuery) -> list[TopicPartition]:
+        if query.partition is not UNSET:
+            self._log.extent(name := TopicPartition(topic, query.partition))
+            return [name]
+        count, count_max = self._log.partition_count(topic), self._limits.tail_partition_count_max
+        if count > count_max:
+            raise InvalidRequest(
+                "partition", f"is required for a topic with more than {count_max} partitions"
+            )
+        return [TopicPartition(topic, each) for each in range(count)]
+
+    async def _follow(
+        self,
+        call: Call,
+        access: Access,
+        query: schemas.TailQuery,
+        topic_id: int,
+        positions: dict[TopicPartition, int],
+        write: Write,
+    ) -> None:
+        async def send(records: list[schemas.Record]) -> None:
+            call.caller.check_current()
+            if self._log.topic_id(topic) != topic_id:
+                raise TopicNotFound(f"{topic} with id {topic_id}")
+            await write(
+                event("records", records, f"{topic_id}:{','.join(map(str, positions.values()))}")
+            )
+
+        topic = next(iter(positions)).topic
+        async with access.watched(), self._gateway.services.streams.open():
+            await send([])
+            while True:
+                for name in self._partitions(topic, query):
+                    positions.setdefault(name, 0)
+                behind = [
+                    name for name, offset in positions.items() if self._is_behind(name, offset)
+                ]
+                for name in behind:
+                    await send(await self._next_records(name, positions, query, len(behind)))
+                if query.sample or not any(map(self._is_behind, positions, positions.values())):
+                    await asyncio.sleep(SAMPLE_PAUSE_S if query.sample and behind else PAUSE_S)
+                    await self._wait(call, positions, write)
+
+    def _is_behind(self, name: TopicPartition, offset: int) -> bool:
+        return offset < self._scanner.readable(name).stop
+
+    async def _next_records(
+        self,
+        name: TopicPartition,
+        positions: dict[TopicPartition, int],
+        query: schemas.TailQuery,
+        share_count: int,
+    ) -> list[schemas.Record]:
+        """Read the next records of a partition, and advance its position.  share_count: the partitions that share a sample."""
+        offset, readable = positions[name], self._scanner.readable(name)
+        if offset < readable.start and not query.sample:
+            raise OffsetOutOfRange(offset, readable.start, readable.stop)
+        count = -(-query.sample // share_count) or EVENT_RECORD_COUNT_MAX
+        budget, is_backward = budget_for(self._limits, count, query.size_max), query.sample > 0
+        scan = await self._scanner.scan(
+            name, range(offset, INT64_MAX), EVERYTHING, budget, is_backward=is_backward
+        )
+        positions[name] = scan.covered.stop
+        return shown_records(
+            name.partition, reversed(scan.records) if is_backward else scan.records, query.size_max
+        )
+
+    async def _wait(self, call: Call, positions: dict[TopicPartition, int], write: Write) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(IDLE_S):
+                await self._log.wait_for_any(positions)
+                return
+        call.caller.check_current()
+        await write(b":\n\n")
+
+
+def parse_event_id(text: str) -> tuple[int, list[int]]:
+    """Return the topic's id and the offsets in the id of an event.  Raises InvalidRequest."""
+    found = EVENT_ID.fullmatch(text)
+    if found is None:
+        raise InvalidRequest("Last-Event-ID", "is not the id of an event")
+    return int(found[1]), [int64("Last-Event-ID", each) for each in found[2].split(",")]

@@ -1,0 +1,138 @@
+"""The routes that list, describe, create, change and delete topics."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from msgspec import UNSET, UnsetType
+from msgspec.structs import asdict
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.replica.status import TopicDescription
+from distlog.security.operations import Operation
+from distlog.server.common.gate import QUESTIONS_PER_STEP
+from distlog.server.common.topic_configs import further_configs
+from distlog.server.grpc.cluster_service import TOPICS_PER_STEP
+from distlog.server.grpc.requests import check_topic
+from distlog.server.http import schemas
+from distlog.server.http.gateway import Gateway
+from distlog.server.http.routing import Call, Route
+from distlog.server.http.schemas import int64
+
+
+class TopicRoutes:
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self._log = gateway.log
+        self.routes = [
+            Route("GET", "/v1/topics", self.list_topics),
+            Route("POST", "/v1/topics", self.create_topic, 201),
+            Route("GET", "/v1/topics/{topic}", self.describe_topic),
+            Route("PATCH", "/v1/topics/{topic}", self.change_topic),
+            Route("DELETE", "/v1/topics/{topic}", self.delete_topic, 204),
+        ]
+
+    async def list_topics(self, call: Call) -> schemas.Topics:
+        """List the topics that the caller may describe."""
+        await self._gateway.confirm()
+        access = self._gateway.access(call.caller, call.method, Operation.FIND_TOPICS)
+        found = schemas.Topics(self._log.wall_ms(), [])
+        for page in self._log.topic_pages(
+            TOPICS_PER_STEP if self._gateway.gate.is_open else QUESTIONS_PER_STEP
+        ):
+            found.topics += [_summary(topic) for topic in page if access.allows(topic.name)]
+            await asyncio.sleep(0)
+        return found
+
+    async def describe_topic(self, call: Call, topic: str) -> schemas.Topic:
+        """Describe a topic and its partitions."""
+        check_topic(topic)
+        await self._gateway.confirm()
+        self._gateway.access(call.caller, call.method, Operation.DESCRIBE_TOPIC).check(topic)
+        found = self._log.topic(topic)
+        partitions = [
+            schemas.Partition(
+                each.partition,
+                str(each.start_offset),
+                str(each.high_watermark),
+                each.size,
+                each.last_timestamp_ms,
+            )
+            for each in found.partitions
+        ]
+        return schemas.Topic(
+            **asdict(_summary(found)), time_ms=self._log.wall_ms(), partitions=partitions
+        )
+
+    async def create_topic(self, call: Call, body: schemas.NewTopic) -> schemas.Topic:
+        """Create a topic."""
+        fields = _fields_of(body.settings)
+        fields.pop("reset_configs", None)
+        request = log_pb2.CreateTopicRequest(
+            topic=body.name,
+            partition_count=body.partition_count or 0,
+            keeps_any_size="retention_size" in fields,
+            keeps_for_ever="retention_age_ms" in fields,
+            **fields,
+        )
+        await self._gateway.call(call.caller, request)
+        return await self.describe_topic(call, body.name)
+
+    async def change_topic(
+        self, call: Call, topic: str, body: schemas.TopicChange
+    ) -> schemas.Topic:
+        """Change the settings of a topic, or give it more partitions."""
+        if fields := _fields_of(body.settings):
+            await self._gateway.call(
+                call.caller, log_pb2.ConfigureTopicRequest(topic=topic, **fields)
+            )
+        described = await self.describe_topic(call, topic)
+        if body.partition_count is UNSET or body.partition_count == described.partition_count:
+            return described
+        request = log_pb2.AddPartitionsRequest(
+            topic=topic, partition_count=body.partition_count, force=body.force
+        )
+        await self._gateway.call(call.caller, request)
+        return await self.describe_topic(call, topic)
+
+    async def delete_topic(self, call: Call, topic: str, query: schemas.DeletionQuery) -> None:
+        """Delete a topic and its records."""
+        request = log_pb2.DeleteTopicRequest(
+            topic=topic, topic_id=int64("topic_id", query.topic_id)
+        )
+        await self._gateway.call(call.caller, request)
+
+
+def _fields_of(settings: schemas.Settings | UnsetType) -> dict[str, Any]:
+    """Return the fields of a ConfigureTopicRequest for these settings."""
+    given = {} if settings is UNSET else asdict(settings)
+    configs = given.pop("configs", None) or {}
+    fields: dict[str, Any] = {
+        name: int64(name, value) for name, value in given.items() if value is not UNSET
+    }
+    if configs:
+        fields["configs"] = {name: value for name, value in configs.items() if value is not None}
+        fields["reset_configs"] = [name for name, value in configs.items() if value is None]
+    return fields
+
+
+def _summary(topic: TopicDescription) -> schemas.TopicSummary:
+    written_count = sum([each.high_watermark for each in topic.partitions])
+    return schemas.TopicSummary(
+        name=topic.name,
+        topic_id=str(topic.topic_id),
+        partition_count=topic.partition_count,
+        size=topic.size,
+        record_count=written_count - sum([each.start_offset for each in topic.partitions]),
+        records_written=written_count,
+        last_timestamp_ms=max([each.last_timestamp_ms for each in topic.partitions]),
+        settings=schemas.Settings(
+            retention_size=str(topic.retention.size),
+            retention_age_ms=str(topic.retention.age_ms),
+            segment_size_max=str(topic.limits.store_size_max),
+            segment_record_count_max=str(topic.limits.row_count_max),
+            record_size_max=str(topic.settings.record_size_max),
+            configs=dict(further_configs(topic.settings)),
+        ),
+    )

@@ -1,0 +1,195 @@
+"""Declares routes, and converts between HTTP and their typed handlers.
+
+A handler's annotations are its contract.  It takes `call`, the parameters of its path as text, and optionally `query` and `body`.  A body
+of type `bytes` is passed as it is.  The handler returns a struct, an `EventStream`, or None.
+"""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any
+from urllib.parse import parse_qsl, unquote
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from distlog import errors
+from distlog.api.status import CODES, shortened
+from distlog.errors import DistlogError, InvalidRequest
+from distlog.server.http.gateway import Caller
+from distlog.server.http.limits import ConsoleLimits, Quota
+from distlog.server.http.schemas import Error
+
+JSON = "application/json"
+EVENTS = "text/event-stream"
+# HTTP's status for each gRPC code, and for errors that HTTP has a better one for.
+STATUSES = {
+    "INVALID_ARGUMENT": 400,
+    "UNAUTHENTICATED": 401,
+    "PERMISSION_DENIED": 403,
+    "NOT_FOUND": 404,
+    "ALREADY_EXISTS": 409,
+    "FAILED_PRECONDITION": 409,
+    "OUT_OF_RANGE": 416,
+    "RESOURCE_EXHAUSTED": 429,
+    "INTERNAL": 500,
+    "DATA_LOSS": 500,
+    "UNAVAILABLE": 503,
+    "ABORTED": 504,
+}
+OWN_STATUSES = {errors.RecordTooLarge: 413, errors.StorageFull: 507}
+
+
+class HttpRefusal(Exception):
+    """An InvalidRequest for which HTTP has a status of its own."""
+
+    def __init__(self, status: int, field: str, problem: str) -> None:
+        super().__init__(problem)
+        self.status = status
+        self.error = InvalidRequest(field, problem)
+
+
+@dataclass(slots=True)
+class Call:
+    """One request."""
+
+    request: Request
+    caller: Caller
+    # Names the request in the audit log.
+    method: str
+    # Releases quotas when the client has taken the response.
+    held: ExitStack
+    response_headers: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Route:
+    """One operation of the API.  The handler's docstring describes it."""
+
+    method: str
+    path: str
+    handler: Callable[..., Awaitable[Any]]
+    status: int = 200
+    # Descriptions of the optional headers that the handler reads, by name.
+    headers: dict[str, str] = field(default_factory=dict)
+    # The body holds records, so it may be large.
+    takes_records: bool = False
+    # Callers whom the node refuses everywhere else may use it.
+    is_public: bool = False
+
+    @cached_property
+    def types(self) -> dict[str, Any]:
+        return typing.get_type_hints(self.handler, include_extras=True)
+
+    async def respond(self, call: Call, limits: ConsoleLimits, bodies: Quota) -> Response:
+        """Validate the request, run the handler, and encode its result.  Raises DistlogError and HttpRefusal."""
+        request = call.request
+        try:
+            arguments: dict[str, Any] = {
+                name: unquote(value, errors="strict") for name, value in request.path_params.items()
+            }
+            query = request.scope["query_string"].decode()
+            pairs = parse_qsl(query, keep_blank_values=True, errors="strict")
+        except UnicodeDecodeError:
+            raise InvalidRequest("url", "is not UTF-8") from None
+        if "query" in self.types:
+            arguments["query"] = _query_of(pairs, self.types["query"])
+        elif pairs:
+            raise InvalidRequest("query", "this operation has no parameters")
+        if "body" in self.types:
+            size_max = limits.records_body_size_max if self.takes_records else limits.body_size_max
+            arguments["body"] = await _body_of(call, self.types["body"], size_max, bodies)
+        result = await self.handler(call, **arguments)
+        if isinstance(result, Response):
+            return result
+        if result is None:
+            return Response(None, self.status, call.response_headers)
+        return json_response(result, self.status, call.response_headers)
+
+
+def _query_of(pairs: list[tuple[str, str]], kind: Any) -> Any:
+    values = dict(pairs)
+    if len(values) < len(pairs):
+        raise InvalidRequest("query", "repeats a parameter")
+    try:
+        return msgspec.convert(values, kind, strict=False)
+    except msgspec.ValidationError as error:
+        raise InvalidRequest("query", str(error)) from None
+
+
+async def _body_of(call: Call, kind: Any, size_max: int, bodies: Quota) -> Any:
+    headers = call.request.headers
+    if (
+        kind is not bytes
+        and headers.get("content-type", "").partition(";")[0].strip().lower() != JSON
+    ):
+        raise HttpRefusal(415, "Content-Type", f"must be {JSON}")
+    if headers.get("content-encoding", "identity") != "identity":
+        raise HttpRefusal(415, "Content-Encoding", "is not supported: send the body uncompressed")
+    too_large = HttpRefusal(413, "body", f"must have at most {size_max} bytes")
+    if int(headers.get("content-length", 0)) > size_max:
+        raise too_large
+    data = bytearray()
+    with ExitStack() as arriving:
+        async for part in call.request.stream():
+            if len(data) + len(part) > size_max:
+                raise too_large
+            arriving.close()
+            data += part
+            arriving.enter_context(bodies.hold(len(data)))
+    call.held.enter_context(bodies.hold(len(data)))
+    if kind is bytes:
+        return bytes(data)
+    try:
+        return msgspec.json.decode(data, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidRequest("body", str(error)) from None
+
+
+def json_response(value: Any, status: int = 200, headers: dict[str, str] | None = None) -> Response:
+    return Response(msgspec.json.encode(value) + b"\n", status, headers, JSON)
+
+
+def status_of(error: DistlogError) -> int:
+    """Return the HTTP status of an error whose class is in CODES."""
+    return OWN_STATUSES.get(type(error)) or STATUSES[CODES[type(error)].name]
+
+
+def error_body(error: DistlogError) -> Error:
+    metadata = {name: shortened(value) for name, value in error.metadata().items()}
+    return Error(error.reason, shortened(str(error)), metadata)
+
+
+Write = Callable[[bytes], Awaitable[None]]
+
+
+class EventStream(Response):
+    """Server-Sent Events.  An error ends the stream with the event `failure`."""
+
+    def __init__(self, run: Callable[[Write], Awaitable[None]]) -> None:
+        """run(write): writes events for ever."""
+        self._run = run
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def write(data: bytes, *, more_body: bool = True) -> None:
+            await send({"type": "http.response.body", "body": data, "more_body": more_body})
+
+        # The second header keeps nginx from holding events back.
+        headers = [(b"content-type", EVENTS.encode()), (b"x-accel-buffering", b"no")]
+        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        try:
+            await self._run(write)
+        except DistlogError as error:
+            await write(event("failure", error_body(error)), more_body=False)
+
+
+def event(name: str, data: Any, event_id: str = "") -> bytes:
+    """Return one event.  JSON has no line breaks, so records cannot end it."""
+    head = f"id: {event_id}\nevent: {name}\n" if event_id else f"event: {name}\n"
+    return b"%sdata: %s\n\n" % (head.encode(), msgspec.json.encode(data))

@@ -1,0 +1,256 @@
+"""Reads the records of a partition in bounded steps, forwards or backwards, and keeps those that match.
+
+Pages, tails and searches all read through `Scanner.scan`.  It says which offsets it has covered, and returns every match among them.
+
+A search is fast because it looks for its bytes in a whole batch first, and decodes only batches that have them.  That misses nothing: every
+format stores keys, values and headers as they are, and a compressed batch is unpacked first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from google.protobuf.message import DecodeError
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.runtime import Worker
+from distlog.cluster.replica.replicated_log import ReplicatedLog, not_found
+from distlog.cluster.replica.status import Consistency
+from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, split_exactly
+from distlog.records.kafka import KafkaRecord
+from distlog.records.kafka.reading import kafka_batches, records_if
+from distlog.records.partitions import TopicPartition
+from distlog.storage.stored_batch import StoredBatch
+
+# The first read of a scan is small, because most pages are.  Each further one is twice as large.
+READ_SIZE_MIN, READ_SIZE_MAX = 16 << 10, 256 << 10
+# The event loop decodes so many records itself, unless they are in Kafka batches, which may be compressed.
+AT_ONCE_COUNT_MAX = 500
+# One job of the worker ends with the batch that reaches this size when unpacked.
+UNPACKED_SIZE_MAX = 4 << 20
+# A record or a header counts this much more than its bytes.
+OVERHEAD_SIZE = 64
+
+
+@dataclass(frozen=True, slots=True)
+class Filter:
+    """Selects records."""
+
+    # Tells whether encoded records may contain a match.  It must not miss any.
+    may_match: Callable[[bytes], Any] = lambda _data: True
+    matches: Callable[[KafkaRecord], Any] = lambda _record: True
+
+
+EVERYTHING = Filter()
+
+
+def filter_for(needle: bytes, within: str, *, exact: bool, ignore_case: bool = False) -> Filter:
+    """Return the filter of a search.  within: any, key, value or headers.  With `ignore_case`, the needle must be UTF-8."""
+    contains: Callable[[bytes], Any] = lambda data: needle in data  # noqa: E731
+    equals: Callable[[bytes], Any] = needle.__eq__
+    if ignore_case:
+        import re2
+
+        options = re2.Options()
+        options.literal, options.case_sensitive = True, False
+        pattern = re2.compile(needle, options)
+        contains, equals = pattern.search, pattern.fullmatch
+    test = equals if exact else contains
+
+    def matches(record: KafkaRecord) -> bool:
+        if within in ("any", "key") and record.key is not None and test(record.key):
+            return True
+        if within in ("any", "value") and record.value is not None and test(record.value):
+            return True
+        if within in ("any", "headers"):
+            for name, value in record.headers:
+                if test(name.encode()) or (value is not None and test(value)):
+                    return True
+        return False
+
+    return Filter(contains, matches)
+
+
+@dataclass(slots=True)
+class Budget:
+    """What is left for one response.  The record that exceeds the size is still included."""
+
+    count: int
+    size: int
+    # In the time of the event loop.
+    ends_at_s: float
+    # Keys and values count only up to this size, because the response cuts them.
+    field_size_max: int = 1 << 31
+
+    @property
+    def has_room(self) -> bool:
+        return self.count > 0 and self.size > 0
+
+    @property
+    def is_spent(self) -> bool:
+        return not self.has_room or asyncio.get_running_loop().time() >= self.ends_at_s
+
+    def spend(self, record: KafkaRecord) -> None:
+        self.count -= 1
+        for data in (record.key, record.value, *(value for _, value in record.headers)):
+            self.size -= OVERHEAD_SIZE + min(len(data or b""), self.field_size_max)
+        self.size -= sum(len(name) for name, _ in record.headers)
+
+
+@dataclass(slots=True)
+class Scan:
+    """The progress in one partition."""
+
+    # The offsets that are not covered yet.
+    rest: range
+    is_backward: bool = False
+    # The offsets that the last step has covered, and its matches in the order of the scan.
+    covered: range = range(0)
+    records: list[KafkaRecord] = field(default_factory=list)
+
+    def advance(self, first: int, end: int) -> None:
+        """Count everything as covered up to and including the offsets in [first, end)."""
+        start, stop = self.rest.start, self.rest.stop
+        if self.is_backward:
+            self.rest = range(start, max(start, min(first, stop)))
+            self.covered = range(self.rest.stop, self.covered.stop)
+        else:
+            self.rest = range(min(stop, max(end, start)), stop)
+            self.covered = range(self.covered.start, self.rest.start)
+
+
+class Scanner:
+    """Scans the logs of this node."""
+
+    def __init__(self, log: ReplicatedLog, worker: Worker) -> None:
+        self._log = log
+        self._worker = worker
+
+    def readable(self, name: TopicPartition) -> range:
+        """Return the offsets that consumers may read.  Raises TopicNotFound."""
+        extent = self._log.extent(name)
+        return range(extent.start_offset, extent.stable_offset)
+
+    async def scan(
+        self,
+        name: TopicPartition,
+        offsets: range,
+        wanted: Filter,
+        budget: Budget,
+        *,
+        is_backward: bool = False,
+    ) -> Scan:
+        """Cover the readable part of `offsets` from one end, until the budget is spent.  It makes some progress, however late it is."""
+        partition_id, readable = self._log.extent(name).partition_id, self.readable(name)
+        stop = max(readable.start, min(offsets.stop, readable.stop))
+        scan = Scan(range(min(max(offsets.start, readable.start), stop), stop), is_backward)
+        origin = scan.rest.stop if is_backward else scan.rest.start
+        scan.covered = range(origin, origin)
+        # A backward scan reads forwards from this many offsets before its position.
+        size, reach = READ_SIZE_MIN, budget.count
+        while scan.rest:
+            extent = self._log.extent(name)
+            if extent.partition_id != partition_id:
+                raise not_found(name)
+            if extent.start_offset > scan.rest.start:
+                # Retention has overtaken the scan.  The next step begins with what is left.
+                break
+            offset = (
+                max(scan.rest.start, scan.rest.stop - reach) if is_backward else scan.rest.start
+            )
+            batches = await self._log.read(
+                name, offset, size_max=size, consistency=Consistency.LOCAL
+            )
+            size = min(2 * size, READ_SIZE_MAX)
+            if is_backward and (missing := scan.rest.stop - batches[-1].next_offset) > 0:
+                reach = max(1, min(reach // 2, missing))
+                await asyncio.sleep(0)
+                continue
+            batches = [each for each in batches if each.base_offset < scan.rest.stop]
+            if sum(len(each.frames) for each in batches) < READ_SIZE_MAX // 2:
+                reach *= 2
+            await self._select(batches, scan, wanted, budget)
+            if budget.is_spent:
+                break
+        return scan
+
+    async def _select(
+        self, batches: Sequence[StoredBatch], scan: Scan, wanted: Filter, budget: Budget
+    ) -> None:
+        candidates = [
+            each
+            for each in batches
+            if each.attributes & ATTRIBUTE_KAFKA or wanted.may_match(each.frames)
+        ]
+        select = partial(select_records, candidates, scan, wanted, budget)
+        is_slow = sum(each.record_count for each in candidates) > AT_ONCE_COUNT_MAX or any(
+            each.attributes & ATTRIBUTE_KAFKA or len(each.frames) > READ_SIZE_MAX
+            for each in candidates
+        )
+        if await self._worker.submit(select) if is_slow else select():
+            scan.advance(batches[0].base_offset, batches[-1].next_offset)
+        await asyncio.sleep(0)
+
+
+def select_records(
+    batches: Sequence[StoredBatch], scan: Scan, wanted: Filter, budget: Budget
+) -> bool:
+    """Add the matches in `batches` to the scan.  Return False if it had to stop early, and then advance it as far as it came."""
+    order: Callable[[Any], Iterable[Any]] = reversed if scan.is_backward else iter
+    unpacked_size, rest = 0, scan.rest
+    for batch in order(batches):
+        is_kafka = batch.attributes & ATTRIBUTE_KAFKA
+        parts = (
+            list(kafka_batches(batch))
+            if is_kafka
+            else [(batch.base_offset, batch.next_offset, 0, 0)]
+        )
+        for first, end, start, stop in order(parts):
+            if end <= rest.start or first >= rest.stop:
+                continue
+            if is_kafka:
+                records, size = records_if(batch.frames[start:stop], first, wanted.may_match)
+                unpacked_size += size
+                records = reversed(list(records)) if scan.is_backward else records
+            else:
+                offsets = range(max(first, rest.start), min(end, rest.stop))
+                records = _block_records(batch, order(offsets), wanted.may_match)
+            for record in records:
+                if record.offset in rest and wanted.matches(record):
+                    scan.records.append(record)
+                    budget.spend(record)
+                    if not budget.has_room:
+                        scan.advance(record.offset, record.offset + 1)
+                        return False
+            if unpacked_size >= UNPACKED_SIZE_MAX:
+                scan.advance(first, end)
+                return False
+    return True
+
+
+def _block_records(
+    batch: StoredBatch, offsets: Iterable[int], may_match: Callable[[bytes], Any]
+) -> Iterator[KafkaRecord]:
+    """Yield the records at `offsets` that may match, of a batch without Kafka batches."""
+    frames, base_offset = split_exactly(batch.frames, batch.record_count), batch.base_offset
+    for offset in offsets:
+        data = frames[offset - base_offset]
+        if may_match(data):
+            yield _record(data, offset, batch)
+
+
+def _record(data: bytes, offset: int, batch: StoredBatch) -> KafkaRecord:
+    if batch.attributes & ATTRIBUTE_STRUCTURED:
+        try:
+            record = log_pb2.Record.FromString(data)
+        except DecodeError:
+            # As for gRPC clients, such bytes are the value.
+            return KafkaRecord(offset, data, None, (), batch.timestamp_ms)
+        key = record.key if record.HasField("key") else None
+        headers = tuple([(each.name, each.value) for each in record.headers])
+        return KafkaRecord(offset, record.value, key, headers, batch.timestamp_ms)
+    return KafkaRecord(offset, data, None, (), batch.timestamp_ms)

@@ -1,0 +1,461 @@
+"""The requests and responses of the JSON API.  The node validates by these declarations, and generates its OpenAPI description from them.
+
+JavaScript rounds numbers above 2^53, so offsets, ids and numeric settings are decimal strings.  Docstrings appear in the description.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from distlog.errors import InvalidRequest
+from distlog.server.common.findings import Finding
+
+INT64_MAX = (1 << 63) - 1
+Int64 = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,18})$", description="A decimal number.")]
+Number = Annotated[int, Meta(ge=0, le=(1 << 31) - 1)]
+Time = Annotated[int, Meta(ge=0, le=(1 << 53) - 1, description="Milliseconds since 1970.")]
+Name = Annotated[str, Meta(max_length=255)]
+TopicName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,249}$")]
+PartitionCount = Annotated[int, Meta(ge=1, le=(1 << 31) - 1)]
+Limit = Annotated[int, Meta(ge=1, le=1000, description="The most records in the response.")]
+SizeMax = Annotated[Number, Meta(description="Cut each key and value to this many bytes.")]
+Cursor = Annotated[str, Meta(max_length=200, description="From the last response.")]
+Text = Annotated[str, Meta(max_length=4096)]
+Encoding = Annotated[Literal["text", "hex"], Meta(description="How the query spells the bytes.")]
+
+
+def int64(field: str, text: str) -> int:
+    """Return the value of an `Int64`.  Raises InvalidRequest."""
+    if int(text) > INT64_MAX:
+        raise InvalidRequest(field, f"is at most {INT64_MAX}")
+    return int(text)
+
+
+class Input(Struct, forbid_unknown_fields=True):
+    """A query or a body.  A misspelt field must not pass unnoticed."""
+
+
+class Error(Struct):
+    """A refusal. The reason and the metadata are those of distlog.errors."""
+
+    reason: str
+    message: str
+    metadata: dict[str, str]
+
+
+# --- Session and access --------------------------------------------------------------------------
+
+
+class Login(Input):
+    user: Name
+    password: Text
+
+
+class Session(Struct):
+    """The caller, as this node sees it. The subject of an anonymous caller is empty."""
+
+    subject: str
+    login: Literal["none", "password", "certificate"]
+    can_log_in: bool
+    must_log_in: bool
+    node_id: str
+    version: str
+
+
+class User(Struct):
+    name: str
+    mechanisms: list[str]
+
+
+class Users(Struct):
+    users: list[User]
+
+
+class Rule(Struct):
+    """A permission, or a membership if it has a role."""
+
+    subject: str
+    resource: str
+    action: str
+    role: str
+
+
+class Rules(Struct):
+    """Without rules, everybody may do everything."""
+
+    rules: list[Rule]
+
+
+# --- Cluster -------------------------------------------------------------------------------------
+
+
+class Node(Struct):
+    """A member. The lag counts entries. Unknown facts are null or empty."""
+
+    node_id: str
+    role: str
+    is_voter: bool
+    is_up: bool
+    state: str
+    problem: str
+    version: str
+    client_address: str
+    kafka_address: str
+    peer_address: str
+    lag: int | None
+    disk_free: int | None
+    disk_size: int | None
+    uptime_s: float | None
+
+
+class Latency(Struct):
+    """A histogram. Each count is for one bucket, and the last bucket has no upper bound."""
+
+    bounds_s: list[float]
+    counts: list[int]
+    total_s: float
+
+
+class Traffic(Struct):
+    """Counters since the start of the nodes: writes at the leader, and reads at all nodes that are up."""
+
+    node_id: str
+    time_ms: int
+    records_written: int
+    bytes_written: int
+    records_read: int
+    bytes_read: int
+    write_latency: Latency
+
+
+class Cluster(Struct):
+    cluster_id: str
+    node_id: str
+    leader_id: str
+    term: Int64
+    level: int
+    time_ms: int
+    nodes: list[Node]
+    traffic: Traffic | None
+
+
+class Findings(Struct):
+    findings: list[Finding]
+
+
+class LeaderChange(Input):
+    """Without a node, the voter that is closest behind the leader takes over."""
+
+    node_id: Name = ""
+
+
+class Leader(Struct):
+    leader_id: str
+
+
+# --- Topics --------------------------------------------------------------------------------------
+
+
+class Settings(Input):
+    """Sizes are in bytes. 0 means no limit, or the default. A request names only those that it sets."""
+
+    retention_size: Int64 | UnsetType = UNSET
+    retention_age_ms: Int64 | UnsetType = UNSET
+    segment_size_max: Int64 | UnsetType = UNSET
+    segment_record_count_max: Int64 | UnsetType = UNSET
+    record_size_max: Int64 | UnsetType = UNSET
+    configs: (
+        Annotated[
+            dict[str, str | None],
+            Meta(
+                description="Further settings by Kafka's names, such as cleanup.policy. Null resets one."
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
+
+
+class TopicSummary(Struct):
+    """record_count counts the offsets that are kept, and records_written all that were ever used."""
+
+    name: str
+    topic_id: Int64
+    partition_count: int
+    size: int
+    record_count: int
+    records_written: int
+    last_timestamp_ms: int
+    settings: Settings
+
+
+class Partition(Struct):
+    partition: int
+    start_offset: Int64
+    high_watermark: Int64
+    size: int
+    last_timestamp_ms: int
+
+
+class Topic(TopicSummary):
+    time_ms: int
+    partitions: list[Partition]
+
+
+class Topics(Struct):
+    time_ms: int
+    topics: list[TopicSummary]
+
+
+class NewTopic(Input):
+    name: TopicName
+    partition_count: PartitionCount | UnsetType = UNSET
+    settings: Settings | UnsetType = UNSET
+
+
+class TopicChange(Input):
+    """The node changes the settings first, and then adds partitions. A compacted topic gets more partitions only by force."""
+
+    force: bool = False
+    partition_count: PartitionCount | UnsetType = UNSET
+    settings: Settings | UnsetType = UNSET
+
+
+class DeletionQuery(Input):
+    topic_id: Annotated[Int64, Meta(description="Delete only the topic with this id.")] = "0"
+
+
+# --- Records -------------------------------------------------------------------------------------
+
+
+class Data(Struct, omit_defaults=True):
+    """Bytes: as text if they are UTF-8, otherwise in base64. The size is that before any cut."""
+
+    size: int
+    text: str | UnsetType = UNSET
+    base64: bytes | UnsetType = UNSET
+    truncated: bool = False
+
+
+class Header(Struct):
+    name: str
+    value: Data | None
+
+
+class Record(Struct):
+    """A record whose value is null is a tombstone."""
+
+    partition: int
+    offset: Int64
+    timestamp_ms: int
+    key: Data | None
+    value: Data | None
+    headers: list[Header]
+
+
+class NewData(Input):
+    """Bytes: either text or base64."""
+
+    text: str | UnsetType = UNSET
+    base64: bytes | UnsetType = UNSET
+
+
+class NewHeader(Input):
+    name: str
+    value: NewData | None
+
+
+class NewRecord(Input):
+    """A null value makes a tombstone."""
+
+    value: NewData | None
+    key: NewData | None = None
+    headers: list[NewHeader] = []
+    timestamp_ms: Time | UnsetType = UNSET
+
+
+class NewBatch(Input):
+    """Records that are appended together to one partition. Without a partition, their keys choose it."""
+
+    records: Annotated[list[NewRecord], Meta(min_length=1, max_length=1000)]
+    partition: Number | UnsetType = UNSET
+
+
+class AppendQuery(Input):
+    key: Text | UnsetType = UNSET
+    partition: Number | UnsetType = UNSET
+
+
+class Appended(Struct):
+    """The place of the first record. A duplicate was written by an earlier request with the same idempotency key."""
+
+    partition: int
+    offset: Int64
+    duplicate: bool
+
+
+class PageQuery(Input):
+    partition: Number = 0
+    offset: Annotated[Int64, Meta(description="Read from this offset on.")] | UnsetType = UNSET
+    time_ms: Time | UnsetType = UNSET
+    before: (
+        Annotated[
+            str,
+            Meta(
+                pattern=r"^(end|0|[1-9][0-9]{0,18})$",
+                description="Read the records before this offset, or the last ones.",
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
+    limit: Limit = 50
+    size_max: SizeMax | UnsetType = UNSET
+
+
+class RecordPage(Struct):
+    """All records in [from_offset, to_offset), in order. The partition is readable in [start_offset, end_offset)."""
+
+    partition: int
+    records: list[Record]
+    from_offset: Int64
+    to_offset: Int64
+    start_offset: Int64
+    end_offset: Int64
+
+
+class TailQuery(Input):
+    partition: Number | UnsetType = UNSET
+    offset: Annotated[Int64, Meta(description="Begin here; needs a partition.")] | UnsetType = UNSET
+    last: Annotated[Number, Meta(description="Begin this many offsets before each end.")] = 0
+    after: Annotated[str, Meta(max_length=8192, description="As Last-Event-ID.")] = ""
+    sample: Annotated[
+        int,
+        Meta(
+            ge=0,
+            le=1000,
+            description="Send about so many of the newest records a second, and skip the rest.",
+        ),
+    ] = 0
+    size_max: SizeMax | UnsetType = UNSET
+
+
+class SearchQuery(Input, rename={"within": "in"}):
+    q: Text
+    within: Literal["any", "key", "value", "headers"] = "any"
+    exact: Annotated[bool, Meta(description="Match whole keys, values or headers.")] = False
+    ignore_case: bool = False
+    encoding: Encoding = "text"
+    partition: Number | UnsetType = UNSET
+    from_time_ms: Time | UnsetType = UNSET
+    order: Annotated[Literal["oldest", "newest"], Meta(description="Within a partition.")] = (
+        "oldest"
+    )
+    limit: Limit = 50
+    size_max: SizeMax | UnsetType = UNSET
+    cursor: Cursor = ""
+
+
+class Covered(Struct):
+    partition: int
+    from_offset: Int64
+    to_offset: Int64
+
+
+class SearchStep(Struct):
+    """All matches in the covered ranges. The counts are of offsets. The search is complete when the cursor is null."""
+
+    records: list[Record]
+    covered: list[Covered]
+    scanned_count: int
+    remaining_count: int
+    cursor: str | None
+
+
+class LatestQuery(Input):
+    key: Text
+    encoding: Encoding = "text"
+    size_max: SizeMax | UnsetType = UNSET
+    cursor: Cursor = ""
+
+
+class Latest(Struct):
+    """The latest record with the key so far. It is final when the cursor is null."""
+
+    record: Record | None
+    remaining_count: int
+    cursor: str | None
+
+
+# --- Groups and transactions ---------------------------------------------------------------------
+
+
+class PartitionName(Struct):
+    topic: str
+    partition: int
+
+
+class GroupSummary(Struct):
+    name: str
+    state: str
+    protocol: str
+    member_count: int
+    lag: int
+    topics: list[str]
+
+
+class Groups(Struct):
+    time_ms: int
+    groups: list[GroupSummary]
+
+
+class Member(Struct):
+    member_id: str
+    client_id: str
+    host: str
+    partitions: list[PartitionName]
+
+
+class GroupPartition(Struct):
+    """The offset is the committed one, or null. The member is empty if nobody reads the partition."""
+
+    topic: str
+    partition: int
+    offset: Int64 | None
+    start_offset: Int64
+    high_watermark: Int64
+    lag: int
+    member_id: str
+
+
+class Group(Struct):
+    time_ms: int
+    name: str
+    state: str
+    protocol: str
+    generation: int
+    lag: int
+    members: list[Member]
+    partitions: list[GroupPartition]
+
+
+class Reset(Input):
+    """Without a topic: all topics in which the group has offsets. Without partitions: all of the topic."""
+
+    to: Literal["earliest", "latest", "time", "offset"]
+    time_ms: Time | UnsetType = UNSET
+    offset: Int64 | UnsetType = UNSET
+    topic: Name = ""
+    partitions: list[Number] = []
+    dry_run: bool = False
+
+
+class OffsetReset(Struct):
+    topic: str
+    partition: int
+    old_offset: Int64 | None
+    new_offset: Int64
+
+
+class Resets(Struct):
+    resets: list[OffsetReset]

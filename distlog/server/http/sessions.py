@@ -1,0 +1,175 @@
+"""Identifies the caller of a request: by a password in the request, by a session's cookie, or by a certificate, in this order.
+
+Sessions live in the memory of one node, so a restart ends them.  A session also ends when its user is removed or gets another password.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Callable
+from typing import NamedTuple
+
+from starlette.requests import Request
+
+from distlog.base.addresses import address_text
+from distlog.base.runtime import Clock
+from distlog.base.version import __version__
+from distlog.errors import NotAuthenticated
+from distlog.security.certificates import names_in
+from distlog.security.subject import ANONYMOUS, auth_context_of, subject_of
+from distlog.security.users import StoredUser
+from distlog.server.common.gate import Gate
+from distlog.server.grpc.login import log_in
+from distlog.server.http.gateway import Caller
+from distlog.server.http.limits import ConsoleLimits
+from distlog.server.http.routing import Call, Route
+from distlog.server.http.schemas import Login, Session
+
+TOKEN_SIZE = 32
+
+
+class _OpenSession(NamedTuple):
+    user: StoredUser
+    ends_at_s: float
+
+
+class Sessions:
+    """The logins at one node's console."""
+
+    def __init__(
+        self,
+        node_id: str,
+        gate: Gate,
+        clock: Clock,
+        limits: ConsoleLimits,
+        *,
+        admits_anonymous: bool,
+    ) -> None:
+        """admits_anonymous: callers may have neither a certificate nor a password, as at the gRPC port.  The policy still applies."""
+        self._node_id = node_id
+        self._gate = gate
+        self._clock = clock
+        self._limits = limits
+        self._admits_anonymous = admits_anonymous
+        # By the hash of the token, so that the time of a lookup reveals nothing.  The oldest first.
+        self._open: dict[bytes, _OpenSession] = {}
+        self.routes = [
+            Route("GET", "/v1/session", self.get_session, is_public=True),
+            Route("POST", "/v1/session", self.log_in, is_public=True),
+            Route("DELETE", "/v1/session", self.log_out, 204, is_public=True),
+        ]
+
+    async def identify(self, request: Request, method: str, *, is_public: bool) -> Caller:
+        """Return the caller.  Raises NotAuthenticated, and as `Logins.check` does."""
+        tls = request.state.tls
+        certificate = None if tls is None else tls.getpeercert(True)
+        subject = subject_of(auth_context_of(names_in(certificate))) if certificate else ANONYMOUS
+        address = address_text(*request.client) if request.client else "unknown"
+        caller = Caller(subject, f"http:{address}", tls is not None)
+        if self._gate.has_users and (header := request.headers.get("authorization")):
+            return self._as_user(caller, await log_in(self._gate, _basic(header), method, caller))
+        if token := request.cookies.get(self._cookie_name(request)):
+            key = _key_of(token)
+            if session := self._find(key):
+                return self._as_user(caller, session.user, lambda: self._find(key) is not None)
+            if not is_public and not certificate:
+                raise NotAuthenticated("the session has ended: log in again")
+        if not (certificate or self._admits_anonymous or is_public):
+            raise NotAuthenticated("this node needs a certificate or a password")
+        return caller
+
+    async def get_session(self, call: Call) -> Session:
+        """Say who the caller is."""
+        if call.caller.user is None and self._cookie_name(call.request) in call.request.cookies:
+            self._set_cookie(call, "")
+        return self._describe(call.caller)
+
+    async def log_in(self, call: Call, body: Login) -> Session:
+        """Log in with a password, and get the cookie of a session.
+
+        Scripts can use Basic authentication instead.
+        """
+        if not self._gate.has_users:
+            raise NotAuthenticated("the cluster has no users: add one with `distlog user add`")
+        user = await log_in(self._gate, (body.user, body.password), call.method, call.caller)
+        self._end(call.request)
+        own = [key for key, each in self._open.items() if each.user.name == user.name]
+        if len(own) >= self._limits.user_session_count_max:
+            del self._open[own[0]]
+        if len(self._open) >= self._limits.session_count_max:
+            del self._open[next(iter(self._open))]
+        token = self._gate.random_bytes(TOKEN_SIZE).hex()
+        ends_at_s = self._clock.monotonic() + self._limits.session_lifetime_s
+        self._open[_key_of(token)] = _OpenSession(user, ends_at_s)
+        self._set_cookie(call, token)
+        return self._describe(self._as_user(call.caller, user))
+
+    async def log_out(self, call: Call) -> None:
+        """End the session."""
+        self._end(call.request)
+        self._set_cookie(call, "")
+
+    def _find(self, key: bytes) -> _OpenSession | None:
+        session, logins = self._open.get(key), self._gate.logins
+        if session is None or logins is None:
+            return None
+        if self._clock.monotonic() < session.ends_at_s and logins.is_current(session.user):
+            return session
+        del self._open[key]
+        return None
+
+    def _end(self, request: Request) -> None:
+        self._open.pop(_key_of(request.cookies.get(self._cookie_name(request), "")), None)
+
+    def _as_user(
+        self, caller: Caller, user: StoredUser, is_current: Callable[[], bool] | None = None
+    ) -> Caller:
+        logins = self._gate.logins
+        assert logins is not None, "without logins there are no users"
+        is_current = is_current or (lambda: logins.is_current(user))
+        return Caller(user.name, caller.address, caller.is_encrypted, user, is_current)
+
+    def _describe(self, caller: Caller) -> Session:
+        gate = self._gate
+        takes_passwords = gate.logins is not None and (
+            caller.is_encrypted or gate.logins.takes_open_passwords
+        )
+        needs_login = gate.authorizer.needs_login or not self._admits_anonymous
+        return Session(
+            subject=caller.subject,
+            login="password" if caller.user else "certificate" if caller.subject else "none",
+            can_log_in=gate.has_users and takes_passwords,
+            must_log_in=needs_login and not caller.subject,
+            node_id=self._node_id,
+            version=__version__,
+        )
+
+    def _cookie_name(self, request: Request) -> str:
+        """Return a name for each port, because browsers keep cookies by host.  The prefix keeps other hosts from setting it."""
+        prefix = "" if request.state.tls is None else "__Host-"
+        return f"{prefix}distlog-{_key_of(request.headers.get('host', '')).hex()[:8]}"
+
+    def _set_cookie(self, call: Call, token: str) -> None:
+        """Set the cookie, or delete it if there is no token."""
+        age_s = round(self._limits.session_lifetime_s) if token else 0
+        cookie = f"{self._cookie_name(call.request)}={token}; Max-Age={age_s}; Path=/; HttpOnly; SameSite=Strict"
+        call.response_headers["set-cookie"] = cookie + "; Secure" * call.caller.is_encrypted
+
+
+def _key_of(token: str) -> bytes:
+    return hashlib.sha256(token.encode()).digest()
+
+
+def _basic(header: str) -> tuple[str, str]:
+    """Return the user and the password in an Authorization header.  Raises NotAuthenticated."""
+    scheme, _, encoded = header.partition(" ")
+    try:
+        user, colon, password = base64.b64decode(encoded, validate=True).decode().partition(":")
+    except ValueError:
+        colon = ""
+    if scheme.lower() != "basic" or not colon:
+        raise NotAuthenticated(
+            "the Authorization header must be Basic, with USER:PASSWORD in base64"
+        )
+    return user, password
