@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from random import Random
 from types import EllipsisType, TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 import grpc.aio
 
@@ -27,7 +27,7 @@ from distlog.client.arguments import (
     topic_name,
     whole_number,
 )
-from distlog.client.consuming.consumer import EARLIEST, LATEST, Consumer, Offsets
+from distlog.client.consuming.consumer import LATEST, Consumer, Offsets, consumer_of
 from distlog.client.consuming.group_consumer import GroupConsumer, topics_of
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.group_thread import GroupThread
@@ -59,10 +59,13 @@ from distlog.client.producing.window import (
 )
 from distlog.client.records import packer
 from distlog.client.responses import (
+    check_configured,
+    check_created,
     member_of,
     membership_of,
     merged,
     node_status_of,
+    of_partition,
     record_of,
     rule_message,
     rule_of,
@@ -98,7 +101,6 @@ from distlog.client.values import (
     User,
 )
 from distlog.errors import (
-    AnswerInvalid,
     InvalidRequest,
     MemberNotFound,
     OutcomeUnknown,
@@ -117,12 +119,6 @@ logger = logging.getLogger(__name__)
 # The largest record that any cluster accepts, in bytes.
 RECORD_SIZE_MAX = 32 << 20
 
-# Settings that nodes of the first release cannot change.
-NEW_SETTINGS = ("segment_size_max", "segment_record_count_max", "record_size_max")
-LACKS_CONFIGS = "lacks its cleanup policy and configs, since its leader runs a version that knows none: upgrade it, then set them"
-PartitionResponse = TypeVar(
-    "PartitionResponse", log_pb2.ConsumeResponse, log_pb2.OffsetForTimeResponse
-)
 
 # How long a call, and a producer, wait for a cluster that does not answer.  An election takes about a second, a restart a few.
 TIMEOUT_S = 30.0
@@ -456,7 +452,8 @@ class Client:
             if options or not isinstance(topic, str):
                 what = "several topics" if not options else ", ".join(options)
                 raise InvalidRequest("group", f"name one: {what} need it")
-            consumer = self._alone(settings, partition, start, end)
+            describe = partial(self.describe_topic, topic, prefer=prefer)
+            consumer = consumer_of(self._routing, settings, partition, start, end, describe)
             self._keep(consumer)
             return consumer
         topics = topics_of(topic, partition, start, end)
@@ -491,41 +488,13 @@ class Client:
         (self._keep if thread is None else thread.add)(session)
         return GroupConsumer(session, thread)
 
-    def _alone(
-        self,
-        settings: ReadSettings,
-        partition: int | None,
-        start: Offsets | str,
-        end: Offsets | str | None,
-    ) -> Consumer:
-        """Return a consumer without a group."""
-        if isinstance(start, str) and start not in (EARLIEST, LATEST):
-            raise InvalidRequest(
-                "start", f'must be an offset, "earliest" or "latest", not {start!r}'
-            )
-        if isinstance(end, str) and end != LATEST:
-            raise InvalidRequest("end", f'must be an offset or "latest", not {end!r}')
-        return Consumer(
-            self._routing,
-            settings,
-            start=start if isinstance(start, str) else _offsets("start", start),
-            end=end if end is None or isinstance(end, str) else _offsets("end", end),
-            partition=optional_number("partition", partition),
-            describe=lambda: self.describe_topic(settings.topic, prefer=settings.prefer),
-        )
-
     def table(self, topic: str = "", *, prefix: bytes = b"") -> Table:
         """Return the latest value of each key of a topic, as a read-only mapping that follows the topic.
 
         Opening it reads the whole topic into memory, so the topic should be compacted.  Records without a key are ignored.
         prefix: keep only the keys that begin with these bytes.
         """
-        topic = topic_name(topic) or DEFAULT_TOPIC
-        settings = ReadSettings(
-            topic, False, "", timeout_s=self._timeout_s, outage_timeout_s=math.inf
-        )
-        describe = partial(self.describe_topic, topic)
-        follower = TableFollower(self._routing, settings, bytes_of(prefix, "a prefix"), describe)
+        follower = TableFollower(self._routing, topic, prefix, self._timeout_s, self.describe_topic)
         self._keep(follower)
         return Table(follower, partial(self.produce, topic))
 
@@ -558,7 +527,7 @@ class Client:
             self._deadline(),
             prefer,
         )
-        return record_of(_of_partition(response, topic, partition))
+        return record_of(of_partition(response, topic, partition))
 
     async def describe_topic(self, topic: str = "", *, prefer: str = "") -> TopicRange:
         """Return the readable range of a topic.  It includes every record that was acknowledged before the call."""
@@ -598,7 +567,7 @@ class Client:
             self._deadline(),
             prefer,
         )
-        return TimePosition(_of_partition(found, topic, partition).offset, found.found)
+        return TimePosition(of_partition(found, topic, partition).offset, found.found)
 
     # --- Topics ---
 
@@ -664,14 +633,7 @@ class Client:
                 return (await self.describe_topic(topic)).topic_id
             except TopicNotFound:
                 raise error from None
-        if request.partition_count > max(1, response.partition_count):
-            problem = "was created with 1 partition, since its leader runs a version that knows no others: upgrade it, then add them"
-            raise AnswerInvalid(topic, problem)
-        if response.record_size_max != request.record_size_max:
-            problem = "was created without a limit for records, since its leader runs a version that knows none: upgrade it, then set one"
-            raise AnswerInvalid(topic, problem)
-        if request.configs and not response.knows_configs:
-            raise AnswerInvalid(topic, LACKS_CONFIGS)
+        check_created(request, response)
         return response.topic_id
 
     async def add_partitions(
@@ -728,11 +690,7 @@ class Client:
             lambda node, timeout_s: node.cluster.ConfigureTopic(request, timeout=timeout_s),
             self._deadline(),
         )
-        if any(map(request.HasField, NEW_SETTINGS)) and not response.segment_size_max:
-            problem = "keeps its segments and its limit for records, since its leader runs a version that cannot change them: upgrade it"
-            raise AnswerInvalid(topic, problem)
-        if texts and not response.knows_configs:
-            raise AnswerInvalid(topic, LACKS_CONFIGS)
+        check_configured(request, response)
 
     async def trim_topic(self, topic: str = "", *, start_offset: int, partition: int = 0) -> int:
         """Remove the records before `start_offset`; return the first offset that is left.
@@ -984,26 +942,6 @@ class Client:
             if not (each.has_left if isinstance(each, GroupSession) else each.is_closed)
         ]
         self._open.append(opened)
-
-
-def _offsets(name: str, offsets: Offsets) -> Offsets:
-    """Return an offset, or those of several partitions.  Raises TypeError and InvalidRequest."""
-    if not isinstance(offsets, Mapping):
-        return whole_number(name, offsets)
-    if not offsets:
-        raise InvalidRequest(name, "has no offset in it")
-    return {
-        whole_number("partition", partition): whole_number(name, offset)
-        for partition, offset in offsets.items()
-    }
-
-
-def _of_partition(response: PartitionResponse, topic: str, partition: int) -> PartitionResponse:
-    """Return `answer`, or raise AnswerInvalid if it is about another partition."""
-    if response.partition != partition:
-        problem = f"was read in partition {response.partition}, not {partition}: the node runs a version without partitions"
-        raise AnswerInvalid(topic or DEFAULT_TOPIC, problem)
-    return response
 
 
 def _tell_of_failure(producer: Producer) -> None:

@@ -1,13 +1,15 @@
-"""Conversions from protobuf messages to the client's values."""
+"""Conversions from protobuf messages to the client's values, and checks that an older node has not ignored a part of a request."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from typing import TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.addresses import address_text, host_and_port
 from distlog.client.values import (
+    DEFAULT_TOPIC,
     NULL,
     CopyProgress,
     LogLine,
@@ -22,6 +24,14 @@ from distlog.client.values import (
     Server,
     TopicRange,
     offset_in,
+)
+from distlog.errors import AnswerInvalid
+
+# Settings that nodes of the first release cannot change.
+NEW_SETTINGS = ("segment_size_max", "segment_record_count_max", "record_size_max")
+LACKS_CONFIGS = "lacks its cleanup policy and configs, since its leader runs a version that knows none: upgrade it, then set them"
+PartitionResponse = TypeVar(
+    "PartitionResponse", log_pb2.ConsumeResponse, log_pb2.OffsetForTimeResponse
 )
 
 
@@ -195,3 +205,36 @@ def merged(responses: Iterable[Sequence[Server]]) -> list[Server]:
         is_leader = bool(address) and address == leader
         by_id[server.node_id] = Server(server.node_id, address, is_leader, connected)
     return [by_id[node_id] for node_id in sorted(by_id)]
+
+
+def of_partition(response: PartitionResponse, topic: str, partition: int) -> PartitionResponse:
+    """Return `response`, or raise AnswerInvalid if it is about another partition."""
+    if response.partition != partition:
+        problem = f"was read in partition {response.partition}, not {partition}: the node runs a version without partitions"
+        raise AnswerInvalid(topic or DEFAULT_TOPIC, problem)
+    return response
+
+
+def check_created(
+    request: log_pb2.CreateTopicRequest, response: log_pb2.CreateTopicResponse
+) -> None:
+    """Raise AnswerInvalid if the leader has ignored a setting."""
+    if request.partition_count > max(1, response.partition_count):
+        problem = "was created with 1 partition, since its leader runs a version that knows no others: upgrade it, then add them"
+        raise AnswerInvalid(request.topic, problem)
+    if response.record_size_max != request.record_size_max:
+        problem = "was created without a limit for records, since its leader runs a version that knows none: upgrade it, then set one"
+        raise AnswerInvalid(request.topic, problem)
+    if request.configs and not response.knows_configs:
+        raise AnswerInvalid(request.topic, LACKS_CONFIGS)
+
+
+def check_configured(
+    request: log_pb2.ConfigureTopicRequest, response: log_pb2.ConfigureTopicResponse
+) -> None:
+    """Raise AnswerInvalid if the leader has ignored a setting."""
+    if any(map(request.HasField, NEW_SETTINGS)) and not response.segment_size_max:
+        problem = "keeps its segments and its limit for records, since its leader runs a version that cannot change them: upgrade it"
+        raise AnswerInvalid(request.topic, problem)
+    if (request.configs or request.reset_configs) and not response.knows_configs:
+        raise AnswerInvalid(request.topic, LACKS_CONFIGS)

@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mappi
 from types import TracebackType
 from typing import Self
 
+from distlog.client.arguments import optional_number, whole_number
 from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.forks import FORKS
@@ -307,6 +308,41 @@ class Consumer:
         trace: TracebackType | None,
     ) -> None:
         self.close()
+
+
+def consumer_of(
+    routing: Routing,
+    settings: ReadSettings,
+    partition: int | None,
+    start: Offsets | str,
+    end: Offsets | str | None,
+    describe: Callable[[], Awaitable[TopicRange]],
+) -> Consumer:
+    """Return a consumer without a group.  Raises TypeError and InvalidRequest for wrong arguments."""
+    if isinstance(start, str) and start not in (EARLIEST, LATEST):
+        raise InvalidRequest("start", f'must be an offset, "earliest" or "latest", not {start!r}')
+    if isinstance(end, str) and end != LATEST:
+        raise InvalidRequest("end", f'must be an offset or "latest", not {end!r}')
+    return Consumer(
+        routing,
+        settings,
+        start=start if isinstance(start, str) else _offsets("start", start),
+        end=end if end is None or isinstance(end, str) else _offsets("end", end),
+        partition=optional_number("partition", partition),
+        describe=describe,
+    )
+
+
+def _offsets(name: str, offsets: Offsets) -> Offsets:
+    """Return an offset, or those of several partitions.  Raises TypeError and InvalidRequest."""
+    if not isinstance(offsets, Mapping):
+        return whole_number(name, offsets)
+    if not offsets:
+        raise InvalidRequest(name, "has no offset in it")
+    return {
+        whole_number("partition", partition): whole_number(name, offset)
+        for partition, offset in offsets.items()
+    }
 
 
 def closed_before_end() -> InvalidRequest:

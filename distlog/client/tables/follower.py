@@ -12,16 +12,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from weakref import WeakSet
 
+from distlog.client.arguments import bytes_of, topic_name
 from distlog.client.consuming.partition_reader import ReadSettings
 from distlog.client.forks import FORKS
 from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.load import Moment, TopicLoad, failure_of
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
-from distlog.client.values import Record, TopicRange
+from distlog.client.values import DEFAULT_TOPIC, Record, TopicRange
 from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, TopicNotFound
 
 logger = logging.getLogger("distlog.client.table")
@@ -38,13 +40,21 @@ class TableFollower:
     def __init__(
         self,
         routing: Routing,
-        settings: ReadSettings,
+        topic: str,
         prefix: bytes,
-        describe: Callable[[], Awaitable[TopicRange]],
+        timeout_s: float,
+        describe: Callable[[str], Awaitable[TopicRange]],
     ) -> None:
+        """Raises TypeError and InvalidRequest for a wrong topic or prefix."""
         self.routing = routing
-        self.settings = settings
-        self.prefix = prefix
+        self.settings = ReadSettings(
+            topic_name(topic) or DEFAULT_TOPIC,
+            local=False,
+            prefer="",
+            timeout_s=timeout_s,
+            outage_timeout_s=math.inf,
+        )
+        self.prefix = bytes_of(prefix, "a prefix")
         self._describe = describe
         # The contents that lookups see, and their load; None: the table is not open yet, or its topic was deleted.
         self.records: dict[bytes, Record] = {}
@@ -134,7 +144,7 @@ class TableFollower:
         attempt, was_slow = 0, False
         while True:
             asked_at = Moment()
-            topic = await self._describe()
+            topic = await self._describe(self.settings.topic)
             load = self._load_for(topic)
             attempt += 1
             try:
