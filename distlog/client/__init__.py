@@ -13,6 +13,7 @@ Each package imports only those below it: `sync`, then `tables`, then `producing
        |
     Client -> SingleRecords -- IdentityPool (exactly-once delivery of one request)
            |      +------ ProduceStream (one ProduceBatch call, shared by all callers)
+           -> Transaction -- AtomicWrites -- IdentityPool (one Transact call)
            -> Producer -- Window (unacknowledged blocks; no I/O)
            |      +------ ProduceStream (one ProduceBatch call)
            -> GroupConsumer -- GroupSession -- GroupMembership (heartbeats, commits) -- Groups (the calls)
@@ -61,6 +62,7 @@ from distlog.client.sync.sync_producer import SyncProducer
 from distlog.client.sync.sync_table import SyncTable
 from distlog.client.tables.changes import Change
 from distlog.client.tables.table import Table
+from distlog.client.transaction import SyncTransaction, Transaction
 from distlog.client.values import (
     NULL,
     Headers,
@@ -112,10 +114,12 @@ __all__ = [
     "SyncGroupConsumer",
     "SyncProducer",
     "SyncTable",
+    "SyncTransaction",
     "Table",
     "TimePosition",
     "TopicPartition",
     "TopicRange",
+    "Transaction",
     "User",
     "partition_of",
 ]

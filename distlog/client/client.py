@@ -10,6 +10,7 @@ from functools import partial
 from random import Random
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
+from weakref import WeakKeyDictionary
 
 import grpc.aio
 
@@ -28,7 +29,12 @@ from distlog.client.arguments import (
     whole_number,
 )
 from distlog.client.consuming.consumer import LATEST, Consumer, Offsets, consumer_of
-from distlog.client.consuming.group_consumer import GroupConsumer, topics_of
+from distlog.client.consuming.group_consumer import (
+    GroupConsumer,
+    run_in_session,
+    session_of,
+    topics_of,
+)
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.group_thread import GroupThread
 from distlog.client.consuming.groups import Groups, reset_request
@@ -48,6 +54,7 @@ from distlog.client.group_values import (
     OffsetReset,
     settings_of,
 )
+from distlog.client.producing.atomic_writes import AtomicWrites
 from distlog.client.producing.identities import open_identity
 from distlog.client.producing.producer import RESPONSE_TIMEOUT_S, Producer, is_orderly
 from distlog.client.producing.single_records import SingleRecords
@@ -74,6 +81,7 @@ from distlog.client.responses import (
 from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.table import Table
 from distlog.client.traced import tracer_of
+from distlog.client.transaction import Transaction, not_own_consumer
 from distlog.client.transport.attempts import (
     PAUSE_FIRST_S,
     Deadline,
@@ -186,6 +194,9 @@ class Client:
         self._groups = Groups(self._routing)
         self._timeout_s = TIMEOUT_S if timeout_s is None else seconds("timeout_s", timeout_s)
         self._follower_timeout_s = math.inf if timeout_s is None else timeout_s
+        self._atomic = AtomicWrites(self._routing, self.describe_topic, self._timeout_s)
+        # The sender of each group member's transactions.  It runs in the event loop of the session.
+        self._member_senders = WeakKeyDictionary[GroupSession, AtomicWrites]()
         # Producers and consumers of this client that may still be open: their tasks and streams must not outlive the connections.
         self._open: list[Producer | Consumer | GroupSession | TableFollower] = []
         # Whether group sessions run in their own thread, and that thread from the first session on.
@@ -366,6 +377,26 @@ class Client:
         self._keep(producer)
         return producer
 
+    def transaction(self, consumer: GroupConsumer | None = None) -> Transaction:
+        """Return a context manager that collects records, and writes all of them or none when its block ends.
+
+            async with client.transaction() as t:
+                t.produce("debits", b"10", key=b"alice")
+                t.produce("credits", b"10", key=b"bob")
+            print(t.offsets)
+
+        consumer: a member of a group.  The transaction also commits the records that it has returned, so each takes effect exactly once.
+        If the transaction fails, the consumer goes back to the committed offsets.
+        An exception in the block discards the records.  The end of the block raises OutcomeUnknown if the cluster may have all of the
+        transaction; after any other error it has none of it.  PartitionNotAssigned means that another member processes the input.
+        """
+        if consumer is None:
+            return Transaction(self._atomic, None, lambda work: work)
+        if not isinstance(consumer, GroupConsumer):
+            raise not_own_consumer()
+        session = session_of(consumer)
+        return Transaction(sender_of(self, session), session, partial(run_in_session, consumer))
+
     # --- Reading ---
 
     @overload
@@ -486,6 +517,8 @@ class Client:
             describe=partial(self._describe, routing),
         )
         (self._keep if thread is None else thread.add)(session)
+        describe = partial(self._describe, routing)
+        self._member_senders[session] = AtomicWrites(routing, describe, self._timeout_s)
         return GroupConsumer(session, thread)
 
     def table(self, topic: str = "", *, prefix: bytes = b"") -> Table:
@@ -942,6 +975,14 @@ class Client:
             if not (each.has_left if isinstance(each, GroupSession) else each.is_closed)
         ]
         self._open.append(opened)
+
+
+def sender_of(client: Client, session: GroupSession | None) -> AtomicWrites:
+    """Return the sender for the transactions of a client, or of one of its group members.  Raises InvalidRequest."""
+    sender = client._atomic if session is None else client._member_senders.get(session)
+    if sender is None:
+        raise not_own_consumer()
+    return sender
 
 
 def _tell_of_failure(producer: Producer) -> None:

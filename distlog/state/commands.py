@@ -81,7 +81,7 @@ GROUP_LIFETIME_LEVEL = 4
 NEGATIVE_OFFSETS_LEVEL = 4
 # From this level, deleting a topic keeps the windows of its Kafka producers for a new topic of the same name.
 ORPHANS_LEVEL = 4
-# From this level on, Kafka's producers have transactions.
+# From this level on, there are transactions of both kinds, and commits that only move forward.
 TRANSACTIONS_LEVEL = 4
 # From this level on, topics have configs, such as those of compaction.
 TOPIC_CONFIGS_LEVEL = 4
@@ -94,6 +94,7 @@ COMMIT_OFFSETS, STORE_GROUP, DELETE_OFFSETS = 10, 11, 12
 SET_USER, REMOVE_USER = 13, 14
 SET_TOPIC_SETTINGS = 15
 EXPIRE_GROUPS, SET_OFFSET_LIFETIME = 16, 17
+ATOMIC = 30
 # The append carries a producer stamp.
 FLAG_PRODUCER = 1
 # The append belongs to the open transaction of a Kafka producer.
@@ -112,6 +113,8 @@ FLAG_RETENTION_SIZE, FLAG_RETENTION_AGE = 1, 2
 FLAG_KAFKA = 1
 # CHANGE_POLICY may remove the last rule, which gives everybody full access.
 FLAG_OPEN = 1
+# COMMIT_OFFSETS ignores offsets below the committed ones.
+FLAG_FORWARD = 1
 # The flags that a command of each kind may have; there are no others.
 FLAGS = {
     APPEND: FLAG_PRODUCER | FLAG_TRANSACTIONAL | FLAG_EXPECTED_OFFSET,
@@ -123,7 +126,8 @@ FLAGS = {
     CHANGE_POLICY: FLAG_OPEN,
     RAISE_LEVEL: 0,
     ADD_PARTITIONS: 0,
-    COMMIT_OFFSETS: 0,
+    COMMIT_OFFSETS: FLAG_FORWARD,
+    ATOMIC: 0,
     STORE_GROUP: 0,
     DELETE_OFFSETS: 0,
     SET_USER: 0,
@@ -152,6 +156,12 @@ RAISE_LEVEL_BODY = struct.Struct("<I")
 ADD_PARTITIONS_BODY = struct.Struct("<QI")
 # topic_id; then the change.
 SET_TOPIC_SETTINGS_HEAD = struct.Struct("<Q")
+
+# The number of commands that follow; then a PREVIOUS_OFFSET for each offset of their commit.
+ATOMIC_HEAD = struct.Struct("<I")
+PREVIOUS_OFFSET = struct.Struct("<Q")
+# The previous offset that every committed offset satisfies.
+ANY_PREVIOUS_OFFSET = (1 << 64) - 1
 
 # Kafka's sequences are 31 bits wide: 0 follows the highest one.
 KAFKA_SEQUENCE_COUNT = 1 << 31
@@ -277,6 +287,25 @@ class CommitOffsets:
     member_id: str
     generation: int
     offsets: tuple[CommittedOffset, ...]
+    # Ignore offsets below the committed ones, so that a delayed commit cannot rewind the group behind a transaction.
+    only_forward: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Atomic:
+    """Apply all of the appends and the commit, or none.  The appends go to different partitions, and have the same producer.
+
+    An entry holds them as ordinary commands after this one, and counts each of them.
+    """
+
+    appends: tuple[Append, ...]
+    commit: CommitOffsets | None = None
+    # For each offset of the commit: the group must not have committed more than this.  Otherwise the input was processed already.
+    previous_offsets: tuple[int, ...] = ()
+
+    @property
+    def parts(self) -> tuple[Append | CommitOffsets, ...]:
+        return self.appends if self.commit is None else (*self.appends, self.commit)
 
 
 @dataclass(frozen=True, slots=True)
@@ -336,7 +365,7 @@ OtherCommand = (
     | UserCommand
     | TransactionCommand
 )
-Command = Append | OtherCommand
+Command = Append | Atomic | OtherCommand
 
 
 @dataclass(frozen=True, slots=True)
@@ -349,18 +378,32 @@ class Entry:
 
 def encode_entry(commands: Sequence[Command], timestamp_ms: int) -> bytes:
     """Return an entry's payload.  There are 1 to COMMAND_COUNT_MAX commands, and `check` has accepted them."""
-    assert 0 < len(commands) <= COMMAND_COUNT_MAX, "an entry holds at least one command"
-    header = ENTRY_HEADER.pack(
-        ENTRY_TYPE_OPAQUE, ENTRY_VERSION, ENTRY_KIND_COMMANDS, 0, len(commands), timestamp_ms
+    parts: list[bytes | memoryview] = [b""]
+    count = _encode_commands(commands, parts)
+    assert 0 < count <= COMMAND_COUNT_MAX, "an entry holds at least one command"
+    parts[0] = ENTRY_HEADER.pack(
+        ENTRY_TYPE_OPAQUE, ENTRY_VERSION, ENTRY_KIND_COMMANDS, 0, count, timestamp_ms
     )
-    parts: list[bytes | memoryview] = [header]
+    return b"".join(parts)
+
+
+def _encode_commands(commands: Sequence[Command], parts: list[bytes | memoryview]) -> int:
+    """Add the encoded commands to `parts`, and return their number with the parts of atomic ones."""
+    count = len(commands)
     for command in commands:
         if isinstance(command, Append):
             _encode_append(command, parts)
-        else:
-            kind, flags, body = _encode_body(command)
-            parts += (COMMAND_HEADER.pack(kind, flags, 0, len(body)), body)
-    return b"".join(parts)
+            continue
+        kind, flags, body = _encode_body(command)
+        parts += (COMMAND_HEADER.pack(kind, flags, 0, len(body)), body)
+        if isinstance(command, Atomic):
+            count += _encode_commands(command.parts, parts)
+    return count
+
+
+def command_count(command: Command) -> int:
+    """Return how many commands an entry's header counts for this one."""
+    return 1 + len(command.parts) if isinstance(command, Atomic) else 1
 
 
 def command_size(command: Command) -> int:
@@ -369,7 +412,8 @@ def command_size(command: Command) -> int:
         head = APPEND_HEAD if command.producer is None else STAMPED_APPEND_HEAD
         expected_size = 0 if command.expected_offset is None else EXPECTED_OFFSET.size
         return COMMAND_HEADER.size + head.size + expected_size + command.block.encoded_size
-    return COMMAND_HEADER.size + len(_encode_body(command)[2])
+    parts_size = sum(map(command_size, command.parts)) if isinstance(command, Atomic) else 0
+    return COMMAND_HEADER.size + len(_encode_body(command)[2]) + parts_size
 
 
 def _encode_append(command: Append, parts: list[bytes | memoryview]) -> None:
@@ -389,7 +433,7 @@ def _encode_append(command: Append, parts: list[bytes | memoryview]) -> None:
     parts += (COMMAND_HEADER.pack(APPEND, flags, 0, size), head, *block.parts())
 
 
-def _encode_body(command: OtherCommand) -> tuple[int, int, bytes]:
+def _encode_body(command: Atomic | OtherCommand) -> tuple[int, int, bytes]:
     """Return kind, flags and body."""
     match command:
         case CreateTopic():
@@ -414,8 +458,12 @@ def _encode_body(command: OtherCommand) -> tuple[int, int, bytes]:
             return RAISE_LEVEL, 0, RAISE_LEVEL_BODY.pack(level)
         case AddPartitions(topic_id, partition_count):
             return ADD_PARTITIONS, 0, ADD_PARTITIONS_BODY.pack(topic_id, partition_count)
-        case CommitOffsets(group, member_id, generation, offsets):
-            return COMMIT_OFFSETS, 0, encode_commit(group, member_id, generation, offsets)
+        case CommitOffsets(group, member_id, generation, offsets, only_forward):
+            body = encode_commit(group, member_id, generation, offsets)
+            return COMMIT_OFFSETS, FLAG_FORWARD * only_forward, body
+        case Atomic(parts=parts, previous_offsets=previous_offsets):
+            previous = b"".join(map(PREVIOUS_OFFSET.pack, previous_offsets))
+            return ATOMIC, 0, ATOMIC_HEAD.pack(len(parts)) + previous
         case StoreGroup(stored):
             return STORE_GROUP, 0, encode_group(stored)
         case DeleteOffsets(group, partitions):
@@ -472,9 +520,12 @@ def decode_entry(payload: bytes) -> Entry:
         raise EntryCorrupt(position=5, problem=f"{count} commands")
     commands: list[Command] = []
     position = ENTRY_HEADER.size
-    for _ in range(count):
+    while count > 0:
         command, position = _decode_command(payload, position)
         commands.append(command)
+        count -= 1 if type(command) is Append else command_count(command)
+    if count:
+        raise EntryCorrupt(position=5, problem="it counts only a part of an atomic command")
     if position != len(payload):
         raise EntryCorrupt(position=position, problem="bytes after the last command")
     return Entry(timestamp_ms, tuple(commands))
@@ -494,6 +545,8 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
         raise EntryCorrupt(position=position, problem="it ends within a command")
     if kind == APPEND:
         return _decode_append(payload, body, end, flags), end
+    if kind == ATOMIC:
+        return _decode_atomic(payload, body, end)
     if kind == CREATE_TOPIC:
         return _decode_create(payload, body, end, flags), end
     if kind == SET_TOPIC_SETTINGS:
@@ -501,12 +554,36 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
     if kind == CHANGE_POLICY:
         return ChangePolicy(*decode_change(payload[body:end], body), may_open=bool(flags)), end
     if kind in (COMMIT_OFFSETS, STORE_GROUP, DELETE_OFFSETS, EXPIRE_GROUPS, SET_OFFSET_LIFETIME):
-        return _decode_group_command(kind, payload[body:end], body), end
+        return _decode_group_command(kind, flags, payload[body:end], body), end
     if kind in TRANSACTION_KINDS:
         return _decode_transaction_command(kind, payload[body:end], body), end
     if kind in (SET_USER, REMOVE_USER):
         return _decode_user_command(kind, payload[body:end], body), end
     return _decode_small(kind, flags, payload[body:end], body), end
+
+
+def _decode_atomic(payload: bytes, start: int, end: int) -> tuple[Atomic, int]:
+    """Return an atomic command with its parts, and where they end."""
+    try:
+        (count,) = ATOMIC_HEAD.unpack_from(payload[start:end])
+        previous = PREVIOUS_OFFSET.iter_unpack(payload[start + ATOMIC_HEAD.size : end])
+    except struct.error as error:
+        raise EntryCorrupt(position=start, problem=f"a body of {end - start} bytes") from error
+    appends, commit = [], None
+    for number in range(1, count + 1):
+        if payload[end : end + 1] == bytes([ATOMIC]):
+            raise EntryCorrupt(position=end, problem="an atomic command within another")
+        part, end = _decode_command(payload, end)
+        if isinstance(part, Append):
+            appends.append(part)
+        elif isinstance(part, CommitOffsets) and number == count:
+            commit = part
+        else:
+            raise EntryUnknown(found=f"{type(part).__name__} as part {number} of an atomic command")
+    command = Atomic(tuple(appends), commit, tuple(offset for (offset,) in previous))
+    if len(command.previous_offsets) != (len(commit.offsets) if commit else 0):
+        raise EntryCorrupt(position=start, problem="its previous offsets do not match its commit")
+    return command, end
 
 
 def _decode_append(payload: bytes, start: int, end: int, flags: int) -> Append:
@@ -598,10 +675,10 @@ def _decode_settings(
         raise EntryCorrupt(position=start, problem=f"settings of a topic: {error}") from error
 
 
-def _decode_group_command(kind: int, body: bytes, position: int) -> GroupCommand:
+def _decode_group_command(kind: int, flags: int, body: bytes, position: int) -> GroupCommand:
     try:
         if kind == COMMIT_OFFSETS:
-            return CommitOffsets(*decode_commit(body))
+            return CommitOffsets(*decode_commit(body), only_forward=bool(flags))
         if kind == STORE_GROUP:
             return StoreGroup(decode_stored_group(body))
         if kind == EXPIRE_GROUPS:

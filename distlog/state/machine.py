@@ -25,6 +25,8 @@ from distlog.errors import (
     InvalidRequest,
     OffsetMismatch,
     OffsetOutOfRange,
+    OutOfSequence,
+    PartitionNotAssigned,
     ProducerUnknown,
     RecordTooLarge,
     TopicExists,
@@ -56,6 +58,7 @@ from distlog.state.commands import (
     ORPHANS_LEVEL,
     AddPartitions,
     Append,
+    Atomic,
     ChangePolicy,
     Command,
     CommitOffsets,
@@ -83,11 +86,12 @@ from distlog.state.configuration import (
     Configuration,
     decode_configuration_entry,
 )
-from distlog.state.groups.stored import GroupTable
+from distlog.state.groups.stored import CommittedOffset, GroupTable
 from distlog.state.kafka_producers import ID_BITS, KafkaProducerTable, is_kafka_row
 from distlog.state.producers import ProducerTable
 from distlog.state.results import (
     AppendResult,
+    AtomicResult,
     GroupStored,
     LevelRaised,
     OffsetLifetimeSet,
@@ -306,8 +310,8 @@ class StateMachine:
 
     def check(
         self, command: Command, expected: int | None = None
-    ) -> AppendResult | DistlogError | None:
-        """Check `command` against the current state.  Return None if it is accepted, an AppendResult for a duplicate, or an error.
+    ) -> AppendResult | AtomicResult | DistlogError | None:
+        """Check `command` against the current state.  Return None if it is accepted, the original result for a duplicate, or an error.
 
         `expected` is the producer's next sequence after those in flight (see `Admission` in distlog/cluster/replica/proposals.py).  `apply`
         passes None.
@@ -315,6 +319,8 @@ class StateMachine:
         match command:
             case Append():
                 return self.check_append(command, expected)
+            case Atomic():
+                return self._check_atomic(command)
             case OpenProducer():
                 return self._check_open(command)
             case CreateTopic():
@@ -381,6 +387,43 @@ class StateMachine:
         next_offset = self._next_offset(command.partition_id)
         if command.expected_offset < next_offset:
             return OffsetMismatch(command.expected_offset, next_offset)
+        return None
+
+    def _check_atomic(self, command: Atomic) -> AtomicResult | DistlogError | None:
+        """Check all parts against the same state.  No part can change the outcome of another, because each has its own partition."""
+        appends = command.appends
+        if len({each.partition_id for each in appends}) < len(appends):
+            return InvalidRequest("appends", "name each partition once")
+        stamps = [each.producer for each in appends if each.producer is not None]
+        if len({each.producer_id for each in stamps}) > 1 or any(each.is_kafka for each in stamps):
+            return InvalidRequest("appends", "must have the same producer, opened by OpenProducer")
+        found = [self.check_append(each) for each in appends]
+        repeated = [each.base_offset for each in found if isinstance(each, AppendResult)]
+        if repeated and len(repeated) == len(appends):
+            return AtomicResult(tuple(repeated), duplicate=True)
+        for append, each in zip(appends, found, strict=True):
+            if isinstance(each, AppendResult) and (stamp := append.producer):
+                # Only some sequences were used, so this is no retry.  Or a topic was created again since the first attempt.
+                return OutOfSequence(stamp.producer_id, stamp.sequence + 1, stamp.sequence)
+        refused = next((each for each in found if isinstance(each, DistlogError)), None)
+        if refused is not None or command.commit is None:
+            return refused
+        return self._check_progress(command.commit, command.previous_offsets)
+
+    def _check_progress(
+        self, commit: CommitOffsets, previous_offsets: Sequence[int]
+    ) -> DistlogError | None:
+        """Check the commit of an atomic command: the member is current, and nobody has committed its input yet."""
+        group, offsets = commit.group, commit.offsets
+        if refused := self.groups.check_commit(group, commit.member_id, commit.generation, offsets):
+            return refused
+        for each, previous_offset in zip(offsets, previous_offsets, strict=True):
+            topic = self.topic_by_id(each.topic_id)
+            if topic is None:
+                return self._not_found(each.topic_id)
+            committed = self.groups.offset_of(group, each.topic_id, each.partition)
+            if committed is not None and committed.offset > previous_offset:
+                return PartitionNotAssigned(group, topic.name, each.partition)
         return None
 
     def _next_offset(self, partition_id: int) -> int:
@@ -520,6 +563,8 @@ class StateMachine:
         for position, command in enumerate(entry.commands):
             if isinstance(command, Append):
                 results.append(self._apply_append(command, entry.timestamp_ms))
+            elif isinstance(command, Atomic):
+                results.append(self._apply_atomic(command, entry.timestamp_ms))
             else:
                 self._write_runs(entry.timestamp_ms)
                 results.append(self._apply_other(command, position))
@@ -527,13 +572,31 @@ class StateMachine:
         return results
 
     def _apply_append(self, command: Append, timestamp_ms: int) -> Result:
-        refused = self.check_append(command)
+        return (
+            self.check_append(command)
+            or self._check_expected(command)
+            or self._add_to_run(command, timestamp_ms)
+        )
+
+    def _apply_atomic(self, command: Atomic, timestamp_ms: int) -> Result:
+        mismatches = filter(None, map(self._check_expected, command.appends))
+        refused = self._check_atomic(command) or next(mismatches, None)
         if refused is not None:
             return refused
+        added = [self._add_to_run(each, timestamp_ms) for each in command.appends]
+        if command.commit is not None:
+            self._apply_group(command.commit)
+        return AtomicResult(tuple(each.base_offset for each in added), duplicate=False)
+
+    def _check_expected(self, command: Append) -> OffsetMismatch | None:
         if command.expected_offset is not None:
             next_offset = self._next_offset(command.partition_id)
             if command.expected_offset != next_offset:
                 return OffsetMismatch(command.expected_offset, next_offset)
+        return None
+
+    def _add_to_run(self, command: Append, timestamp_ms: int) -> AppendResult:
+        """Carry out an append that has passed all checks."""
         block = command.block
         run = self._runs.get(command.partition_id)
         if run is not None and not _fits(run, block):
@@ -664,9 +727,11 @@ class StateMachine:
     def _apply_group(self, command: GroupCommand) -> Result:
         now_ms = self.producers.now_ms
         match command:
-            case CommitOffsets(group, _, _, offsets):
+            case CommitOffsets(group, _, _, offsets, only_forward):
                 # An offset's topic may have been deleted since the commit was proposed.
                 known = [each for each in offsets if each.topic_id in self._topics.partitions]
+                if only_forward:
+                    known = [each for each in known if not self._rewinds(group, each)]
                 self.groups.commit(group, known, now_ms)
                 self.transactions.staged.supersede(group, (each[:2] for each in known))
                 return OffsetsCommitted()
@@ -689,6 +754,10 @@ class StateMachine:
         if self.level >= ORPHANS_LEVEL:
             names = {each.partition_id: each.name for each in topic.partitions}
             self.kafka_producers.deleted(names, now_ms=self.producers.now_ms)
+
+    def _rewinds(self, group: str, new: CommittedOffset) -> bool:
+        committed = self.groups.offset_of(group, new.topic_id, new.partition)
+        return committed is not None and new.offset < committed.offset
 
     def _new_ids(self, count: int) -> Sequence[int]:
         """Return ids for `count` new partitions.  An entry's first id is its raft index, and its further ids are above any raft index."""

@@ -19,6 +19,16 @@ class AppendResult:
 
 
 @dataclass(frozen=True, slots=True)
+class AtomicResult:
+    """All parts of an atomic command were applied."""
+
+    # One for each append, in order.
+    base_offsets: tuple[int, ...]
+    # True for a retry: nothing changed, and the offsets are those of the original command.
+    duplicate: bool
+
+
+@dataclass(frozen=True, slots=True)
 class TopicCreated:
     """The topic was created, and is empty."""
 
@@ -111,6 +121,7 @@ class UsersChanged:
 
 Result = (
     AppendResult
+    | AtomicResult
     | TopicCreated
     | PartitionsAdded
     | TopicTrimmed

@@ -15,6 +15,7 @@ from distlog.state.commands import (
     HIGHEST_LEVEL,
     AddPartitions,
     Append,
+    Atomic,
     ChangePolicy,
     Command,
     CommitOffsets,
@@ -67,6 +68,8 @@ def comparable(value: Any) -> Any:
     """Return a value that is equal for equal commands, because blocks and errors compare by identity."""
     if isinstance(value, Append):
         return (value.partition_id, value.block.encode(), value.producer, value.expected_offset)
+    if isinstance(value, Atomic):
+        return (comparable(value.appends), value.commit, value.previous_offsets)
     if isinstance(value, TopicNotFound):
         # A node knows the name of a deleted topic only until it restarts, and its id afterwards.
         return type(value)
@@ -106,8 +109,20 @@ def commands() -> st.SearchStrategy[Command]:
         st.builds(ChangePolicy, rules(), rules(), st.booleans()),
         st.builds(RaiseLevel, st.integers(0, HIGHEST_LEVEL)),
         group_commands(),
+        atomic_commands(),
         user_commands(),
     )
+
+
+@st.composite
+def atomic_commands(draw: st.DrawFn) -> Atomic:
+    """Atomic commands, many of them valid for the default topic."""
+    small = st.integers(0, 2)
+    append = st.builds(Append, small, blocks(), st.none() | stamps(), st.none() | small)
+    offsets = draw(st.lists(st.builds(CommittedOffset, small, small, small), max_size=2))
+    commit = CommitOffsets("workers", "", -1, tuple(offsets)) if offsets else None
+    previous_offsets = tuple(draw(small | U64) for _ in offsets)
+    return Atomic(tuple(draw(st.lists(append, max_size=3))), commit, previous_offsets)
 
 
 def user_commands() -> st.SearchStrategy[Command]:
@@ -149,7 +164,12 @@ def group_commands() -> st.SearchStrategy[Command]:
     some = st.lists(member, max_size=2, unique_by=lambda each: each.member_id).map(tuple)
     return st.one_of(
         st.builds(
-            CommitOffsets, names, members, generations, st.lists(offset, max_size=3).map(tuple)
+            CommitOffsets,
+            names,
+            members,
+            generations,
+            st.lists(offset, max_size=3).map(tuple),
+            st.booleans(),
         ),
         st.builds(
             StoreGroup,

@@ -11,6 +11,7 @@ from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.errors import DistlogError
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
+    HIGHEST_LEVEL,
     Command,
     CommitOffsets,
     DeleteOffsets,
@@ -59,6 +60,7 @@ class FakeState:
         self._topics = topics
         self.groups = GroupTable()
         self.groups.is_legacy = False
+        self.level = HIGHEST_LEVEL
 
     @property
     def partitions_seen(self) -> tuple[int, int]:

@@ -14,7 +14,7 @@ from typing import Any
 
 from distlog.base.runtime import SystemClock
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
-from distlog.cluster.replica.replicated_log import not_found
+from distlog.cluster.replica.replicated_log import NewAppend, not_found
 from distlog.cluster.replica.stalls import NO_STALLS
 from distlog.cluster.replica.status import (
     KEEP_ALL,
@@ -52,6 +52,7 @@ from distlog.records.partitions import TopicPartition, log_name, split_log_name
 from distlog.security.policy import NO_POLICY, Policy, Rule
 from distlog.state.commands import (
     AddPartitions,
+    Atomic,
     ChangePolicy,
     Command,
     CreateTopic,
@@ -64,6 +65,7 @@ from distlog.state.commands import (
 from distlog.state.machine import check_change
 from distlog.state.results import (
     AppendResult,
+    AtomicResult,
     PartitionsAdded,
     PolicyChanged,
     ProducerOpened,
@@ -264,6 +266,16 @@ class FakeReplicatedLog:
     ) -> None:
         future = self.propose_append(partition, block, producer)
         future.add_done_callback(lambda done: waiter(done.exception() or done.result()))
+
+    async def append_atomically(
+        self, appends: Sequence[NewAppend], complete: Callable[[Atomic], Atomic]
+    ) -> AtomicResult:
+        """Not atomic: tests of transactions use real state machines."""
+        commit = complete(Atomic(())).commit
+        results = [await self.propose_append(*each) for each in appends]
+        if commit is not None:
+            self.stored_groups.state.groups.commit(commit.group, commit.offsets, 1)
+        return AtomicResult(tuple(each.base_offset for each in results), duplicate=False)
 
     def wall_ms(self) -> int:
         return TIMESTAMP_MS

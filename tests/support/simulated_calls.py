@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from collections.abc import Coroutine, Sequence
 from random import Random
 from struct import Struct
@@ -35,6 +36,7 @@ from tests.support.simulated_network import Address, SimulatedHost, SimulatedNet
 
 SERVICE = log_pb2.DESCRIPTOR.services_by_name["Log"]
 ANSWERS = {method.name: method.output_type.name for method in SERVICE.methods}
+NEWER_CALLS = ("Transact",)
 FRAME = Struct("<BI")
 CALL, MESSAGE, STATUS = range(3)
 CODES = {code.value[0]: code for code in grpc.StatusCode}
@@ -112,6 +114,21 @@ class _Context:
         details = dict(trailers)[DETAILS_KEY]
         self._writer.write(frame(STATUS, status_payload(code, text, details)))
         raise grpc.aio.AbortError
+
+
+def released_server(kind: type, log: Any, random: Random) -> Any:
+    """Return a release's `SimulatedServer`.  It shares today's declaration of the service, but must not know the newer calls."""
+
+    async def refuse(_request: bytes, context: _Context) -> None:
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "", [(DETAILS_KEY, b"")])
+
+    older = [method for method in SERVICE.methods if method.name not in NEWER_CALLS]
+    module: Any = sys.modules[kind.__module__]
+    module.SERVICE = SimpleNamespace(full_name=SERVICE.full_name, methods=older)
+    server = kind(log, random)
+    known, unknown = server._handlers, grpc.unary_unary_rpc_method_handler(refuse)
+    server._handlers = SimpleNamespace(service=lambda details: known.service(details) or unknown)
+    return server
 
 
 class SimulatedServer:

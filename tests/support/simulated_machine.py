@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +18,7 @@ from distlog.node.node import Node
 from distlog.node.settings import MemberIdentity, NodeInterfaces, NodeSettings
 from tests.support.released import Release
 from tests.support.released_log import ReleasedLog
-from tests.support.simulated_calls import SimulatedServer
+from tests.support.simulated_calls import SimulatedServer, released_server
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_process import Process
 from tests.support.virtual_loop import VirtualClock
@@ -141,7 +142,7 @@ class Machine:
         make_server: Any = SimulatedServer
         if release := self.release:
             make_ports, make_node = release.find("NodeInterfaces"), release.find("Node")
-            make_server = release.find("SimulatedServer")
+            make_server = partial(released_server, release.find("SimulatedServer"))
             settings = release.translated(settings)
             assert rules is complete_rules, "a release has its own rules"
             rules = release.find("complete_rules")

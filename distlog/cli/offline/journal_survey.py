@@ -23,6 +23,7 @@ from distlog.state.commands import (
     NO_OP,
     AddPartitions,
     Append,
+    Atomic,
     ChangePolicy,
     Command,
     CreateTopic,
@@ -251,6 +252,9 @@ def operation_json(path: str, operation: Operation) -> dict[str, Any]:
 def command_json(command: Command) -> dict[str, Any]:
     """Return the fields of a command, with the number and the size of records instead of the records."""
     fields: dict[str, Any] = {"command": words_of(command)}
+    if isinstance(command, Atomic):
+        parts = [command_json(part) for part in command.parts]
+        return fields | {"parts": parts, "previous_offsets": command.previous_offsets}
     if isinstance(command, SetUser):
         # The keys would allow to guess passwords.
         mechanisms = [each.mechanism.sasl_name for each in command.user.credentials]
@@ -316,6 +320,8 @@ def _command_text(command: Command) -> str:
         return (
             f"append {records} to topic {command.partition_id}, {size_text(command.block.size)}{by}"
         )
+    if isinstance(command, Atomic):
+        return f"atomic ({'; '.join(map(_command_text, command.parts))})"
     if isinstance(command, ChangePolicy):
         changes = (("added", command.added), ("removed", command.removed))
         rules = [f"{what} {', '.join(rule.row)}" for what, each in changes for rule in each]

@@ -183,6 +183,11 @@ def session_of(consumer: GroupConsumer) -> GroupSession:
     return consumer._session
 
 
+def run_in_session(consumer: GroupConsumer, work: Coroutine[Any, Any, Result]) -> Awaitable[Result]:
+    """Run a coroutine in the event loop of a consumer's session."""
+    return consumer._run(work)
+
+
 class RecordLoop:
     """The iterator of one `async for` statement."""
 

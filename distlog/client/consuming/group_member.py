@@ -12,7 +12,8 @@ import asyncio
 import contextlib
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.consuming.groups import Groups, messages_of
@@ -28,6 +29,8 @@ from distlog.errors import (
 )
 
 logger = logging.getLogger("distlog.client.group_member")
+
+Response = TypeVar("Response")
 
 # The leader answers after a third of the session at the latest.  If the response is late by a quarter of the session, there is still time
 # for another attempt.  The minimum is for short sessions: a slow cluster needs some time to store a group.
@@ -281,12 +284,42 @@ class GroupMembership:
                 return offsets
             if not deadline.allows():
                 raise outdated[0]
-            if generation == self.generation:
-                # The leader is about to answer the waiting call with the new assignment.
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(NEWS_TIMEOUT_S):
-                        await answered.wait()
+            await self._until_newer(generation, answered)
         return {}
+
+    async def commit_in(
+        self,
+        offsets: Sequence[log_pb2.GroupOffset],
+        attempt: Callable[[log_pb2.CommitOffsetsRequest], Awaitable[Response]],
+    ) -> Response:
+        """Make one attempt at a transaction that commits these offsets, and repeat it if only the generation is old.
+
+        Raises PartitionNotAssigned if the group has removed this member.
+        """
+        deadline = Deadline(self._timeout_s)
+        while True:
+            generation, answered = self.generation, self._answered
+            commit = log_pb2.CommitOffsetsRequest(
+                group=self._group,
+                member_id=self._member_id,
+                generation=generation,
+                offsets=offsets,
+                only_forward=True,
+            )
+            try:
+                return await attempt(commit)
+            except OUTDATED as error:
+                if isinstance(error, GroupMemberUnknown) or not deadline.allows():
+                    first = offsets[0]
+                    raise PartitionNotAssigned(self._group, first.topic, first.partition) from error
+            await self._until_newer(generation, answered)
+
+    async def _until_newer(self, generation: int, answered: asyncio.Event) -> None:
+        if generation == self.generation:
+            # The leader is about to answer the waiting call with the new assignment.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(NEWS_TIMEOUT_S):
+                    await answered.wait()
 
     def _explain(self, refused: Mapping[TopicPartition, DistlogError]) -> None:
         for (topic, partition), error in refused.items():

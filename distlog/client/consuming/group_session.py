@@ -7,6 +7,9 @@
 A record counts as processed when the program asks for the next one.  If a partition must move while the program processes one of its
 records, the session releases it after that record, and after the offset is committed.
 
+A transaction covers the partitions that the program takes records from while it is open.  Only the transaction commits them.  If it fails,
+they go back to their committed offsets.
+
 The session runs in an event loop that the program cannot block, so heartbeats and commits continue whatever the program does.  Only the
 methods under "In the program's thread" run elsewhere.  They alone advance the offsets of the partition in hand.
 """
@@ -20,17 +23,26 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
+from distlog.api.log.v1 import log_pb2
 from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.consumer import LATEST, PREFETCH_SIZE_MIN, closed_before_end
 from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, GroupMembership
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.forks import FORKS
 from distlog.client.group_values import IS_CALLED_BACK, GroupSettings, OnChange, TopicPartition
+from distlog.client.producing.atomic_writes import WithCommit
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Record, TopicRange
-from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, Unreachable
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    OffsetOutOfRange,
+    PartitionNotAssigned,
+    Unreachable,
+)
 
 logger = logging.getLogger("distlog.client.group_session")
 
@@ -134,6 +146,10 @@ class GroupSession:
         self._hand: Hand | None = None
         # Lost partitions with processed records that are not committed; see `_resume`.
         self._lost: dict[TopicPartition, HeldPartition] = {}
+        # The partitions of the open transaction; None if there is none.
+        self._in_transaction: list[HeldPartition] | None = None
+        # Without `auto_commit`: a partition that was released with processed records since the last commit.
+        self._dropped: HeldPartition | None = None
         # For `handler_timeout_s`: the program's requests so far, its running calls of `wait`, and whether a callback is due or running.
         self._request_count = self._waiting_count = 0
         self._is_calling = False
@@ -166,7 +182,8 @@ class GroupSession:
     @property
     def is_needless(self) -> bool:
         """Whether the program has reached the end, and cannot have anything left to commit."""
-        return self.has_ended and (self._settings.auto_commit or not self._uncommitted())
+        is_idle = self.has_ended and self._in_transaction is None
+        return is_idle and (self._settings.auto_commit or not self._uncommitted())
 
     def mark_processed(self) -> None:
         """Mark the records in work as processed."""
@@ -227,6 +244,18 @@ class GroupSession:
             return None
         hand.records, hand.taken, hand.is_in_loop = NO_RECORDS, part.wanted.stop, is_in_loop
         return part
+
+    def begin_transaction(self) -> None:
+        """Begin a transaction with the records in work, and without `auto_commit` with all that are not committed."""
+        if self._in_transaction is not None or self.has_left:
+            problem = "it is closed" if self.has_left else "it is in another transaction"
+            raise InvalidRequest("consumer", problem)
+        hand = self._hand
+        shares = [] if hand is None else [hand.share]
+        if not self._settings.auto_commit:
+            held = (self._dropped, *self._shares.values())
+            shares += (each for each in held if each and each.position != each.committed)
+        self._in_transaction = list(dict.fromkeys(shares))
 
     def check_complete(self, *, is_client_closed: bool = False) -> None:
         """Raise InvalidRequest if the client was closed before the program reached the end that it asked for."""
@@ -298,10 +327,13 @@ class GroupSession:
 
     def _uncommitted(self) -> Mapping[TopicPartition, int]:
         """Return the position of each partition whose position is not committed yet."""
+        found = [(share, share.position) for share in tuple(self._shares.values())]
+        # Read after the positions, because the program's thread may begin a transaction at any moment.
+        covered = self._in_transaction or ()
         return {
             share.partition: position
-            for share in tuple(self._shares.values())
-            if (position := share.position) not in (None, share.committed) and not share.is_lost
+            for share, position in found
+            if position not in (None, share.committed) and not (share.is_lost or share in covered)
         }
 
     async def _commit_periodically(self) -> None:
@@ -316,6 +348,69 @@ class GroupSession:
             for partition, offset in settled.items():
                 if partition in self._shares:
                     self._shares[partition].committed = offset
+            self._dropped = None
+
+    # --- Transactions ---
+
+    async def commit_transaction(
+        self, send: Callable[[WithCommit], Awaitable[list[int]]], *, has_records: bool
+    ) -> list[int]:
+        """Send the open transaction with the offsets of its partitions; return the result of `send`.  After an error it is aborted."""
+        shares = self._in_transaction or []
+        try:
+            async with self._committing:
+                offsets = [self._offset_to_commit(share, has_records) for share in shares]
+                if offsets:
+                    result = await send(partial(self._member.commit_in, offsets))
+                else:
+                    result = await send(lambda attempt: attempt(None)) if has_records else []
+                for share, each in zip(shares, offsets, strict=True):
+                    share.committed = each.offset
+        except BaseException as error:
+            try:
+                if isinstance(error, PartitionNotAssigned):
+                    await self._fetch_committed(shares)
+            finally:
+                self.abort_transaction()
+            raise
+        self._in_transaction = None
+        return result
+
+    def _offset_to_commit(self, share: HeldPartition, has_records: bool) -> log_pb2.GroupOffset:
+        if share.is_lost or self._shares.get(share.partition) is not share:
+            raise PartitionNotAssigned(self.group, *share.partition)
+        topic, partition = share.partition
+        return log_pb2.GroupOffset(
+            topic=topic,
+            partition=partition,
+            offset=share.position,
+            # Without records there are no sequences, so this condition would refuse a retry.
+            previous_offset=(share.committed or 0) if has_records else None,
+        )
+
+    async def _fetch_committed(self, shares: Sequence[HeldPartition]) -> None:
+        """Learn the offsets that another member, or a transaction of unknown outcome, has committed."""
+        held = {share.partition: share for share in shares if not share.is_leaving}
+        if held:
+            # After a failure, the next transaction is refused again.
+            with contextlib.suppress(DistlogError):
+                found = await self._member.fetch(list(held), begin_at_end=False)
+                for partition, offset in found.items():
+                    held[partition].committed = offset
+
+    def abort_transaction(self) -> None:
+        """Go back to the committed offsets in the partitions of the open transaction, so that the program gets its records again."""
+        for share in self._in_transaction or ():
+            if self._hand is not None and self._hand.share is share:
+                self._hand = None
+            share.position = share.committed
+            if not share.is_leaving:
+                _cancel_read(share)
+                self._move(share, share.committed)
+                share.is_at_end = self.has_ended = False
+                self._read_next(share)
+        self._in_transaction = self._dropped = None
+        self._due.set()
 
     # --- Reading ---
 
@@ -329,9 +424,11 @@ class GroupSession:
 
     def _receive(self, share: HeldPartition) -> None:
         """Put the arrived batch of a partition in hand, if there is one.  Raises the error of its reader."""
-        task, share.task = share.task, None
-        if share.is_leaving or task is None:
+        task = share.task
+        # An aborted transaction may have replaced the task that has ended.
+        if share.is_leaving or task is None or not task.done():
             return
+        share.task = None
         if task.cancelled():
             # Other code has cancelled all tasks of the event loop.
             self._read_next(share)
@@ -357,6 +454,8 @@ class GroupSession:
             share.position, share.fingerprint = batch.wanted.start, _fingerprint(batch)
             batch = replace(batch, topic=share.partition.topic)
             self._hand = Hand(share, batch, batch.wanted.start)
+            if self._in_transaction is not None and share not in self._in_transaction:
+                self._in_transaction.append(share)
         else:
             # An empty partition gets an offset too, so that the next run notices if records were removed meanwhile.
             share.position, share.is_at_end = share.reader.next_offset, True
@@ -375,7 +474,7 @@ class GroupSession:
         self._move(share, error.start_offset)
         self._read_next(share)
 
-    def _move(self, share: HeldPartition, offset: int) -> None:
+    def _move(self, share: HeldPartition, offset: int | None) -> None:
         share.reader.close()
         share.position, share.reader = offset, self._reader(share.partition, offset)
 
@@ -486,10 +585,7 @@ class GroupSession:
 
     def _stop(self, share: HeldPartition) -> None:
         share.is_leaving = True
-        task = share.task
-        if task is not None and not task.cancel() and not task.cancelled():
-            # Marks the exception as retrieved.
-            task.exception()
+        _cancel_read(share)
         share.reader.close()
 
     async def _let_go(self) -> None:
@@ -505,8 +601,12 @@ class GroupSession:
             await self._commit_if_possible()
         for share in leaving:
             del self._shares[share.partition]
-            if self._settings.auto_commit and share.position != share.committed:
+            if share.position == share.committed or share in (self._in_transaction or ()):
+                continue
+            if self._settings.auto_commit:
                 self._lost[share.partition] = share
+            else:
+                self._dropped = share
         self._arrived.set()
         self._member.report()
 
@@ -658,6 +758,13 @@ class GroupSession:
                 self.group,
                 error,
             )
+
+
+def _cancel_read(share: HeldPartition) -> None:
+    task = share.task
+    if task is not None and not task.cancel() and not task.cancelled():
+        # Marks the exception as retrieved.
+        task.exception()
 
 
 def _fingerprint(batch: Batch) -> tuple[int, int, int]:

@@ -111,6 +111,7 @@ class Groups:
             group=group,
             member_id=member_id,
             generation=generation,
+            only_forward=True,
             offsets=[
                 log_pb2.GroupOffset(topic=topic, partition=partition, offset=offset)
                 for (topic, partition), offset in offsets.items()

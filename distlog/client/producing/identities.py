@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
@@ -30,11 +30,15 @@ from distlog.errors import (
     ProducerUnknown,
 )
 
-Response = TypeVar("Response", log_pb2.ProduceResponse, log_pb2.ProduceBatchResponse)
+Response = TypeVar(
+    "Response", log_pb2.ProduceResponse, log_pb2.ProduceBatchResponse, log_pb2.TransactResponse
+)
 
 IDENTITY_COUNT_MAX = 16
 # The cluster stores the sequences of at most 1,000 topics for each producer.
 TOPIC_COUNT_MAX = 1000
+# The most appends of one request, which is a transaction.
+APPEND_COUNT_MAX = 256
 # After these errors the cluster may expect another sequence than the identity has.
 SPOILS_IDENTITY = (OutcomeUnknown, OutOfSequence, ProducerUnknown, ProducerFenced)
 
@@ -57,8 +61,8 @@ class ProducerIdentity:
 class Delivery(Generic[Response]):
     """A request that must take effect exactly once, and the function that sends it."""
 
-    # `IdentityPool` sets its producer id, epoch and sequence.
-    request: log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest
+    # The request, or the appends of a transaction.  `IdentityPool` sets the producer id, epoch and sequence of each.
+    appends: Sequence[log_pb2.ProduceRequest | log_pb2.ProduceBatchRequest]
     # send(node, timeout_s) raises AioRpcError or DistlogError.
     send: Callable[[RemoteNode, float], Awaitable[Response]]
     deadline: Deadline
@@ -107,23 +111,25 @@ class IdentityPool:
             return await self._deliver(identity, delivery)
 
     async def _deliver(self, identity: ProducerIdentity, delivery: Delivery[Response]) -> Response:
-        request = delivery.request
+        appends = delivery.appends
         # The request was sent before, and may be in this partition.
         is_in_doubt = delivery.identity is identity
-        if is_in_doubt:
-            request.partition_count = 0
         delivery.identity = identity
-        request.producer_id, request.producer_epoch = identity.producer_id, identity.epoch
         # "" and the default topic share their sequences.
-        log = (request.topic or DEFAULT_TOPIC, request.partition)
-        request.sequence = identity.sequences[log]
+        logs = [(each.topic or DEFAULT_TOPIC, each.partition) for each in appends]
+        for request, log in zip(appends, logs, strict=True):
+            if is_in_doubt:
+                request.partition_count = 0
+            request.producer_id, request.producer_epoch = identity.producer_id, identity.epoch
+            request.sequence = identity.sequences[log]
         mismatch: OffsetMismatch | None = None
 
         def failed(error: DistlogError) -> None:
             nonlocal is_in_doubt, mismatch
             if isinstance(error, AMBIGUOUS):
                 # The request may be in this partition, so a retry must go there even if partitions are added meanwhile.
-                request.partition_count = 0
+                for request in appends:
+                    request.partition_count = 0
                 is_in_doubt = True
             if isinstance(error, OffsetMismatch) and error.expected < error.actual:
                 mismatch = error
@@ -135,12 +141,13 @@ class IdentityPool:
                 self._idle.append(identity)
             # The node would have recognised a repeat.  Offsets never decrease, so no earlier attempt can be written later.
             raise mismatch or error from None
-        identity.sequences[log] += 1
-        if len(identity.sequences) < TOPIC_COUNT_MAX:
+        for log in logs:
+            identity.sequences[log] += 1
+        if len(identity.sequences) + APPEND_COUNT_MAX <= TOPIC_COUNT_MAX:
             self._idle.append(identity)
-        if answer.partition != request.partition:
-            problem = f"was written to in partition {answer.partition}, not {log[1]}: its leader runs a version without partitions"
-            raise AnswerInvalid(log[0], problem)
+        if not isinstance(answer, log_pb2.TransactResponse) and answer.partition != logs[0][1]:
+            problem = f"was written to in partition {answer.partition}, not {logs[0][1]}: its leader runs a version without partitions"
+            raise AnswerInvalid(logs[0][0], problem)
         return answer
 
 

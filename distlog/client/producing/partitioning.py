@@ -46,6 +46,9 @@ class KnownPartitions:
         self._counts: dict[str, int] = {}
         self._turns: dict[str, Turns] = defaultdict(Turns)
 
+    def __contains__(self, topic: str) -> bool:
+        return topic in self._counts
+
     def count(self, topic: str) -> int:
         """Return the number of partitions of a topic; 1 while it is unknown."""
         return self._counts.get(topic, 1)

@@ -255,7 +255,7 @@ class SingleRecords:
 
         # The earliest deadline ends the attempts for the block.  `_end_of_time` continues for the other callers.
         deadline = min([call.deadline for call in calls], key=END)
-        return SharedBlock(calls, Delivery(request, send, deadline, span))
+        return SharedBlock(calls, Delivery([request], send, deadline, span))
 
     async def _call(
         self,
@@ -274,7 +274,7 @@ class SingleRecords:
 
     async def _send(self, block: SharedBlock) -> None:
         """Deliver a block and settle its calls.  On return each call has its outcome, waits for another round, or the block stays."""
-        calls, request = block.calls, block.delivery.request
+        calls, request = block.calls, block.delivery.appends[0]
         try:
             response = await self._identities.deliver(block.delivery)
         except PartitionCountChanged as error:
@@ -375,7 +375,9 @@ class SingleRecords:
             )
             return response
 
-        response = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
+        response = await self._identities.deliver(
+            Delivery([request], send, call.deadline, call.span)
+        )
         # A node checked the offset, so no older version can become a member from now on.
         self._has_conditions = self._has_conditions or is_conditional
         return offset_in(response.partition)(response.offset)
@@ -401,7 +403,9 @@ class SingleRecords:
             finally:
                 stream.cancel()
 
-        response = await self._identities.deliver(Delivery(request, send, call.deadline, call.span))
+        response = await self._identities.deliver(
+            Delivery([request], send, call.deadline, call.span)
+        )
         return offset_in(response.partition)(response.base_offset)
 
 

@@ -15,17 +15,18 @@ from types import TracebackType
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 from weakref import WeakSet, finalize
 
-from distlog.client.client import Client
+from distlog.client.client import Client, sender_of
 from distlog.client.consuming.consumer import Consumer, Offsets
 from distlog.client.consuming.group_consumer import GroupConsumer, session_of
 from distlog.client.group_values import GroupOptions
 from distlog.client.loop_thread import LoopThread
 from distlog.client.producing.producer import Producer, is_orderly
 from distlog.client.sync.sync_consumer import SyncConsumer
-from distlog.client.sync.sync_group_consumer import SyncGroupConsumer
+from distlog.client.sync.sync_group_consumer import SyncGroupConsumer, sync_session_of
 from distlog.client.sync.sync_producer import SyncProducer
 from distlog.client.sync.sync_table import SyncTable
 from distlog.client.tables.table import Table
+from distlog.client.transaction import SyncTransaction, not_own_consumer
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -130,6 +131,17 @@ class SyncClient:
     open_producer = _writing(Client.open_producer)
     # Reads better in a `with` statement.
     producer = open_producer
+
+    def transaction(self, consumer: SyncGroupConsumer | None = None) -> SyncTransaction:
+        """Return a context manager that writes all of its records or none; see `Client.transaction`."""
+        if not isinstance(consumer, SyncGroupConsumer | None):
+            raise not_own_consumer()
+        session = None if consumer is None else sync_session_of(consumer)
+        # The function keeps this client open while the transaction is in use.
+        return SyncTransaction(sender_of(self._client, session), session, self._run)
+
+    def _run(self, work: Coroutine[Any, Any, None]) -> None:
+        self._thread.run(work)
 
     @overload
     def consume(

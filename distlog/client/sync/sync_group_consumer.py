@@ -150,6 +150,11 @@ class SyncGroupConsumer:
             self._thread.call_soon(task.cancel)
 
 
+def sync_session_of(consumer: SyncGroupConsumer) -> GroupSession:
+    """Return the session of a consumer, for a transaction."""
+    return consumer._session
+
+
 class Callbacks:
     """Callbacks that the event loop passes to the program's thread."""
 

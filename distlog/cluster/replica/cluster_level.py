@@ -26,6 +26,7 @@ from distlog.state.commands import (
     TRANSACTIONS_LEVEL,
     AddPartitions,
     Append,
+    Atomic,
     ChangePolicy,
     Command,
     CommitOffsets,
@@ -64,6 +65,7 @@ TOPIC_SETTINGS = Need(3, "Per-topic record limits and changes to segment limits"
 TOPIC_CONFIGS = Need(TOPIC_CONFIGS_LEVEL, "Compaction and other new settings of topics")
 NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
 TRANSACTION_RULES = Need(4, "Rules for transactional ids")
+ATOMIC_WRITES = Need(TRANSACTIONS_LEVEL, "Transactions")
 USERS = Need(3, "Users with passwords")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
 TRANSACTIONS = Need(TRANSACTIONS_LEVEL, "Kafka's transactions")
@@ -79,6 +81,8 @@ def need_of(command: Command) -> Need:
             if block.attributes & ATTRIBUTE_KAFKA:
                 return KAFKA_BATCHES
             return KAFKA_PRODUCERS if stamp is not None and stamp.is_kafka else NOTHING_NEW
+        case Atomic() | CommitOffsets(only_forward=True):
+            return ATOMIC_WRITES
         case OpenProducer(is_kafka=True):
             return KAFKA_PRODUCERS
         case ChangePolicy(added=added) if any(map(_is_for_transactions, added)):

@@ -17,7 +17,7 @@ import heapq
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 from typing import Any, NamedTuple, TypeVar, cast
@@ -38,7 +38,13 @@ from distlog.errors import (
     TopicNotFound,
 )
 from distlog.records.partitions import TopicPartition
-from distlog.state.commands import Command, CommitOffsets, DeleteOffsets, StoreGroup
+from distlog.state.commands import (
+    TRANSACTIONS_LEVEL,
+    Command,
+    CommitOffsets,
+    DeleteOffsets,
+    StoreGroup,
+)
 from distlog.state.groups.classic import (
     ClassicGroup,
     GroupProblem,
@@ -367,11 +373,17 @@ class GroupCoordinator:
         member_id: str = "",
         instance_id: str = "",
         generation: int = OUTSIDE,
+        only_forward: bool = False,
     ) -> list[DistlogError | None]:
         """Commit a group's offsets.  Return an error or None for each partition, in order.  Raises as `begin_commit` does."""
         try:
             refusals, committed = self.begin_commit(
-                name, offsets, member_id=member_id, instance_id=instance_id, generation=generation
+                name,
+                offsets,
+                member_id=member_id,
+                instance_id=instance_id,
+                generation=generation,
+                only_forward=only_forward,
             )
             if committed is not None:
                 await committed
@@ -393,10 +405,12 @@ class GroupCoordinator:
         instance_id: str = "",
         generation: int = OUTSIDE,
         any_offset: bool = False,
+        only_forward: bool = False,
     ) -> tuple[list[DistlogError | None], asyncio.Future[None] | None]:
         """Start an offset commit.  Return an error or None for each partition, in order, and a future for the accepted offsets.
 
         The future is None if no offset was accepted.  The caller must cancel it when giving up, and pass its errors to `confirmed_refusal`.
+        only_forward: ignore offsets below the committed ones.  This has no effect below the level of transactions, which need it.
         Raises as `check_offsets` does.
         """
         refusals, command = self.check_offsets(
@@ -407,6 +421,8 @@ class GroupCoordinator:
             generation=generation,
             any_offset=any_offset,
         )
+        if command is not None and only_forward and self._known_state.level >= TRANSACTIONS_LEVEL:
+            command = replace(command, only_forward=True)
         return refusals, None if command is None else self._gather(command)
 
     def check_offsets(

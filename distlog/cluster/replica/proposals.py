@@ -40,6 +40,7 @@ from distlog.errors import (
     OutcomeUnknown,
     OutOfSequence,
     Overloaded,
+    PartitionNotAssigned,
     ProducerFenced,
     ProducerUnknown,
     RecordTooLarge,
@@ -57,19 +58,21 @@ from distlog.state.commands import (
     COMMAND_COUNT_MAX,
     ENTRY_HEADER,
     Append,
+    Atomic,
     Command,
     CreateTopic,
     DeleteTopic,
     ProducerStamp,
     RaiseLevel,
     TrimTopic,
+    command_count,
     command_size,
     encode_entry,
 )
 from distlog.state.kafka_producers import BATCH_COUNT
 from distlog.state.machine import StateMachine
 from distlog.state.producers import WINDOW_SEQUENCE_COUNT
-from distlog.state.results import AppendResult, Result
+from distlog.state.results import AppendResult, AtomicResult, Result
 from distlog.state.transactions.commands import EndTransaction
 
 # A step packs the waiting commands into entries of about this size.  One large entry would delay the entries after it.
@@ -202,7 +205,7 @@ class Proposals:
         admitted = self._admission.admit(command, proposal)
         if isinstance(admitted, DistlogError):
             raise admitted
-        if isinstance(admitted, AppendResult):
+        if isinstance(admitted, AppendResult | AtomicResult):
             proposal.waiters.append(waiter)
             self._settle(proposal, admitted)
             self._answer_soon()
@@ -273,7 +276,8 @@ class Proposals:
         waiting, first = self.waiting, 0
         while first < len(waiting):
             end, size = _end_of_entry(waiting, first, self._makes_files)
-            room -= self._space.commands_cost(size, end - first)
+            count = sum(command_count(each.command) for each in waiting[first:end])
+            room -= self._space.commands_cost(size, count)
             if room < 0 and (entries or not self._space.may_exceed):
                 break
             entries.append(self._entry(waiting[first:end], timestamp_ms))
@@ -454,6 +458,7 @@ def _end_of_entry(
     """Return the end index and the size of the entry that starts with `waiting[first]`.
 
     makes_files(partition_id): whether an append to this partition creates its files, which costs as much as creating a topic.
+    An atomic command is never split.  Alone in its entry, it may create the files of all its partitions.
     """
     size = ENTRY_HEADER.size
     if first + 1 == len(waiting):
@@ -461,17 +466,19 @@ def _end_of_entry(
     partition_ids: set[int] = set()
     # Partition id -> the attributes of its current batch.  An append starts a new batch if its attributes differ, or after a non-append.
     attributes: dict[int, int] = {}
-    batch_count = created_count = 0
+    batch_count = created_count = count = 0
     for position in range(first, len(waiting)):
         command = waiting[position].command
-        if isinstance(command, Append):
-            partition_id, found = command.partition_id, command.block.attributes
-            if partition_id not in partition_ids:
-                partition_ids.add(partition_id)
-                created_count += makes_files(partition_id)
-            if attributes.get(partition_id) != found:
-                batch_count += 1
-                attributes[partition_id] = found
+        count += command_count(command)
+        if isinstance(command, Append | Atomic):
+            for append in command.appends if isinstance(command, Atomic) else (command,):
+                partition_id, found = append.partition_id, append.block.attributes
+                if partition_id not in partition_ids:
+                    partition_ids.add(partition_id)
+                    created_count += makes_files(partition_id)
+                if attributes.get(partition_id) != found:
+                    batch_count += 1
+                    attributes[partition_id] = found
         else:
             attributes.clear()
             created_count += isinstance(command, CreateTopic)
@@ -480,6 +487,7 @@ def _end_of_entry(
             or batch_count + created_count > ENTRY_TOPIC_COUNT_MAX
             or batch_count - len(partition_ids) > ENTRY_SPLIT_COUNT_MAX
             or created_count > ENTRY_CREATED_COUNT_MAX
+            or count > COMMAND_COUNT_MAX
         ):
             return position, size
         size += waiting[position].size
@@ -515,6 +523,7 @@ STALE_IF_DEPOSED = (
     GroupMemberUnknown,
     GroupNotEmpty,
     GroupNotFound,
+    PartitionNotAssigned,
     UserNotFound,
     TransactionNotFound,
     TransactionStateInvalid,
@@ -531,7 +540,9 @@ class Admission(Generic[Pending]):
         # Invariant: a window is here while at least one of its proposals is in flight.
         self._windows: dict[WindowKey, _Window[Pending]] = {}
 
-    def admit(self, command: Command, proposal: Pending) -> Pending | AppendResult | DistlogError:
+    def admit(
+        self, command: Command, proposal: Pending
+    ) -> Pending | AppendResult | AtomicResult | DistlogError:
         """Decide how to handle `command`, which `proposal` would carry.  Return one of:
 
         - `proposal` itself: propose it now, before anything else is admitted, and `settle` it later;
@@ -570,6 +581,9 @@ class Admission(Generic[Pending]):
 
     def repeats(self, command: Command) -> bool:
         """Tell whether a command is a retry of one that is in flight or applied."""
+        if isinstance(command, Atomic):
+            # A retry of one in flight is proposed again, and `apply` recognizes it.
+            return isinstance(self._state_machine.check(command), AtomicResult)
         if not isinstance(command, Append) or command.producer is None:
             return False
         stamp = command.producer

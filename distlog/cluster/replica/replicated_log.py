@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
@@ -60,6 +60,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
     AddPartitions,
     Append,
+    Atomic,
     Command,
     ConfigureTopic,
     CreateTopic,
@@ -76,6 +77,7 @@ from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import DEFAULT_TOPIC, StateMachine
 from distlog.state.results import (
     AppendResult,
+    AtomicResult,
     PartitionsAdded,
     ProducerOpened,
     TopicConfigured,
@@ -99,6 +101,15 @@ from distlog.storage.segment_files import SegmentLimits
 Response = TypeVar("Response")
 # A stopping node has exited or restarted after about this long.  Other nodes can answer at once.
 STOP_RETRY_DELAY_S = 1.0
+
+
+class NewAppend(NamedTuple):
+    """The arguments of `propose_append`, as a part of an atomic command."""
+
+    partition: TopicPartition
+    block: Block
+    producer: ProducerStamp | None = None
+    expected_offset: int | None = None
 
 
 class ReplicatedLog:
@@ -273,6 +284,27 @@ class ReplicatedLog:
         is_restart = self._refused_batches.follows_first(stamp, partition)
         if is_restart and self._state.kafka_producers.orphan(stamp, partition):
             raise ProducerUnknown(stamp.producer_id)
+
+    async def append_atomically(
+        self, appends: Sequence[NewAppend], complete: Callable[[Atomic], Atomic]
+    ) -> AtomicResult:
+        """Append all blocks or none.  Raises as `propose_append` and its future do.
+
+        complete(command): returns the command with its commit, or raises.  A retry of an applied command skips it, and gets the first
+        result even if the group or the topics have changed since.
+        """
+
+        def command() -> Atomic:
+            found = Atomic(
+                tuple(
+                    Append(self._partition(partition).partition_id, block, producer, expected)
+                    for partition, block, producer, expected in appends
+                )
+            )
+            return found if self.proposals.repeats(found) else complete(found)
+
+        result: AtomicResult = await self._settled(command)
+        return result
 
     def wall_ms(self) -> int:
         """Return the time to stamp records with, in milliseconds since the Unix epoch."""

@@ -283,6 +283,12 @@ class Access:
         # Why the node could not catch up before this call.  Every check raises it.
         self.unconfirmed: DistlogError | None = None
 
+    def for_operation(self, operation: Operation) -> Access:
+        """Return what checks a second operation of the same call."""
+        other = Access(self._gate, self.method, operation, self.subject, self.peer, is_stream=False)
+        other.is_nameless, other.unconfirmed = self.is_nameless, self.unconfirmed
+        return other
+
     def check(self, topic: str) -> None:
         """Return if the policy allows the call for a topic.  Raises NotAuthorized, and NoLeader while the policy is unknown."""
         action = self.operation.topic_action

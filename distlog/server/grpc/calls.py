@@ -47,6 +47,7 @@ from distlog.server.grpc.rpc_operations import (
     OPERATIONS,
     REMOVE_MEMBER,
     STATUS,
+    TRANSACT,
     WITH_ACCESS,
     operation_of,
 )
@@ -284,7 +285,9 @@ async def _checked(access: Access, handler: Handler, request: Any, context: Any)
     if request is None:
         return await handler(access, context)
     method, rights = access.method, access.operation.rights
-    if On.GROUP in rights:
+    if method == TRANSACT:
+        await _check_transaction(access, request)
+    elif On.GROUP in rights:
         check_group_name(request.group)
         access.check_group(request.group)
         if On.TOPIC in rights:
@@ -307,8 +310,18 @@ async def _checked(access: Access, handler: Handler, request: Any, context: Any)
         return await handler(request, context)
 
 
+async def _check_transaction(access: Access, request: Any) -> None:
+    """Check each part of a transaction as if it were a call of its own."""
+    await access.check_each(_named_topics(request.appends))
+    if request.commit.offsets:
+        committing = access.for_operation(Operation.COMMIT_OFFSETS)
+        check_group_name(request.commit.group)
+        committing.check_group(request.commit.group)
+        await committing.check_each(_named_topics(request.commit.offsets))
+
+
 def _named_topics(elements: Sequence[Any]) -> Collection[str]:
-    """Return each topic of a request about a group once.  Raises InvalidRequest."""
+    """Return each topic of a list in a request once.  Raises InvalidRequest."""
     check_count("partitions", elements)
     names = dict.fromkeys(each if isinstance(each, str) else each.topic for each in elements)
     for name in names:

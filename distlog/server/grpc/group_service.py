@@ -111,13 +111,15 @@ class GroupService:
         ]
         partitions = [TopicPartition(each.topic, each.partition) for each in offsets]
         async with write_deadline(self._limits.write_timeout_s):
-            errors = await self._commit(request, offsets)
+            errors = await self._commit(request, offsets, only_forward=request.only_forward)
         return log_pb2.CommitOffsetsResponse(refused=_refusals(partitions, errors))
 
     async def _commit(
         self,
         request: log_pb2.CommitOffsetsRequest | log_pb2.FetchOffsetsRequest,
         offsets: Sequence[NewOffset],
+        *,
+        only_forward: bool = False,
     ) -> list[DistlogError | None]:
         """Commit offsets as the member that the request names."""
         try:
@@ -126,6 +128,7 @@ class GroupService:
                 offsets,
                 member_id=request.member_id,
                 generation=request.generation if request.member_id else OUTSIDE,
+                only_forward=only_forward,
             )
         except MemberRefused:
             raise GroupProtocolMismatch(request.group, KAFKA) from None

@@ -18,6 +18,7 @@ from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.consume import ConsumeCalls, consistency_of
 from distlog.server.grpc.produce import ProduceCalls
 from distlog.server.grpc.requests import partition_of, several_partitions
+from distlog.server.grpc.transact import TransactCall
 from distlog.state.commands import HIGHEST_LEVEL
 
 # Blocks may hold Kafka batches from this level of the cluster on.
@@ -46,6 +47,7 @@ class LogService:
         self.writes = produce = ProduceCalls(log, limits, streams, budget, refused, tracer, worker)
         self.produce, self.produce_stream = produce.produce, produce.produce_stream
         self.produce_batch = produce.produce_batch
+        self.transact = TransactCall(produce).transact
         self._consume = consume = ConsumeCalls(log, limits, streams, worker)
         self.consume, self.consume_stream = consume.consume, consume.consume_stream
         self.consume_batch = consume.consume_batch

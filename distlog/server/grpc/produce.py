@@ -69,7 +69,7 @@ from distlog.state.results import AppendResult
 
 NAMES = {code.value[0]: code.name for code in grpc.StatusCode}
 BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
-PRODUCE = f"/{log_pb2.DESCRIPTOR.services_by_name['Log'].full_name}/Produce"
+UNARY_WRITES = ("/log.v1.Log/Produce", "/log.v1.Log/Transact")
 # If no record may be larger, a Produce call that does not tell its size is received before its handler runs.
 UNTOLD_SIZE_MAX = 4 * MIB
 # A slow client loses the reservation for its large record after this time.
@@ -131,6 +131,25 @@ class ProduceCalls:
         settings = self.log.settings(topic)
         limits, needs_key = settings.configs.timestamp_limits, settings.compaction is not None
         return LeaderTime(self.log.wall_ms(), self.log.latest_ms(), limits, needs_key)
+
+    async def block(
+        self, request: log_pb2.ProduceBatchRequest, encoded: memoryview, topic: str
+    ) -> Block:
+        """Return the checked block of a request.  Raises InvalidRequest and RecordTooLarge."""
+        limits = self.record_size_max(topic), self.limits.batch_size_max
+        if request.records:
+            if encoded:
+                raise InvalidRequest("records", "a request has records or a block, not both")
+            return block_of_records(request.records, *limits, self.time(topic))
+        block = Block.decode(encoded, known=ATTRIBUTES_KNOWN)
+        if not block.attributes & ATTRIBUTE_KAFKA:
+            check_block(block, *limits)
+            if self.log.settings(topic).compaction is not None:
+                check_keys(block)
+            return block
+        check = partial(checked_kafka_block, block, *limits, self.time(topic))
+        # Unpacking takes longer than an event loop should wait.
+        return check() if self.worker is None else await self.worker.submit(check)
 
     async def propose(
         self,
@@ -335,7 +354,10 @@ class ProduceBatchCall:
         request, encoded = parse_request(data)
         partition = partition_of(request)
         self._access.check(request.topic)
-        block = await self._block(request, encoded, calls.record_size_max(partition.topic))
+        if request.HasField("expected_offset") and not request.records:
+            # An older node would write the block and ignore the condition.
+            raise InvalidRequest("expected_offset", "needs records instead of a block")
+        block = await calls.block(request, encoded, partition.topic)
         stamp = stamp_of(request)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, block.record_count, request.traceparent)
@@ -343,29 +365,6 @@ class ProduceBatchCall:
         expected = request.expected_offset if request.HasField("expected_offset") else None
         result = calls.log.propose_append(partition, block, stamp, expected)
         return ProposedWrite(result, request.topic, request.partition)
-
-    async def _block(
-        self, request: log_pb2.ProduceBatchRequest, encoded: memoryview, record_size_max: int
-    ) -> Block:
-        """Return the checked block of a request.  Raises InvalidRequest and RecordTooLarge."""
-        calls = self._calls
-        limits = record_size_max, calls.limits.batch_size_max
-        if request.records:
-            if encoded:
-                raise InvalidRequest("records", "a request has records or a block, not both")
-            return block_of_records(request.records, *limits, calls.time(request.topic))
-        if request.HasField("expected_offset"):
-            # An older node would write the block and ignore the condition.
-            raise InvalidRequest("expected_offset", "needs records instead of a block")
-        block = Block.decode(encoded, known=ATTRIBUTES_KNOWN)
-        if not block.attributes & ATTRIBUTE_KAFKA:
-            check_block(block, *limits)
-            if calls.log.settings(request.topic).compaction is not None:
-                check_keys(block)
-            return block
-        check = partial(checked_kafka_block, block, *limits, calls.time(request.topic))
-        # Unpacking takes longer than an event loop should wait.
-        return check() if calls.worker is None else await calls.worker.submit(check)
 
     async def _answer(self, outcome: ProposedWrite | DistlogError) -> str:
         response = await self._response(outcome)
@@ -429,7 +428,7 @@ def parse_request(data: bytes) -> tuple[log_pb2.ProduceBatchRequest, memoryview]
 
 
 class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
-    """The handlers of the service `Log`, where a Produce call with a large record waits for memory before it is received.
+    """The handlers of the service `Log`, where a large Produce or Transact call waits for memory before it is received.
 
     gRPC receives the request of a unary call before its handler runs, so a hundred clients with records of 30 MiB would fill the memory of
     a node.  On the wire, a stream with one request is the same call, and a stream is received only when its handler reads it.  That takes
@@ -448,7 +447,7 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
 
     def service(self, handler_call_details: Any) -> grpc.RpcMethodHandler | None:
         found = self._handlers.service(handler_call_details)
-        if handler_call_details.method != PRODUCE:
+        if handler_call_details.method not in UNARY_WRITES:
             return found
         metadata = handler_call_details.invocation_metadata
         if SMALL[0] in metadata:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any, Protocol
 
 from google.protobuf.descriptor import Descriptor
@@ -50,21 +50,31 @@ def check_field_count(descriptor: Descriptor, data: bytes) -> None:
 
     Raises DecodeError if `data` is no message.
     """
-    records = descriptor.fields_by_name.get("records")
-    records_tag = None if records is None else records.number << 3 | SIZED
-    position = record_end = 0
+    # The messages that contain `position`, each with its end.
+    within = [(_inner_messages(descriptor), len(data))]
+    position = 0
     for _ in range(FIELD_COUNT_MAX):
         if position == len(data):
             return
-        is_in_record = position < record_end
+        while position == within[-1][1]:
+            within.pop()
+        inner, end = within[-1]
         tag, start, position = read_field(data, position)
-        if is_in_record and position > record_end:
+        if position > end:
             raise DecodeError("a record ends within a field")
-        if tag == records_tag and not is_in_record:
-            position, record_end = start, position
+        if tag in inner:
+            within.append((_inner_messages(inner[tag]), position))
+            position = start
     if position < len(data):
         problem = f"has more than {FIELD_COUNT_MAX} fields, headers and other list elements: send fewer at a time"
         raise InvalidRequest("request", problem)
+
+
+@cache
+def _inner_messages(descriptor: Descriptor) -> dict[int, Descriptor]:
+    """Return the fields of a message whose own fields count, by their tags."""
+    fields = (each for each in descriptor.fields if each.name in ("records", "appends", "commit"))
+    return {each.number << 3 | SIZED: each.message_type for each in fields if each.message_type}
 
 
 def not_a_message(message_class: type[Message]) -> InvalidRequest:

@@ -10,11 +10,13 @@ from distlog.security.operations import Operation
 STATUS, LEAVE = "log.v1.Cluster.Status", "log.v1.Cluster.Leave"
 REMOVE_MEMBER = "log.v1.Cluster.RemoveMember"
 FETCH_OFFSETS = "log.v1.Groups.FetchOffsets"
+TRANSACT = "log.v1.Log.Transact"
 
 OPERATIONS: dict[str, Operation] = {
     "log.v1.Log.Produce": Operation.WRITE_RECORDS,
     "log.v1.Log.ProduceStream": Operation.WRITE_RECORDS,
     "log.v1.Log.ProduceBatch": Operation.WRITE_RECORDS,
+    TRANSACT: Operation.WRITE_RECORDS,
     "log.v1.Log.OpenProducer": Operation.OPEN_PRODUCER,
     "log.v1.Log.Consume": Operation.READ_RECORDS,
     "log.v1.Log.ConsumeStream": Operation.READ_RECORDS,

@@ -156,7 +156,20 @@ def commit_offsets(draw: Draw) -> Fields:
         each | {"offset": draw.unsigned(0, 64), "metadata": draw.text("", 4096)}
         for each in _partitions(draw)
     ]
-    return _sender(draw) | {"offsets": offsets}
+    return _sender(draw) | {"offsets": offsets, "only_forward": draw.flag()}
+
+
+def transact(draw: Draw) -> Fields:
+    def append(number: int) -> Fields:
+        record = {"value": draw.data(b"record", 1000), "key": b"key"}
+        contents = draw.choice(
+            {"records": [record]}, {"block": Block.from_records([b"r"]).encode()}
+        )
+        expected = {"expected_offset": draw.choice(None, None, draw.unsigned(0, 64))}
+        return _partition(draw, number) | stamp | contents | expected
+
+    stamp = _producer(draw)
+    return {"appends": draw.each(append, 256), "commit": draw.choice({}, commit_offsets(draw))}
 
 
 def reset_offsets(draw: Draw) -> Fields:
@@ -174,6 +187,7 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Log.Produce": produce,
     "log.v1.Log.ProduceStream": lambda draw: draw.each(lambda n: _record(draw, n), 10_000),
     "log.v1.Log.ProduceBatch": produce_batch,
+    "log.v1.Log.Transact": transact,
     "log.v1.Log.Consume": consume,
     "log.v1.Log.ConsumeStream": consume,
     "log.v1.Log.ConsumeBatch": lambda draw: (

@@ -104,6 +104,8 @@ def all_calls() -> Iterator[Call]:
             yield Call(api.operation, key, {"resource_types": [2]} if is_list else values, is_list)
     at_end = log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION], begin_at_end=True)
     yield Call(Operation.COMMIT_OFFSETS, "FetchOffsets", at_end)
+    committing = log_pb2.TransactRequest(commit=NAMING["CommitOffsets"])
+    yield Call(Operation.COMMIT_OFFSETS, "Transact", committing)
     of_member = log_pb2.FetchOffsetsRequest(group=NAME, partitions=[PARTITION], member_id="a")
     yield Call(Operation.COMMIT_OFFSETS, "FetchOffsets", of_member)
     yield Call(

@@ -29,6 +29,7 @@ from tests.unit.security.operation_calls import (
     CALLS,
     LISTED,
     NAME,
+    NAMING,
     OTHERS_ONLY,
     Call,
     Node,
@@ -129,6 +130,19 @@ def test_missing_right_changes_and_reveals_nothing(operation: Operation, on: On)
                     assert (node.state(), node.fake.policy.current) == (before, policy), call
             assert texts[0] == texts[1], f"{call} reveals the topic"
             assert on is not On.LISTED_GROUP or NAME not in texts[0], f"{call} reveals the group"
+
+    serve(body)
+
+
+@pytest.mark.parametrize("action", ["produce", "consume"])
+def test_transaction_needs_both_rights_on_a_topic_that_it_reads_and_writes(action: str) -> None:
+    async def body(node: Node) -> None:
+        await node.reset([Permission("*", NAME, action), Permission("*", "group:*", "*")])
+        before = node.state()
+        append = log_pb2.ProduceBatchRequest(topic=NAME, records=[log_pb2.NewRecord(value=b"x")])
+        request = log_pb2.TransactRequest(appends=[append], commit=NAMING["CommitOffsets"])
+        assert is_denied(await node.send(Call(Operation.WRITE_RECORDS, "Transact", request)))
+        assert node.state() == before
 
     serve(body)
 

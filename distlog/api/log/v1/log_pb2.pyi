@@ -940,28 +940,48 @@ class LeaveGroupResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class GroupOffset(_message.Message):
-    __slots__ = ("topic", "partition", "offset", "metadata")
+    __slots__ = ("topic", "partition", "offset", "metadata", "previous_offset")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_OFFSET_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     offset: int
     metadata: str
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., metadata: _Optional[str] = ...) -> None: ...
+    previous_offset: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., metadata: _Optional[str] = ..., previous_offset: _Optional[int] = ...) -> None: ...
 
 class CommitOffsetsRequest(_message.Message):
-    __slots__ = ("group", "member_id", "generation", "offsets")
+    __slots__ = ("group", "member_id", "generation", "offsets", "only_forward")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    ONLY_FORWARD_FIELD_NUMBER: _ClassVar[int]
     group: str
     member_id: str
     generation: int
     offsets: _containers.RepeatedCompositeFieldContainer[GroupOffset]
-    def __init__(self, group: _Optional[str] = ..., member_id: _Optional[str] = ..., generation: _Optional[int] = ..., offsets: _Optional[_Iterable[_Union[GroupOffset, _Mapping]]] = ...) -> None: ...
+    only_forward: bool
+    def __init__(self, group: _Optional[str] = ..., member_id: _Optional[str] = ..., generation: _Optional[int] = ..., offsets: _Optional[_Iterable[_Union[GroupOffset, _Mapping]]] = ..., only_forward: _Optional[bool] = ...) -> None: ...
+
+class TransactRequest(_message.Message):
+    __slots__ = ("appends", "commit")
+    APPENDS_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    appends: _containers.RepeatedCompositeFieldContainer[ProduceBatchRequest]
+    commit: CommitOffsetsRequest
+    def __init__(self, appends: _Optional[_Iterable[_Union[ProduceBatchRequest, _Mapping]]] = ..., commit: _Optional[_Union[CommitOffsetsRequest, _Mapping]] = ...) -> None: ...
+
+class TransactResponse(_message.Message):
+    __slots__ = ("base_offsets", "duplicate")
+    BASE_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    DUPLICATE_FIELD_NUMBER: _ClassVar[int]
+    base_offsets: _containers.RepeatedScalarFieldContainer[int]
+    duplicate: bool
+    def __init__(self, base_offsets: _Optional[_Iterable[int]] = ..., duplicate: _Optional[bool] = ...) -> None: ...
 
 class CommitOffsetsResponse(_message.Message):
     __slots__ = ("refused",)

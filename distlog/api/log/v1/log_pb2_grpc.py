@@ -64,6 +64,11 @@ class LogStub:
                 request_serializer=log_dot_v1_dot_log__pb2.OpenProducerRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.OpenProducerResponse.FromString,
                 _registered_method=True)
+        self.Transact = channel.unary_unary(
+                '/log.v1.Log/Transact',
+                request_serializer=log_dot_v1_dot_log__pb2.TransactRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.TransactResponse.FromString,
+                _registered_method=True)
 
 
 class LogServicer:
@@ -137,6 +142,13 @@ class LogServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Transact(self, request, context):
+        """Append to several partitions and commit the offsets of a group: all of it, or nothing.  Needs cluster level 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_LogServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -184,6 +196,11 @@ def add_LogServicer_to_server(servicer, server):
                     servicer.OpenProducer,
                     request_deserializer=log_dot_v1_dot_log__pb2.OpenProducerRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.OpenProducerResponse.SerializeToString,
+            ),
+            'Transact': grpc.unary_unary_rpc_method_handler(
+                    servicer.Transact,
+                    request_deserializer=log_dot_v1_dot_log__pb2.TransactRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.TransactResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -430,6 +447,33 @@ class Log:
             '/log.v1.Log/OpenProducer',
             log_dot_v1_dot_log__pb2.OpenProducerRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.OpenProducerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Transact(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Log/Transact',
+            log_dot_v1_dot_log__pb2.TransactRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.TransactResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -217,7 +217,7 @@ def test_refused_retry_keeps_outcome_unknown() -> None:
                 is_written.set()
                 return await asyncio.Future()
 
-            delivery = Delivery(request, send, Deadline(20))
+            delivery = Delivery([request], send, Deadline(20))
             first = asyncio.create_task(identities.deliver(delivery))
             await is_written.wait()
             first.cancel()
@@ -232,7 +232,7 @@ def test_refused_retry_keeps_outcome_unknown() -> None:
                 return answer
 
             assert (
-                await identities.deliver(Delivery(request, send_next, Deadline(20)))
+                await identities.deliver(Delivery([request], send_next, Deadline(20)))
             ).offset == 1
             assert cluster.log == [b"a", b"b"]
             await routing.close()

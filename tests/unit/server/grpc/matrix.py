@@ -43,6 +43,10 @@ ProduceBatch orders-1           - + - - - + +
 ProduceBatch orders-2           - + - - - - +
 ProduceBatch bills              - - - - - - +
 ProduceBatch nowhere            - - - - - - +
+Transact orders-1               - + - - - + +
+Transact orders-2               - + - - - - +
+Transact bills                  - - - - - - +
+Transact nowhere                - - - - - - +
 OpenProducer                    - + - - - + +
 Consume orders-1                - - + - - - +
 Consume orders-2                - - + - - - +
@@ -138,6 +142,9 @@ BLOCK = Block.from_records([b"y"]).encode()
 # The request of each unary call, the same for all subjects.  Streaming calls are below.
 REQUESTS: dict[str, Callable[[str], Any]] = {
     "Produce": lambda topic: log_pb2.ProduceRequest(topic=topic, record=b"y"),
+    "Transact": lambda topic: log_pb2.TransactRequest(
+        appends=[log_pb2.ProduceBatchRequest(topic=topic, block=BLOCK)]
+    ),
     "OpenProducer": lambda topic: log_pb2.OpenProducerRequest(),
     "Consume": lambda topic: log_pb2.ConsumeRequest(topic=topic),
     "GetServers": lambda topic: log_pb2.GetServersRequest(),

@@ -27,7 +27,7 @@ from tests.unit.server.grpc.matrix import (
 )
 
 ACTIONS = {
-    "produce": "Produce ProduceStream ProduceBatch OpenProducer",
+    "produce": "Produce ProduceStream ProduceBatch Transact OpenProducer",
     "consume": "Consume ConsumeStream ConsumeBatch AttendGroup LeaveGroup CommitOffsets",
     "describe": "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup FetchOffsets GetOffsetLifetime",
     "create": "CreateTopic",

@@ -1,0 +1,164 @@
+"""Sends the contents of a transaction exactly once, as one Transact call with one block for each partition."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+import grpc
+import grpc.aio
+
+from distlog.api.log.v1 import log_pb2
+from distlog.api.record_size import size_metadata
+from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, IdentityPool
+from distlog.client.producing.partitioning import KnownPartitions
+from distlog.client.records import block_of, encoded, form_of
+from distlog.client.transport.attempts import Deadline, write_error
+from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.values import NewRecord, TopicRange, offset_in
+from distlog.errors import InvalidRequest, OffsetMismatch, PartitionCountChanged, UpgradeNeeded
+from distlog.records.kafka.packing import NO_TIME
+
+# attempt(commit): makes one attempt at the transaction with this commit.
+Attempt = Callable[[log_pb2.CommitOffsetsRequest | None], Awaitable[log_pb2.TransactResponse]]
+# Calls an Attempt with the commit of a group, and again if the group's generation has changed.
+WithCommit = Callable[[Attempt], Awaitable[log_pb2.TransactResponse]]
+
+
+class Write(NamedTuple):
+    """One checked record of a transaction."""
+
+    topic: str
+    record: NewRecord
+    # None: the key decides.
+    partition: int | None
+    expected_offset: int | None
+    timestamp_ms: int
+
+
+class AtomicWrites:
+    """Sends the transactions of one event loop."""
+
+    def __init__(
+        self, routing: Routing, describe: Callable[[str], Awaitable[TopicRange]], timeout_s: float
+    ) -> None:
+        self._routing = routing
+        self._describe = describe
+        self._timeout_s = timeout_s
+        self._partitions = KnownPartitions()
+        self._identities = IdentityPool(routing)
+
+    async def send(self, writes: Sequence[Write], with_commit: WithCommit) -> list[int]:
+        """Write all records and the commit, or nothing; return the offsets of the records.
+
+        Raises OutcomeUnknown if the cluster may have all of it at the deadline; after any other error it has none.
+        """
+        deadline = Deadline(self._timeout_s)
+        # A retry must keep its partitions, so they have to be right at the first attempt.
+        for topic in dict.fromkeys(write.topic for write in writes):
+            if topic not in self._partitions:
+                self._partitions.learn(topic, len((await self._describe(topic)).partitions))
+        while True:
+            places = self._places(writes)
+            appends = [
+                self._append(*partition, [writes[place] for place in each])
+                for partition, each in places.items()
+            ]
+            try:
+                response = await self._deliver(appends, with_commit, deadline)
+                break
+            except PartitionCountChanged as error:
+                if not deadline.allows():
+                    raise
+                self._partitions.learn(error.topic, error.partition_count)
+        offsets = [0] * len(writes)
+        for ((_, partition), each), base in zip(places.items(), response.base_offsets, strict=True):
+            for offset, place in enumerate(each, base):
+                offsets[place] = offset_in(partition)(offset)
+        return offsets
+
+    def _places(self, writes: Sequence[Write]) -> dict[tuple[str, int], list[int]]:
+        """Return the indexes of the writes of each partition.  The records of a topic that have no key stay together."""
+        places: dict[tuple[str, int], list[int]] = {}
+        keyless: dict[str, int] = {}
+        producer_id = self._identities.first_producer_id
+        for place, (topic, record, partition, expected_offset, _) in enumerate(writes):
+            if partition is None and record.key is None:
+                if expected_offset is not None and (count := self._partitions.count(topic)) > 1:
+                    problem = f"{topic} has {count} partitions, each with offsets of its own: name one, or give a key"
+                    raise InvalidRequest("expected_offset", problem)
+                if topic not in keyless:
+                    keyless[topic] = self._partitions.choose(topic, None, producer_id, 0)
+                partition = keyless[topic]
+            elif partition is None:
+                partition = self._partitions.choose(topic, record.key, producer_id, 0)
+            places.setdefault((topic, partition), []).append(place)
+        if len(places) > APPEND_COUNT_MAX:
+            problem = f"it writes to {len(places)} partitions, but the limit is {APPEND_COUNT_MAX}: split it"
+            raise InvalidRequest("transaction", problem)
+        return places
+
+    def _append(
+        self, topic: str, partition: int, writes: Sequence[Write]
+    ) -> log_pb2.ProduceBatchRequest:
+        if len({each.timestamp_ms == NO_TIME for each in writes}) > 1:
+            problem = f"give one to all records of {topic} in a transaction, or to none"
+            raise InvalidRequest("timestamp_ms", problem)
+        base_offsets = {
+            each.expected_offset - index
+            for index, each in enumerate(writes)
+            if each.expected_offset is not None
+        }
+        if len(base_offsets) > 1 or min(base_offsets, default=0) < 0:
+            problem = f"cannot hold: the records for partition {partition} of {topic} get consecutive offsets"
+            raise InvalidRequest("expected_offset", problem)
+        form = max(form_of(each.record, each.timestamp_ms) for each in writes)
+        block = block_of([encoded(each.record, form, each.timestamp_ms) for each in writes], form)
+        is_chosen = any(each.partition is None for each in writes)
+        return log_pb2.ProduceBatchRequest(
+            topic=topic,
+            partition=partition,
+            partition_count=self._partitions.count(topic) if is_chosen else 0,
+            block=block.encode(),
+            expected_offset=min(base_offsets, default=None),
+        )
+
+    async def _deliver(
+        self,
+        appends: Sequence[log_pb2.ProduceBatchRequest],
+        with_commit: WithCommit,
+        deadline: Deadline,
+    ) -> log_pb2.TransactResponse:
+        async def send(node: RemoteNode, timeout_s: float) -> log_pb2.TransactResponse:
+            return await with_commit(
+                lambda commit: _transact(
+                    node, log_pb2.TransactRequest(appends=appends, commit=commit), timeout_s
+                )
+            )
+
+        try:
+            return await self._identities.deliver(Delivery(appends, send, deadline))
+        except OffsetMismatch as error:
+            suspects = (
+                f"partition {each.partition} of {each.topic}"
+                for each in appends
+                if each.HasField("expected_offset") and each.expected_offset == error.expected
+            )
+            error.add_note(f"The transaction expected this offset in {' or '.join(suspects)}.")
+            raise
+
+
+async def _transact(
+    node: RemoteNode, request: log_pb2.TransactRequest, timeout_s: float
+) -> log_pb2.TransactResponse:
+    metadata = size_metadata(request.ByteSize())
+    try:
+        response: log_pb2.TransactResponse = await node.log.Transact(
+            request, timeout=timeout_s, metadata=metadata
+        )
+    except grpc.aio.AioRpcError as error:
+        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+            raise UpgradeNeeded("Transactions", f"{node.title} (an older version)") from None
+        # A group member needs the refusal itself.
+        raise write_error(error, node.title) from None
+    return response

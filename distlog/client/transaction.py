@@ -1,0 +1,235 @@
+"""Transactions: the client collects records and offsets, and sends them in one request when the `with` block ends.
+
+    Transaction, SyncTransaction --> AtomicWrites --> Transact
+              +--> GroupSession (with a consumer): adds its offsets, or goes back to the committed ones
+
+Nothing is ever open on a node, so a transaction has no id and no timeout, and holds no reader back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from functools import partial
+from types import EllipsisType, TracebackType
+from typing import Any, Self, overload
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.arguments import (
+    header_pairs,
+    optional_number,
+    record_time,
+    topic_and_value,
+    topic_name,
+    whole_number,
+)
+from distlog.client.consuming.group_session import GroupSession
+from distlog.client.producing.atomic_writes import AtomicWrites, Attempt, Write
+from distlog.client.records import checked
+from distlog.client.values import DEFAULT_TOPIC, GivenHeaders
+from distlog.errors import InvalidRequest
+
+# The size of an entry of the journal.  A node counts exactly; the client only stops a transaction that is certainly too large.
+SIZE_MAX = 8 << 20
+# The least that a record takes in a block, beside its contents.
+RECORD_OVERHEAD = 6
+Ending = Coroutine[Any, Any, None]
+
+
+class TransactionContents:
+    """The part of a transaction that is the same with and without `async`.  Its methods only collect, and never wait."""
+
+    def __init__(self, sender: AtomicWrites, session: GroupSession | None) -> None:
+        self._sender = sender
+        self._session = session
+        self._writes: list[Write] = []
+        self._size = 0
+        self._commit: log_pb2.CommitOffsetsRequest | None = None
+        self._has_begun = self._is_open = False
+        self._offsets: Sequence[int] | None = None
+
+    @overload
+    def produce(
+        self,
+        value: bytes | None,
+        *,
+        topic: str = "",
+        key: bytes | None = None,
+        headers: GivenHeaders = (),
+        partition: int | None = None,
+        expected_offset: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+
+    @overload
+    def produce(
+        self,
+        topic: str,
+        value: bytes | None,
+        *,
+        key: bytes | None = None,
+        headers: GivenHeaders = (),
+        partition: int | None = None,
+        expected_offset: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None: ...
+
+    def produce(
+        self,
+        *given: str | bytes | None,
+        value: bytes | EllipsisType | None = ...,
+        topic: str = "",
+        key: bytes | None = None,
+        headers: GivenHeaders = (),
+        partition: int | None = None,
+        expected_offset: int | None = None,
+        timestamp_ms: int | None = None,
+    ) -> None:
+        """Add a record; the arguments are those of `Client.produce`.  Do not await it: nothing is sent before the block ends.
+
+        Raises InvalidRequest if the transaction would exceed 8 MiB.
+        """
+        self._require_open()
+        topic, value = topic_and_value(given, topic, value, key)
+        record = checked(value, key, headers)
+        write = Write(
+            topic or DEFAULT_TOPIC,
+            record,
+            optional_number("partition", partition),
+            optional_number("expected_offset", expected_offset),
+            record_time(timestamp_ms),
+        )
+        size = self._size + RECORD_OVERHEAD + len(value) + len(record.key or b"")
+        size += sum(len(name) + len(content) for name, content in header_pairs(record.headers))
+        if size > SIZE_MAX:
+            raise InvalidRequest("transaction", f"it would exceed {SIZE_MAX >> 20} MiB: split it")
+        self._size = size
+        self._writes.append(write)
+
+    def commit_offsets(self, group: str, offsets: Mapping[tuple[str, int], int]) -> None:
+        """Also commit offsets, by topic and partition, for a group without members.  Each is that of the next record to read.
+
+        A member of a group passes its consumer to `transaction` instead.
+        """
+        self._require_open()
+        if self._session is not None or self._commit is not None:
+            raise InvalidRequest("transaction", "it commits the offsets of one group, once")
+        self._commit = log_pb2.CommitOffsetsRequest(
+            group=group,
+            offsets=[
+                log_pb2.GroupOffset(
+                    topic=topic_name(topic),
+                    partition=whole_number("partition", partition),
+                    offset=whole_number("offset", offset),
+                )
+                for (topic, partition), offset in offsets.items()
+            ],
+        )
+
+    @property
+    def offsets(self) -> Sequence[int]:
+        """The offsets of the records, in the order of the `produce` calls.  `partition_of(offset)` returns the partition.
+
+        Raises InvalidRequest unless the transaction has committed.
+        """
+        if self._offsets is None:
+            raise InvalidRequest("transaction", "it has no offsets before it has committed")
+        return self._offsets
+
+    def _require_open(self) -> None:
+        if not self._is_open:
+            raise InvalidRequest("transaction", "use it only inside its `with` block")
+
+    def _begin(self) -> None:
+        if self._has_begun:
+            raise InvalidRequest("transaction", "it was used before: begin another one")
+        if self._session is not None:
+            self._session.begin_transaction()
+        self._has_begun = self._is_open = True
+
+    def _end(self, *, commits: bool) -> Ending:
+        """Close the transaction in the program's thread; return the remaining work for the sender's event loop."""
+        self._is_open = False
+        if commits and self._session is not None:
+            self._session.mark_processed()
+        return self._send() if commits else self._discard()
+
+    async def _send(self) -> None:
+        writes, self._writes = self._writes, []
+        if self._session is not None:
+            send = partial(self._sender.send, writes)
+            self._offsets = await self._session.commit_transaction(send, has_records=bool(writes))
+        elif writes or (self._commit is not None and self._commit.offsets):
+            self._offsets = await self._sender.send(writes, self._with_commit)
+        else:
+            self._offsets = ()
+
+    def _with_commit(self, attempt: Attempt) -> Awaitable[log_pb2.TransactResponse]:
+        return attempt(self._commit)
+
+    async def _discard(self) -> None:
+        self._writes = []
+        if self._session is not None:
+            self._session.abort_transaction()
+
+
+class Transaction(TransactionContents):
+    """Returned by `Client.transaction`.  An async context manager that commits when its block ends without an exception."""
+
+    def __init__(
+        self,
+        sender: AtomicWrites,
+        session: GroupSession | None,
+        run: Callable[[Ending], Awaitable[None]],
+    ) -> None:
+        """run(work): runs a coroutine in the event loop of `sender` and `session`."""
+        super().__init__(sender, session)
+        self._run = run
+
+    async def __aenter__(self) -> Self:
+        self._begin()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        try:
+            await self._run(self._end(commits=kind is None))
+        except InvalidRequest:
+            # The error of a closed client must not replace the program's own.
+            if kind is None:
+                raise
+
+
+class SyncTransaction(TransactionContents):
+    """Returned by `SyncClient.transaction`.  A context manager that commits when its block ends without an exception."""
+
+    def __init__(
+        self, sender: AtomicWrites, session: GroupSession | None, run: Callable[[Ending], None]
+    ) -> None:
+        """The parameters are those of `Transaction`."""
+        super().__init__(sender, session)
+        self._run = run
+
+    def __enter__(self) -> Self:
+        self._begin()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        try:
+            self._run(self._end(commits=kind is None))
+        except InvalidRequest:
+            if kind is None:
+                raise
+
+
+def not_own_consumer() -> InvalidRequest:
+    """Return the error for an argument of `transaction` that is not a group member of the same client."""
+    return InvalidRequest("consumer", "must come from `consume(..., group=...)` of this client")

@@ -1,0 +1,95 @@
+"""The call Transact: appends to several partitions and the offsets of a group, as one atomic command."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX
+from distlog.cluster.replica.group_coordinator import NewOffset
+from distlog.cluster.replica.replicated_log import NewAppend
+from distlog.errors import GroupProtocolMismatch, InvalidRequest
+from distlog.server.common.deadlines import write_deadline
+from distlog.server.common.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP
+from distlog.server.grpc.blocks import RECORD_COUNT_MAX
+from distlog.server.grpc.group_service import KAFKA
+from distlog.server.grpc.produce import ProduceCalls, stamp_of
+from distlog.server.grpc.requests import check_count, check_partition_count, partition_of
+from distlog.state.commands import ANY_PREVIOUS_OFFSET, Atomic
+from distlog.state.groups.classic import MemberRefused
+from distlog.state.groups.stored import OUTSIDE
+
+
+class TransactCall:
+    """Checks a transaction, and proposes it."""
+
+    def __init__(self, produce: ProduceCalls) -> None:
+        self._produce = produce
+        self._log = produce.log
+
+    async def transact(
+        self, request: log_pb2.TransactRequest, context: Any
+    ) -> log_pb2.TransactResponse:
+        """Write all parts or none; answer when they are acknowledged."""
+        _check_counts(request)
+        appends = []
+        for count, each in enumerate(request.appends, 1):
+            partition = partition_of(each)
+            block = await self._produce.block(each, memoryview(each.block), partition.topic)
+            expected = each.expected_offset if each.HasField("expected_offset") else None
+            appends.append(NewAppend(partition, block, stamp_of(each), expected))
+            if count % QUESTIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+        async with write_deadline(self._produce.limits.write_timeout_s):
+            result = await self._log.append_atomically(
+                appends, lambda command: self._completed(command, request)
+            )
+        return log_pb2.TransactResponse(
+            base_offsets=result.base_offsets, duplicate=result.duplicate
+        )
+
+    def _completed(self, command: Atomic, request: log_pb2.TransactRequest) -> Atomic:
+        """Run the checks that a retry must skip, and add the commit.  Raises the first refusal."""
+        for append in request.appends:
+            check_partition_count(self._log, append)
+        wanted = request.commit
+        if not wanted.offsets:
+            return command
+        try:
+            refusals, commit = self._log.groups.check_offsets(
+                wanted.group,
+                [
+                    NewOffset(*partition_of(each), each.offset, metadata=each.metadata)
+                    for each in wanted.offsets
+                ],
+                member_id=wanted.member_id,
+                generation=wanted.generation if wanted.member_id else OUTSIDE,
+            )
+        except MemberRefused:
+            raise GroupProtocolMismatch(wanted.group, KAFKA) from None
+        for refusal in filter(None, refusals):
+            raise refusal
+        assert commit is not None, "no offset was refused"
+        commit = replace(commit, only_forward=wanted.only_forward)
+        previous_offsets = tuple(
+            each.previous_offset if each.HasField("previous_offset") else ANY_PREVIOUS_OFFSET
+            for each in wanted.offsets
+        )
+        return replace(command, commit=commit, previous_offsets=previous_offsets)
+
+
+def _check_counts(request: log_pb2.TransactRequest) -> None:
+    """Raise InvalidRequest for a transaction that is empty, has too many parts, or repeats an offset."""
+    appends, offsets = request.appends, request.commit.offsets
+    if not appends and not offsets:
+        raise InvalidRequest("request", "has neither records nor offsets")
+    if len(appends) > ENTRY_TOPIC_COUNT_MAX:
+        problem = f"a transaction writes to at most {ENTRY_TOPIC_COUNT_MAX} partitions, not {len(appends)}: split it"
+        raise InvalidRequest("appends", problem)
+    if sum(len(each.records) for each in appends) > RECORD_COUNT_MAX:
+        raise InvalidRequest("records", f"there are more than {RECORD_COUNT_MAX}: send blocks")
+    check_count("offsets", offsets)
+    if len({(each.topic or DEFAULT_TOPIC, each.partition) for each in offsets}) < len(offsets):
+        raise InvalidRequest("offsets", "name each partition once")
