@@ -92,6 +92,27 @@ def test_workers_share_the_work(log: Cluster, tmp_path: Path) -> None:
     assert done == {f"done: {number}\n" for number in range(16)}
 
 
+def test_killed_worker_bills_each_purchase_once(log: Cluster) -> None:
+    purchases = [b"%d" % number for number in range(300)]
+    program = PROGRAMS["A worker with exactly one result for each input"]
+    program = program.replace('group="billing"', 'group="billing", session_timeout_s=1')
+    with SyncClient(log.address) as client:
+        client.create_topic("purchases", partition_count=4)
+        client.create_topic("bills")
+        with client.transaction() as t:
+            for purchase in purchases:
+                t.produce("purchases", purchase, key=purchase)
+        for last in (20, len(purchases) - 1):
+            with subprocess.Popen([sys.executable, "-c", program], env=environment(log)) as worker:
+                try:
+                    with client.consume("bills") as bills:
+                        next(bill for bill in bills if bill.offset == last)
+                finally:
+                    worker.kill()
+        found = [bill.value for bill in client.consume("bills", end="latest")]
+    assert sorted(found) == sorted(b"bill for " + purchase for purchase in purchases)
+
+
 def test_browser_receives_every_message(log: Cluster, tmp_path: Path) -> None:
     title = "A web page that shows events as they happen"
     (tmp_path / "chat.py").write_text(PROGRAMS[title])
