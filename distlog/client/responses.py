@@ -61,6 +61,7 @@ def topic_range_of(topic: log_pb2.TopicStatus) -> TopicRange:
         retention_age_ms=topic.retention_age_ms,
         record_size_max=topic.record_size_max,
         configs=dict(sorted(topic.configs.items())),
+        unstable_count=topic.unstable_count,
         others=tuple(
             PartitionRange(
                 each.partition,
@@ -68,6 +69,7 @@ def topic_range_of(topic: log_pb2.TopicStatus) -> TopicRange:
                 each.high_watermark,
                 each.last_timestamp_ms,
                 each.size,
+                each.unstable_count,
             )
             for each in topic.partitions
         ),

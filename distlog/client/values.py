@@ -144,6 +144,13 @@ class PartitionRange:
     last_timestamp_ms: int
     # Bytes on disk, in whole segments.
     size: int = 0
+    # The offsets before the high watermark that an open Kafka transaction holds back from readers.
+    unstable_count: int = 0
+
+    @property
+    def stable_offset(self) -> int:
+        """The end of the partition for readers: the first record of any open Kafka transaction, or else the high watermark."""
+        return self.high_watermark - self.unstable_count
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,6 +180,8 @@ class TopicRange:
     record_size_max: int = 0
     # The further settings that are set, by Kafka's names.
     configs: Mapping[str, str] = field(default_factory=dict, hash=False)
+    # As in `PartitionRange`.
+    unstable_count: int = 0
 
     @property
     def cleanup_policy(self) -> str:
@@ -192,7 +201,12 @@ class TopicRange:
     def partitions(self) -> tuple[PartitionRange, ...]:
         size = self.size - sum(each.size for each in self.others)
         first = PartitionRange(
-            0, self.start_offset, self.high_watermark, self.last_timestamp_ms, size
+            0,
+            self.start_offset,
+            self.high_watermark,
+            self.last_timestamp_ms,
+            size,
+            self.unstable_count,
         )
         return (first, *self.others)
 

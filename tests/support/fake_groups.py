@@ -1,4 +1,4 @@
-"""The real group coordinator over a fake log's topics.  Its changes are stored at once."""
+"""The real coordinators of groups and transactions over a fake log's topics.  Their changes are stored at once."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
+from distlog.cluster.replica.transaction_coordinator import TransactionCoordinator
 from distlog.errors import DistlogError
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
@@ -19,6 +20,8 @@ from distlog.state.commands import (
     StoreGroup,
 )
 from distlog.state.groups.stored import GroupTable
+from distlog.state.transactions.commands import ProducerCommand
+from distlog.state.transactions.table import TransactionTable
 
 if TYPE_CHECKING:
     from tests.support.fake_replicated_log import FakeTopic
@@ -61,11 +64,15 @@ class FakeState:
         self.groups = GroupTable()
         self.groups.is_legacy = False
         self.level = HIGHEST_LEVEL
+        self.transactions = TransactionTable(self.groups, range(1 << 63))
 
     @property
     def partitions_seen(self) -> tuple[int, int]:
         topics = self._topics()
         return len(topics), max(topic.topic_id for topic in topics.values())
+
+    def stable_offset(self, partition: KnownTopic) -> int:
+        return partition.next_offset
 
     def topic_by_name(self, name: str) -> KnownTopic | None:
         found = self._topics().get(name)
@@ -106,6 +113,17 @@ class FakeGroups:
             learn=confirm,
         )
         self.coordinator.attach(self.state, Random(1))
+        random = Random(1)
+        self.transactions = TransactionCoordinator(
+            clock=self._clock,
+            state=lambda: self.state,
+            random=lambda: random,
+            propose=self._propose,
+            settled=self._settled,
+            leading_term=self._leading_term,
+        )
+        # As a new leader does, before any client connects.
+        self.transactions._term = 1
 
     def pass_time(self, duration_s: float) -> None:
         """Advance the clock and run the timers that are due."""
@@ -119,6 +137,7 @@ class FakeGroups:
     def _propose(self, command: Command) -> asyncio.Future[Any]:
         groups = self.state.groups
         refused = self.refusing
+        result = None
         match command:
             case _ if refused is not None:
                 pass
@@ -138,10 +157,14 @@ class FakeGroups:
                 refused = groups.check_lifetime(lifetime_ms)
                 if refused is None:
                     groups.lifetime_ms = lifetime_ms
+            case _ if isinstance(command, ProducerCommand):
+                table = self.state.transactions
+                result = table.check(command) or table.apply(command, 1)
+                refused = result if isinstance(result, DistlogError) else None
         if refused is not None:
             raise refused
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        future.set_result(None)
+        future.set_result(result)
         return future
 
     async def _settled(self, command: Callable[[], Command]) -> Any:

@@ -36,6 +36,7 @@ from distlog.cluster.replica.status import (
     TopicDescription,
     TopicSettings,
 )
+from distlog.cluster.replica.transaction_coordinator import TransactionCoordinator
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -227,6 +228,10 @@ class FakeReplicatedLog:
     @property
     def groups(self) -> GroupCoordinator:
         return self.stored_groups.coordinator
+
+    @property
+    def transactions(self) -> TransactionCoordinator:
+        return self.stored_groups.transactions
 
     def add_group(self, name: str) -> None:
         """Create an empty consumer group, unless it exists."""

@@ -19,12 +19,13 @@ def kafka_batch(
     key: bytes | None = None,
     keys: Sequence[bytes | None] = (),
     producer: tuple[int, int, int] = (-1, -1, -1),
+    is_transactional: bool = False,
 ) -> bytes:
     """Return a batch of these values.  `timestamps` is one for all records, or one for each.  `keys` has one for each.
 
     `producer` is the id, the epoch and the first record's sequence.
     """
-    builder = DefaultRecordBatchBuilder(2, codec, 0, *producer, 1 << 30)
+    builder = DefaultRecordBatchBuilder(2, codec, is_transactional, *producer, 1 << 30)
     for number, value in enumerate(values):
         at = timestamps if isinstance(timestamps, int) else timestamps[number]
         builder.append(number, at, keys[number] if keys else key, value, [])

@@ -187,7 +187,7 @@ async def range_of(client: Client, namespace: argparse.Namespace) -> Extent:
         return int(namespace.start), None
     topic = await client.describe_topic(namespace.topic)
     partitions = chosen(topic, namespace.partition)
-    ends = {each.partition: each.high_watermark for each in partitions}
+    ends = {each.partition: each.stable_offset for each in partitions}
     if namespace.start == "start":
         # Retention may move it meanwhile.
         starts: Mapping[int, int] | Literal["earliest"] = "earliest"
@@ -214,7 +214,7 @@ async def last_of(
     """Return the lines of the last records, in the order of their times if there are several partitions, and the consumer for the rest."""
     topic = await client.describe_topic(namespace.topic)
     partitions = chosen(topic, namespace.partition)
-    ends = {each.partition: each.high_watermark for each in partitions}
+    ends = {each.partition: each.stable_offset for each in partitions}
     found: list[tuple[int, bytes]] = []
     for each in await asyncio.gather(
         *(last_in(client, namespace, each, lines_of) for each in partitions)
@@ -233,7 +233,7 @@ async def last_in(
 ) -> list[tuple[int, bytes]]:
     """Return time and line of the last records of a partition.  Because of gaps, it may have to go back several times."""
     found: list[tuple[int, bytes]] = []
-    end, step = partition.high_watermark, namespace.last
+    end, step = partition.stable_offset, namespace.last
     while len(found) < namespace.last and end > partition.start_offset:
         start = max(partition.start_offset, end - step)
         earlier = deque[tuple[int, bytes]](maxlen=min(namespace.last - len(found), end - start))

@@ -212,7 +212,7 @@ class Consumer:
             self._check_is_one(len(topic.partitions))
         elif self._partition >= len(topic.partitions):
             raise PartitionNotFound(topic.name, self._partition)
-        latest = {each.partition: each.high_watermark for each in topic.partitions}
+        latest = {each.partition: each.stable_offset for each in topic.partitions}
         if self._start == LATEST:
             self._starts = latest
         if self._end == LATEST:

@@ -520,7 +520,7 @@ class GroupSession:
         if self._end == LATEST and not self._ends:
             ranges = [await self._describe(topic) for topic in self.topics]
             self._ends = {
-                TopicPartition(topic, each.partition): each.high_watermark
+                TopicPartition(topic, each.partition): each.stable_offset
                 for topic, found in zip(self.topics, ranges, strict=True)
                 for each in found.partitions
             }

@@ -104,6 +104,8 @@ LOADED_AT_ONCE_COUNT = 500
 # The delay before a retry after a refusal, and the interval between checks for changed topics.
 RETRY_DELAY_S = 1.0
 TOPICS_INTERVAL_S = 1.0
+# The interval between checks while a consumer waits for the offsets of an open transaction.
+UNSTABLE_INTERVAL_S = 0.02
 # Minimum interval between warnings about groups that cannot be stored.
 LOG_INTERVAL_S = 5.0
 
@@ -510,6 +512,22 @@ class GroupCoordinator:
             if (topic := state.topic_by_id(topic_id))
         }
 
+    async def stable(
+        self, name: str, partitions: Sequence[TopicPartition] | None = None
+    ) -> dict[TopicPartition, CommittedOffset]:
+        """As `committed`, but wait while an open transaction may change one of the offsets.  The caller must set a timeout."""
+        found = await self.committed(name, partitions)
+        while self._is_unstable(name, partitions):
+            while self._is_unstable(name, partitions):
+                await asyncio.sleep(UNSTABLE_INTERVAL_S)
+                self._lead()
+            found = await self.committed(name, partitions)
+        return found
+
+    def _is_unstable(self, name: str, partitions: Sequence[TopicPartition] | None) -> bool:
+        unstable = self.unstable(name)
+        return bool(unstable) if partitions is None else not unstable.isdisjoint(partitions)
+
     async def begin_at_end(
         self, name: str, topics: Iterable[str], *, member_id: str, generation: int
     ) -> None:
@@ -523,6 +541,7 @@ class GroupCoordinator:
             await self._learn()
             state = self._known_state
             known = {offset.topic_id for offset in state.groups.offsets_of(name)}
+            known.update(topic_id for topic_id, _ in state.transactions.staged.places_of(name))
             ends: list[CommittedOffset] = []
             for each in topics:
                 topic = state.topic_by_name(each)

@@ -584,12 +584,13 @@ class ReplicatedLog:
 
     def topic(self, name: str) -> TopicDescription:
         """Describe a topic as this node has applied it; "" means the default one.  Raises TopicNotFound."""
-        return describe(self._topic(name))
+        return describe(self._topic(name), self._state)
 
     def topics(self) -> tuple[TopicDescription, ...]:
         """Describe all topics as this node has applied them, sorted by name."""
         return tuple(
-            describe(topic) for topic in sorted(self._state.topics(), key=lambda topic: topic.name)
+            describe(topic, self._state)
+            for topic in sorted(self._state.topics(), key=lambda topic: topic.name)
         )
 
     async def confirmed_topic(self, name: str) -> TopicDescription:

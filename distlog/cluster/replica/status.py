@@ -123,6 +123,8 @@ class PartitionDescription:
     last_timestamp_ms: int
     # Bytes in the store files, counting whole segments.
     size: int
+    # The offsets between the stable offset and the high watermark.
+    unstable_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -484,19 +486,19 @@ def _leaderless(replica: Replica) -> str:
 # A node describes its topics all at once or in pages.  Describing ten thousand at once would block the event loop for too long.
 
 
-def describe(topic: Topic) -> TopicDescription:
-    """Return the description of a topic."""
+def describe(topic: Topic, state: StateMachine | None = None) -> TopicDescription:
+    """Return the description of a topic.  Without `state`, it ignores open transactions."""
     return TopicDescription(
         topic_id=topic.topic_id,
         name=topic.name,
         limits=topic.limits,
         retention=topic.retention,
-        partitions=tuple([_describe_partition(each) for each in topic.partitions]),
+        partitions=tuple([_describe_partition(state, each) for each in topic.partitions]),
         settings=topic.settings,
     )
 
 
-def _describe_partition(partition: Partition) -> PartitionDescription:
+def _describe_partition(state: StateMachine | None, partition: Partition) -> PartitionDescription:
     log = partition.log
     return PartitionDescription(
         partition=partition.name.partition,
@@ -504,6 +506,7 @@ def _describe_partition(partition: Partition) -> PartitionDescription:
         high_watermark=log.next_offset,
         last_timestamp_ms=log.last_timestamp_ms,
         size=log.size,
+        unstable_count=0 if state is None else log.next_offset - state.stable_offset(partition),
     )
 
 
@@ -525,4 +528,6 @@ def described_pages(state: StateMachine, count: int) -> Iterator[tuple[TopicDesc
 
 
 def _described(state: StateMachine, page: Sequence[Topic]) -> tuple[TopicDescription, ...]:
-    return tuple([describe(topic) for topic in page if state.topic_by_id(topic.topic_id) is topic])
+    return tuple(
+        [describe(topic, state) for topic in page if state.topic_by_id(topic.topic_id) is topic]
+    )

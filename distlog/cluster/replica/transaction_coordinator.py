@@ -92,6 +92,12 @@ class TransactionCoordinator:
         self._connection_count += 1
         return self._connection_count
 
+    def check_producer(self, producer: TransactionalProducer) -> None:
+        """Raise unless this node leads and this is the current instance of its id.  Pass the error to `confirmed_refusal`."""
+        self.lead()
+        if refused := self.table.check_producer(producer):
+            raise refused
+
     # --- Producers -------------------------------------------------------------------------------
     #
     # Each method raises ConnectionOutdated, the errors of `TransactionTable`, and as `ReplicatedLog.propose_append` and its future do.

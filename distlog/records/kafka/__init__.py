@@ -8,6 +8,7 @@
     header      the 61 bytes before the records        refusals    why a batch is refused, each with Kafka's error code
     records     the format of a record, one by one     columns     the same for many records at once
     unpacking   gzip, snappy, lz4 and zstd             encoding    records as an uncompressed batch
+    control     batches that take up offsets, and that every client skips
     packing     records of distlog's own clients as batches: compressed, with nulls or with times
 
 Everything here is a pure function of bytes, so it may run in any thread.
@@ -17,7 +18,7 @@ Invariants
 - A stored batch keeps its producer's bytes.  Only the 16 bytes before its checksum's range are rewritten for each reader.
 - Nodes with the same records send the same bytes.
 
-Deliberately absent: transactions, and the formats of Kafka before 0.11.
+Deliberately absent: the formats of Kafka before 0.11.
 """
 
 from distlog.records.kafka.checking import CheckedBatch, check_batch, is_large

@@ -40,7 +40,7 @@ from distlog.records.kafka.refusals import (
     BatchTooLarge,
     KeyMissing,
     RecordTooOld,
-    TransactionsUnsupported,
+    TransactionalIdMissing,
 )
 from distlog.records.kafka.unpacking import CODEC_NAMES, UNPACKED_SIZE, UNPACKED_SIZE_MAX, unpack
 
@@ -73,6 +73,7 @@ class CheckedBatch(NamedTuple):
     base_sequence: int
     # The size of the largest record if it is above `record_size_max`; otherwise 0.
     oversize: int = 0
+    is_transactional: bool = False
 
 
 class RecordRules(NamedTuple):
@@ -111,6 +112,7 @@ def check_batch(
     unpacked_size_max: int = UNPACKED_SIZE,
     record_size_max: int = 0,
     rules: RecordRules | None = None,
+    may_be_transactional: bool = False,
 ) -> CheckedBatch:
     """Check one batch as a producer sent it, records included.  Pure: it may run in any thread.
 
@@ -137,7 +139,7 @@ def check_batch(
     if crc32c(batch[ATTRIBUTES_POSITION:]) != crc:
         raise BatchChanged
     if attributes:
-        _check_attributes(attributes)
+        _check_attributes(attributes & ~TRANSACTIONAL if may_be_transactional else attributes)
     if record_count < 1 or last_offset_delta != record_count - 1:
         problem = f"it has {record_count} records, and its last offset delta is {last_offset_delta}"
         raise BatchMalformed(problem)
@@ -156,7 +158,14 @@ def check_batch(
         largest = largest_record_size(data, position)
         oversize = largest if largest > record_size_max else 0
     return CheckedBatch(
-        batch, record_count, greatest, producer_id, producer_epoch, base_sequence, oversize
+        batch,
+        record_count,
+        greatest,
+        producer_id,
+        producer_epoch,
+        base_sequence,
+        oversize,
+        bool(attributes & TRANSACTIONAL),
     )
 
 
@@ -164,7 +173,7 @@ def _check_attributes(attributes: int) -> None:
     if attributes & CONTROL:
         raise BatchMalformed("clients may not write control batches")
     if attributes & TRANSACTIONAL:
-        raise TransactionsUnsupported
+        raise TransactionalIdMissing
     if attributes & LOG_APPEND_TIME:
         raise BatchMalformed("only a broker may set the timestamp type LogAppendTime")
     if attributes & ~CODEC_MASK or attributes >= len(CODEC_NAMES):

@@ -52,11 +52,11 @@ class BatchFormatUnsupported(BatchRefused):
 
 
 @dataclass(eq=False)
-class TransactionsUnsupported(BatchRefused):
-    """The batch belongs to a transaction.  Clients end the transaction with a fatal error."""
+class TransactionalIdMissing(BatchRefused):
+    """The batch belongs to a transaction, but its request names no transactional id.  Clients end the transaction with a fatal error."""
 
-    reason = "KAFKA_TRANSACTIONS_UNSUPPORTED"
-    text = "the record batch belongs to a transaction, and there are none here: use a producer without a transactional id"
+    reason = "KAFKA_TRANSACTIONAL_ID_MISSING"
+    text = "the record batch belongs to a transaction, but its request names no transactional id"
     kafka_error = 53
 
 

@@ -395,6 +395,7 @@ def topic_message(topic: TopicDescription) -> log_pb2.TopicStatus:
         topic_id=topic.topic_id,
         start_offset=first.start_offset,
         high_watermark=first.high_watermark,
+        unstable_count=first.unstable_count,
         last_timestamp_ms=first.last_timestamp_ms,
         size=topic.size,
         segment_size_max=topic.limits.store_size_max,
@@ -408,6 +409,7 @@ def topic_message(topic: TopicDescription) -> log_pb2.TopicStatus:
                 partition=each.partition,
                 start_offset=each.start_offset,
                 high_watermark=each.high_watermark,
+                unstable_count=each.unstable_count,
                 last_timestamp_ms=each.last_timestamp_ms,
                 size=each.size,
             )

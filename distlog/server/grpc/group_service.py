@@ -147,7 +147,7 @@ class GroupService:
                     generation=request.generation,
                 )
         async with read_deadline(self._limits.read_timeout_s):
-            found = await groups.committed(request.group, partitions or None)
+            found = await groups.stable(request.group, partitions or None)
         offsets = {}
         for partition, committed in found.items():
             extent = self._log.extent(partition)
@@ -258,7 +258,9 @@ class GroupService:
         if target == "earliest":
             return start_offset
         if target == "latest":
-            return high_watermark
+            return self._log.extent(
+                TopicPartition(partition.topic, partition.partition)
+            ).stable_offset
         if target == "timestamp_ms":
             found = await self._log.offset_for_time(
                 TopicPartition(partition.topic, partition.partition),

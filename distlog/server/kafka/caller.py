@@ -41,6 +41,8 @@ class Caller:
 
     def __init__(self, gate: Gate, transport: asyncio.BaseTransport, listener: int = 0) -> None:
         self._gate = gate
+        # A later connection has a higher number.
+        self.connection_number = 0
         # The position in --kafka-listen of the address at which the client came in.
         self.listener = listener
         peer = transport.get_extra_info("peername")

@@ -127,6 +127,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._transport.set_write_buffer_limits(JOINED_SIZE_MAX, 0)
         self._tls = transport.get_extra_info("ssl_object")
         self._caller = Caller(self._context.gate, transport, self._listener)
+        self._caller.connection_number = self._context.log.transactions.connected()
         limit = self._limits.connection_count_max
         if len(self._connections.open) < limit:
             self._connections.add(self)

@@ -207,6 +207,14 @@ def code_of(error: DistlogError) -> Code:
     return CODES[type(error)].topic
 
 
+def offset_code_of(error: DistlogError | None) -> int:
+    """Return the code for one offset of a commit."""
+    if error is None:
+        return Code.NONE
+    is_too_large = isinstance(error, errors.InvalidRequest)
+    return Code.OFFSET_METADATA_TOO_LARGE if is_too_large else code_of(error)
+
+
 def metadata_code_of(error: DistlogError) -> Code:
     """Return the code for a topic that the client describes.  Metadata has its own code for an unknown leader."""
     code = code_of(error)

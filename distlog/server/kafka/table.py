@@ -37,6 +37,8 @@ FILES = (
     "offset_fetch",
     "offset_delete",
     "groups",
+    "transactions",
+    "txn_offset_commit",
 )
 APIS: dict[int, Api[Any, Any]] = {
     api.key: api for name in FILES for api in import_module(f"{__package__}.apis.{name}").APIS

@@ -96,6 +96,21 @@ INTENDED = (
         "[rules](../operate/security.md#kafkas-acls) only allow, and hold for all hosts",
         {"CreateAcls": r"(deny|one host) .*: 0 -> 42$"},
     ),
+    Difference(
+        "The end of a transaction takes no offset, and Fetch lists no aborted transactions",
+        "logs have no markers; the node removes aborted records itself",
+        {"EndTxn": r"ended, .*offset: 4 -> 2$"},
+    ),
+    Difference(
+        "A transaction's timeout may be one hour, not 15 minutes",
+        "that is Flink's default",
+        {"InitProducerId": r"timeout 3600000 .*: 50 -> 0$"},
+    ),
+    Difference(
+        "Every write of a transaction must name its own transactional id",
+        "Kafka checks only the first, so a client with another id could write into the transaction",
+        {"AddPartitionsToTxn TxnOffsetCommit": r"unknown id .*: 0 -> 49$"},
+    ),
 )
 
 OPEN = (
@@ -105,10 +120,11 @@ OPEN = (
         {"ApiVersions": r"\.(ApiVersions: 5 -> 4|DeleteGroups: 3 -> 2)$"},
     ),
     Difference(
-        "Transactional ids are refused",
-        "see [above](#what-does-not-work)",
+        "`transaction.version=2` and the error `TRANSACTION_ABORTABLE` are missing",
+        "clients use the older protocol of transactions",
         {
-            "InitProducerId": r"transactional id .*: 42 -> 53$",
+            "ApiVersions": r"\.(AddPartitionsToTxn: 5 -> 3|EndTxn: 5 -> 4|TxnOffsetCommit: 6 -> 4)$",
+            "TxnOffsetCommit": r"before the transaction .*: 120 -> 48$",
         },
     ),
     Difference(

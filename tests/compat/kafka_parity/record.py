@@ -42,6 +42,9 @@ SETTINGS = {
     "controller.listener.names": "CONTROLLER",
     "offsets.topic.replication.factor": 1,
     "offsets.topic.num.partitions": 1,
+    "transaction.state.log.replication.factor": 1,
+    "transaction.state.log.min.isr": 1,
+    "transaction.state.log.num.partitions": 1,
     "group.initial.rebalance.delay.ms": 0,
     # The records of the scenarios are from 1970.
     "log.initial.task.delay.ms": 86_400_000,
@@ -71,7 +74,7 @@ class Kafka:
         return (await asyncio.get_running_loop().create_connection(Connection, HOST, port))[1]
 
     async def until_ready(self) -> None:
-        """Wait until the broker coordinates groups, and has ids for producers."""
+        """Wait until the broker coordinates groups and transactions, and has ids for producers."""
         while not (await self._own.call("Metadata", 4, topics=[]))["brokers"]:
             pass
         await self._own.call("CreateTopics", 5, topics=[new_topic("marker")], **TIMEOUT)
@@ -79,6 +82,9 @@ class Kafka:
             await self._own.call("FindCoordinator", 0, key="g")
         while (await self._own.call("InitProducerId", 1))["error_code"]:
             pass
+        opening = {"transactional_id": "x", "transaction_timeout_ms": 1000}
+        while (await self._own.call("InitProducerId", 1, **opening))["error_code"]:
+            await self._own.call("FindCoordinator", 1, key="x", key_type=1)
 
     async def settle(self, api: str) -> None:
         """Change a setting and wait until the broker shows it.  Do so twice: a broker shows a change before it has acted on it."""

@@ -259,6 +259,17 @@ def offset_commit(draw: Draw) -> Fields:
     return _sender(draw) | {"topics": _topics(draw, partition)}
 
 
+def transaction(draw: Draw) -> Fields:
+    """Return the fields of all requests of a transactional producer."""
+    producer = {
+        "transactional_id": draw.text("id"),
+        "producer_id": draw.signed(1, 64),
+        "producer_epoch": draw.signed(0, 16),
+    }
+    older = {f"v3_and_below_{name}": value for name, value in producer.items()}
+    return producer | older | {"group_id": draw.group(), "committed": draw.flag()}
+
+
 def offset_fetch(draw: Draw) -> Fields:
     topics = _topics(draw, int, "partition_indexes")
     groups = [{"group_id": draw.group(), "topics": topics}]
@@ -373,6 +384,12 @@ KAFKA: dict[str, Callable[[Draw], Fields]] = {
     "LeaveGroup": leave_group,
     "OffsetCommit": offset_commit,
     "OffsetFetch": offset_fetch,
+    "AddPartitionsToTxn": lambda draw: (
+        transaction(draw) | {"v3_and_below_topics": _topics(draw, int)}
+    ),
+    "AddOffsetsToTxn": transaction,
+    "TxnOffsetCommit": lambda draw: transaction(draw) | offset_commit(draw),
+    "EndTxn": transaction,
     "OffsetDelete": offset_delete,
     "ListGroups": lambda draw: {
         "states_filter": draw.each(lambda _: draw.text("Empty")),

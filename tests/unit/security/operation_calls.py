@@ -114,6 +114,8 @@ def all_calls() -> Iterator[Call]:
     whole_group = {"groups": [{"group_id": NAME, "topics": None}]}
     yield Call(Operation.READ_OFFSETS, Key.OFFSET_FETCH, whole_group, True)
     yield ALL_TOPICS
+    opening = {**sample(load_request_schema(Key.INIT_PRODUCER_ID, 5)), "transactional_id": NAME}
+    yield Call(Operation.USE_TRANSACTION, Key.INIT_PRODUCER_ID, opening)
 
 
 CALLS = list(all_calls())
@@ -150,8 +152,9 @@ class Node:
         fake, groups = self.fake, self.fake.stored_groups.state.groups
         members = fake.is_leader, fake.has_left, fake.target, fake.added, fake.removed
         group = groups.find(NAME), list(groups.offsets_of(NAME))
+        transactions = list(fake.transactions.table.rows())
         topics = [topic.describe() for topic in fake.topics.values()]
-        return repr((topics, fake.producers, members, group, fake.users.all()))
+        return repr((topics, fake.producers, members, group, fake.users.all(), transactions))
 
     async def send(self, call: Call) -> Any:
         if isinstance(call.method, int):

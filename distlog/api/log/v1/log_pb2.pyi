@@ -659,7 +659,7 @@ class MemberStatus(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., client_address: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., lag: _Optional[int] = ..., storage_full: _Optional[bool] = ..., learner: _Optional[bool] = ..., peer_address: _Optional[str] = ..., level_max: _Optional[int] = ...) -> None: ...
 
 class TopicStatus(_message.Message):
-    __slots__ = ("name", "topic_id", "start_offset", "high_watermark", "last_timestamp_ms", "size", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partitions", "record_size_max", "configs")
+    __slots__ = ("name", "topic_id", "start_offset", "high_watermark", "last_timestamp_ms", "size", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partitions", "record_size_max", "configs", "unstable_count")
     class ConfigsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -680,6 +680,7 @@ class TopicStatus(_message.Message):
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     CONFIGS_FIELD_NUMBER: _ClassVar[int]
+    UNSTABLE_COUNT_FIELD_NUMBER: _ClassVar[int]
     name: str
     topic_id: int
     start_offset: int
@@ -693,21 +694,24 @@ class TopicStatus(_message.Message):
     partitions: _containers.RepeatedCompositeFieldContainer[PartitionStatus]
     record_size_max: int
     configs: _containers.ScalarMap[str, str]
-    def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    unstable_count: int
+    def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., unstable_count: _Optional[int] = ...) -> None: ...
 
 class PartitionStatus(_message.Message):
-    __slots__ = ("partition", "start_offset", "high_watermark", "last_timestamp_ms", "size")
+    __slots__ = ("partition", "start_offset", "high_watermark", "last_timestamp_ms", "size", "unstable_count")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_OFFSET_FIELD_NUMBER: _ClassVar[int]
     HIGH_WATERMARK_FIELD_NUMBER: _ClassVar[int]
     LAST_TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
+    UNSTABLE_COUNT_FIELD_NUMBER: _ClassVar[int]
     partition: int
     start_offset: int
     high_watermark: int
     last_timestamp_ms: int
     size: int
-    def __init__(self, partition: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ...) -> None: ...
+    unstable_count: int
+    def __init__(self, partition: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., unstable_count: _Optional[int] = ...) -> None: ...
 
 class DescribeTopicRequest(_message.Message):
     __slots__ = ("topic",)

@@ -6,6 +6,9 @@
 
 After "out of range", a client jumps to the start or the end of the log.  So only the leader sends that.  Other nodes send "not leader",
 and the client goes to the leader.
+
+For `read_committed`, a partition ends at its last stable offset.  The node removes aborted batches itself, so it lists no aborted
+transactions.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ LAST_OFFSET_DELTA_POSITION = 23
 SESSION = struct.Struct(">hi")
 # With these epochs, a request names all its partitions, whatever its session id is.
 FULL_FETCH_EPOCHS = (-1, 0)
+READ_COMMITTED = 1
 THROTTLE_TIME_MS = bytes(4)
 TOPIC_ID_VERSION = 13
 ANY_REPLICA = b"\xff\xff\xff\xff"
@@ -61,16 +65,19 @@ class PartitionRead:
         "code",
         "has_more",
         "high_watermark",
+        "is_committed",
         "log",
         "offset",
         "partition",
         "parts",
         "size",
         "size_max",
+        "stable_offset",
         "start_offset",
     )
 
-    def __init__(self, topic: str, item: FetchPartition) -> None:
+    def __init__(self, topic: str, item: FetchPartition, *, is_committed: bool) -> None:
+        self.is_committed = is_committed
         self.partition = item.partition
         self.log = TopicPartition(topic, item.partition)
         # The next offset to read; it grows while the request waits for more.
@@ -79,7 +86,7 @@ class PartitionRead:
         self.code = 0
         # There are more records than fit into this response.
         self.has_more = False
-        self.high_watermark = self.start_offset = -1
+        self.high_watermark = self.stable_offset = self.start_offset = -1
         self.parts: list[bytes | memoryview] = []
         self.size = 0
 
@@ -127,7 +134,10 @@ async def _reads_of(
         name, code = resolve(context.log, topic, access)
         # As in Kafka, the last mention of a partition counts.
         last = {each.partition: each for each in items or ()}
-        partitions = [PartitionRead(name, each) for each in last.values()]
+        partitions = [
+            PartitionRead(name, each, is_committed=body.isolation_level == READ_COMMITTED)
+            for each in last.values()
+        ]
         for each in partitions:
             each.code = code if each.partition >= 0 else Code.UNKNOWN_TOPIC_OR_PARTITION
         topics.append((topic, partitions))
@@ -168,7 +178,10 @@ async def _read_one(
     wanted.start_offset, wanted.high_watermark = start_offset, end
     if not start_offset <= wanted.offset <= end:
         raise OffsetOutOfRange(wanted.offset, start_offset, end)
-    if wanted.offset == end:
+    wanted.stable_offset = extent.stable_offset
+    if wanted.is_committed:
+        end = wanted.stable_offset
+    if wanted.offset >= end:
         return 0
     size_left = min(response_left, wanted.size_max - wanted.size)
     wanted.has_more = True
@@ -177,7 +190,11 @@ async def _read_one(
     # The store adds less than an eighth to the smallest Kafka batch.
     size_max = max(size_left + size_left // 8, 1)
     batches = await context.log.read(
-        wanted.log, wanted.offset, size_max=size_max, consistency=Consistency.LOCAL
+        wanted.log,
+        wanted.offset,
+        size_max=size_max,
+        consistency=Consistency.LOCAL,
+        uncommitted=not wanted.is_committed,
     )
     for number, batch in enumerate(batches):
         # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first one may exceed that.
@@ -217,7 +234,10 @@ async def _wait(context: KafkaContext, wanted: Sequence[PartitionRead], deadline
         async with scope:
             context.fetch_waits.add(scope)
             try:
-                await context.log.wait_for_any({each.log: each.offset for each in wanted})
+                await context.log.wait_for_any(
+                    {each.log: each.offset for each in wanted},
+                    uncommitted=not any(each.is_committed for each in wanted),
+                )
             except Overloaded:
                 # Too many requests wait already, so this one only waits for the end of its time.
                 await asyncio.get_running_loop().create_future()
@@ -245,7 +265,8 @@ async def _check_again(context: KafkaContext, access: Access | None, topics: Top
     async for topic, partitions in paced(topics):
         _, code = resolve(context.log, topic, access)
         for each in partitions if code else ():
-            each.code, each.start_offset, each.high_watermark = code, -1, -1
+            each.code = code
+            each.start_offset = each.stable_offset = each.high_watermark = -1
 
 
 def _encode(request: Request, topics: TopicReads, code: int) -> Parts:
@@ -261,11 +282,11 @@ def _encode(request: Request, topics: TopicReads, code: int) -> Parts:
     for topic, partitions in topics:
         fields += topic if isinstance(topic, bytes) else string_of(topic), size_of(len(partitions))
         for each in partitions:
-            end = each.high_watermark
-            fields.append(PARTITION.pack(each.partition, each.code, end, end))
+            ends = each.high_watermark, each.stable_offset
+            fields.append(PARTITION.pack(each.partition, each.code, *ends))
             if version >= 5:
                 fields.append(START_OFFSET.pack(each.start_offset))
-            # No transaction was aborted.
+            # The list of aborted transactions.
             fields.append(size_of(0))
             if version >= 11:
                 fields.append(ANY_REPLICA)

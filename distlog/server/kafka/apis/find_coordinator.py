@@ -1,4 +1,7 @@
-"""FindCoordinator: the leader of the cluster coordinates every group.  GetServers of gRPC names it, too, so this needs no permission."""
+"""FindCoordinator: the leader of the cluster coordinates every group and every transaction.
+
+GetServers of gRPC names it, too, so this needs no permission.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +21,8 @@ from distlog.server.kafka.request import Api, Request
 
 # The types of keys.
 GROUP, TRANSACTION = 0, 1
-NO_TRANSACTIONS = "transactions are not supported: leave transactional.id out"
 NO_COORDINATOR = "an election is under way, or the leader has no address for Kafka clients"
-NO_SUCH_KIND = "this cluster coordinates consumer groups alone"
+NO_SUCH_KIND = "this cluster coordinates only consumer groups and transactions"
 NO_BROKER = Broker(NO_BROKER_ID, "", -1)
 
 
@@ -44,9 +46,7 @@ def _coordinator(
     context: KafkaContext, request: Request, key_type: int
 ) -> tuple[int, str | None, Broker]:
     """Return an error code, its text, and the coordinator."""
-    if key_type == TRANSACTION:
-        return Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS, NO_BROKER
-    if key_type != GROUP:
+    if key_type not in (GROUP, TRANSACTION):
         return Code.INVALID_REQUEST, NO_SUCH_KIND, NO_BROKER
     brokers = known_brokers(context, request.caller.listener)
     for broker in brokers.reachable:

@@ -1,4 +1,7 @@
-"""InitProducerId: always opens a new producer, since a client asks again only after it has lost its state."""
+"""InitProducerId: begins a new epoch of a transactional id, or opens a producer without one.
+
+The latter is always new, since its client asks again only after it has lost its state.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +16,15 @@ from distlog.server.kafka.messages.init_producer_id import (
     InitProducerIdResponse,
 )
 from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.transactions import coordinated, permission_code
+from distlog.state.transactions.commands import NONE, TransactionalProducer
 
 
 async def init_producer_id(
     context: KafkaContext, request: Request, body: InitProducerIdRequest
 ) -> InitProducerIdResponse:
     if body.transactional_id is not None:
-        return _refusal(request, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        return await _open_transactional(context, request, body.transactional_id, body)
     try:
         # A follower forwards this request, and the leader does not check it again.
         await request.caller.catch_up(catch_up(context.log, context.limits.read_timeout_s))
@@ -33,7 +38,24 @@ async def init_producer_id(
     return InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
 
 
-def _refusal(request: Request, code: Code) -> InitProducerIdResponse:
+async def _open_transactional(
+    context: KafkaContext, request: Request, transactional_id: str, body: InitProducerIdRequest
+) -> InitProducerIdResponse:
+    if code := permission_code(request.access(Operation.USE_TRANSACTION), transactional_id):
+        return _refusal(request, code)
+    if (body.producer_id == NONE) != (body.producer_epoch == NONE):
+        return _refusal(request, Code.INVALID_REQUEST)
+    producer = TransactionalProducer(transactional_id, body.producer_id, body.producer_epoch)
+    opening = context.log.transactions.open_producer(
+        producer, body.transaction_timeout_ms, request.caller.connection_number
+    )
+    code, opened = await coordinated(context, request, opening)
+    if opened is None:
+        return _refusal(request, code)
+    return InitProducerIdResponse(producer_id=opened.producer_id, producer_epoch=opened.epoch)
+
+
+def _refusal(request: Request, code: int) -> InitProducerIdResponse:
     return InitProducerIdResponse(error_code=request.note(code), producer_epoch=-1)
 
 

@@ -30,6 +30,7 @@ END, START, LATEST, LOCAL_START = -1, -2, -3, -4
 # The same for records in other storage, of which distlog has none.
 ELSEWHERE = (-5, -6)
 UNKNOWN = -1
+READ_COMMITTED = 1
 # Enough for one batch: a read returns at least one.
 ONE_BATCH = 1
 
@@ -51,7 +52,12 @@ async def list_offsets(
                 code = code or Code.INVALID_REQUEST
             try:
                 if not code:
-                    code, timestamp, offset = await _find(context, topic.name, each)
+                    code, timestamp, offset = await _find(
+                        context,
+                        topic.name,
+                        each,
+                        uncommitted=body.isolation_level != READ_COMMITTED,
+                    )
             except DistlogError as error:
                 code = code_of(await refusals.confirmed(error))
             # The epoch of the record is left out.  Clients do not need it.
@@ -68,36 +74,37 @@ async def list_offsets(
 
 
 async def _find(
-    context: KafkaContext, topic: str, wanted: ListOffsetsPartition
+    context: KafkaContext, topic: str, wanted: ListOffsetsPartition, *, uncommitted: bool
 ) -> tuple[int, int, int]:
     """Return error, timestamp and offset.  Raises DistlogError."""
     if wanted.partition_index < 0:
         return Code.UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN, UNKNOWN
     log, timestamp = TopicPartition(topic, wanted.partition_index), wanted.timestamp
     extent = context.log.extent(log)
+    end = extent.high_watermark if uncommitted else extent.stable_offset
     if timestamp == END:
-        return 0, UNKNOWN, extent.high_watermark
+        return 0, UNKNOWN, end
     if timestamp in (START, LOCAL_START):
         return 0, UNKNOWN, extent.start_offset
     if timestamp == LATEST:
         latest = await context.log.latest_record(log)
-        if latest.timestamp_ms is None:
+        if latest.timestamp_ms is None or (not uncommitted and latest.offset >= end):
             return 0, UNKNOWN, UNKNOWN
         return 0, latest.timestamp_ms, latest.offset
     if timestamp < 0:
         return 0 if timestamp in ELSEWHERE else Code.UNSUPPORTED_VERSION, UNKNOWN, UNKNOWN
-    return 0, *await _first_record_at(context, log, timestamp)
+    return 0, *await _first_record_at(context, log, timestamp, end, uncommitted=uncommitted)
 
 
 async def _first_record_at(
-    context: KafkaContext, log: TopicPartition, timestamp_ms: int
+    context: KafkaContext, log: TopicPartition, timestamp_ms: int, end: int, *, uncommitted: bool
 ) -> tuple[int, int]:
-    """Return time and offset of the first record with this time or a later one; -1, -1 if there is none."""
+    """Return time and offset of the first record before `end` with this time or a later one; -1, -1 if there is none."""
     position = await context.log.offset_for_time(log, timestamp_ms, consistency=Consistency.LOCAL)
     offset = position.offset
-    while offset < context.log.extent(log).high_watermark:
+    while offset < end:
         batches = await context.log.read(
-            log, offset, size_max=ONE_BATCH, consistency=Consistency.LOCAL
+            log, offset, size_max=ONE_BATCH, consistency=Consistency.LOCAL, uncommitted=uncommitted
         )
         for batch in batches:
             found = await context.worker.submit(first_at_or_after, batch, timestamp_ms)

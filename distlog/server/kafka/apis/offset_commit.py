@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Sequence
 
 from distlog.cluster.replica.group_coordinator import NewOffset
-from distlog.errors import DistlogError, GroupNotEmpty, InvalidRequest, OutcomeUnknown
+from distlog.errors import DistlogError, GroupNotEmpty, OutcomeUnknown
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirmed_refusal
 from distlog.server.common.gate import Access
 from distlog.server.kafka.context import KafkaContext
-from distlog.server.kafka.error_codes import Code, code_of, group_code_of
+from distlog.server.kafka.error_codes import Code, group_code_of, offset_code_of
 from distlog.server.kafka.leadership import member_code
 from distlog.server.kafka.messages.offset_commit import (
     OFFSET_COMMIT,
@@ -137,7 +137,7 @@ class PendingCommit:
             partitions = [
                 OffsetCommitResponsePartition(
                     partition_index=each.partition_index,
-                    error_code=request.note(code or refused or _code_of(next(errors))),
+                    error_code=request.note(code or refused or offset_code_of(next(errors))),
                 )
                 for each in topic.partitions
             ]
@@ -147,12 +147,6 @@ class PendingCommit:
                 )
             )
         request.respond(request.encode(OffsetCommitResponse(topics=topics)))
-
-
-def _code_of(error: DistlogError | None) -> int:
-    if error is None:
-        return 0
-    return Code.OFFSET_METADATA_TOO_LARGE if isinstance(error, InvalidRequest) else code_of(error)
 
 
 APIS = (Api(OFFSET_COMMIT, 1, 10, Operation.COMMIT_OFFSETS, begin=begin),)

@@ -1,8 +1,11 @@
-"""OffsetFetch: the committed offsets of one group, or from version 8 on of several."""
+"""OffsetFetch: the committed offsets of one group, or from version 8 on of several.
+
+With `require_stable`, a partition has an error while an open transaction may still change its offset.  The client asks again.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 from distlog.errors import DistlogError
@@ -11,7 +14,7 @@ from distlog.security.operations import Operation
 from distlog.server.common.deadlines import read_deadline
 from distlog.server.kafka.brokers import known_brokers
 from distlog.server.kafka.context import KafkaContext
-from distlog.server.kafka.error_codes import group_code_of
+from distlog.server.kafka.error_codes import Code, group_code_of
 from distlog.server.kafka.messages.offset_fetch import (
     OFFSET_FETCH,
     OffsetFetchRequest,
@@ -45,17 +48,25 @@ class GroupOffsets(NamedTuple):
     # Each topic with its name or UUID in the response, its name, its own error and its partitions.
     topics: Sequence[tuple[str | bytes, str, int, Sequence[int]]]
     offsets: Mapping[TopicPartition, CommittedOffset]
+    unstable: Collection[TopicPartition] = ()
 
 
 async def offset_fetch(
     context: KafkaContext, request: Request, body: OffsetFetchRequest
 ) -> OffsetFetchResponse:
     if request.version < 8:
-        group = await _committed(context, request, body.group_id, body.topics)
+        group = await _committed(
+            context, request, body.group_id, body.topics, is_stable=body.require_stable
+        )
         topics = _topics(request, group, OffsetFetchResponseTopic, OffsetFetchResponsePartition)
         return OffsetFetchResponse(topics=topics, error_code=request.note(group.code))
     wanted = merged((each.group_id, each.topics) for each in body.groups)
-    found = await together(lambda name: _committed(context, request, name, wanted[name]), [*wanted])
+    found = await together(
+        lambda name: _committed(
+            context, request, name, wanted[name], is_stable=body.require_stable
+        ),
+        [*wanted],
+    )
     groups = [
         OffsetFetchResponseGroup(
             group_id=name,
@@ -68,7 +79,7 @@ async def offset_fetch(
 
 
 async def _committed(
-    context: KafkaContext, request: Request, group: str, wanted: RequestedTopics
+    context: KafkaContext, request: Request, group: str, wanted: RequestedTopics, *, is_stable: bool
 ) -> GroupOffsets:
     """Return the committed offsets of a group, for topics that the client may describe."""
     access, by_id = request.access(), request.version >= TOPIC_ID_VERSION
@@ -84,6 +95,7 @@ async def _committed(
         check_group(request, group)
         async with read_deadline(context.limits.read_timeout_s):
             found = await context.log.groups.committed(group, None if wanted is None else allowed)
+        unstable = context.log.groups.unstable(group) if is_stable else set()
     except DistlogError as error:
         return GroupOffsets(group_code_of(error), topics, {})
     # A later epoch was copied from another cluster.  Java's consumer would ignore all metadata until this cluster has reached it.
@@ -91,14 +103,15 @@ async def _committed(
     for partition, offset in found.items():
         if offset.leader_epoch > epoch:
             found[partition] = offset._replace(leader_epoch=-1)
+    found = {partition: each for partition, each in found.items() if partition not in unstable}
     if wanted is None:
         numbers_of: dict[str, list[int]] = {}
-        for topic, number in found:
+        for topic, number in (*found, *sorted(unstable)):
             numbers_of.setdefault(topic, []).append(number)
         async for name, numbers in paced(numbers_of.items()):
             if access is None or access.allows(name):
                 topics.append((find_uuid(context.log, name) if by_id else name, name, 0, numbers))
-    return GroupOffsets(0, topics, found)
+    return GroupOffsets(0, topics, found, unstable)
 
 
 def _key(topic: OffsetFetchRequestTopic | OffsetFetchRequestTopics, by_id: bool) -> str | bytes:
@@ -120,14 +133,16 @@ def _topics(
     for key, name, refused, numbers in group.topics:
         code, partitions = request.note(group.code or refused), []
         for number in numbers:
-            found = group.offsets.get(TopicPartition(name, number), NO_OFFSET)
+            partition = TopicPartition(name, number)
+            found = group.offsets.get(partition, NO_OFFSET)
+            own = Code.UNSTABLE_OFFSET_COMMIT if partition in group.unstable else Code.NONE
             partitions.append(
                 partition_type(
                     partition_index=number,
                     committed_offset=found.offset,
                     committed_leader_epoch=found.leader_epoch,
                     metadata=found.metadata,
-                    error_code=code,
+                    error_code=code or request.note(own),
                 )
             )
         field = "topic_id" if isinstance(key, bytes) else "name"

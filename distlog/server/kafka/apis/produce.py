@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from functools import partial
 from operator import attrgetter
 
-from distlog.errors import DistlogError, OutcomeUnknown
+from distlog.errors import DistlogError, NotAuthorized, OutcomeUnknown
 from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, CheckedBatch, check_batch, is_large
 from distlog.records.kafka.checking import RecordRules
@@ -46,9 +46,9 @@ from distlog.state.commands import ProducerStamp
 from distlog.state.configs import LONG_MAX
 from distlog.state.results import AppendResult
 from distlog.state.settings import TopicSettings
+from distlog.state.transactions.commands import TransactionalProducer
 
 ACKS = (-1, 0, 1)
-NO_TRANSACTIONS = "transactions are not supported: leave transactional.id out"
 # Earlier versions have no transactional id, and batches in formats that distlog does not store.
 FIRST_VERSION = 3
 TOPIC_ID_VERSION = 13
@@ -180,6 +180,7 @@ class Produce:
                 size_max=batch.size_max,
                 unpacked_size_max=unpacked_size_max,
                 rules=batch.rules,
+                may_be_transactional=self.transactional_id is not None,
             )
         except BatchRefused as error:
             return error
@@ -302,10 +303,10 @@ def _admit(produce: Produce, topics: Sequence[ProducedTopic]) -> list[ProducedBa
     if request.version < FIRST_VERSION:
         problem = "this message format ended with Kafka 0.10: use a client that is newer"
         refusal = KafkaRefusal(Code.UNSUPPORTED_FOR_MESSAGE_FORMAT, problem)
-    elif produce.transactional_id is not None:
-        refusal = KafkaRefusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
     elif produce.acks not in ACKS:
         refusal = KafkaRefusal(Code.INVALID_REQUIRED_ACKS, "acks is 0, 1 or all")
+    elif produce.transactional_id is not None:
+        refusal = _refusal_of_id(request, produce.transactional_id)
     access = None if context.gate.is_open else request.access()
     admitted = []
     for name, _, batches in topics:
@@ -340,6 +341,18 @@ def _rules_of(context: KafkaContext, settings: TopicSettings) -> RecordRules | N
     earliest_ms = None if before_ms == LONG_MAX else context.log.wall_ms() - before_ms
     rules = RecordRules(settings.compaction is not None, earliest_ms)
     return None if rules == RecordRules() else rules
+
+
+def _refusal_of_id(request: Request, transactional_id: str) -> KafkaRefusal | None:
+    access = request.access(Operation.USE_TRANSACTION)
+    try:
+        if access is not None:
+            access.check_transaction(transactional_id)
+    except NotAuthorized as error:
+        return KafkaRefusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, str(error))
+    except DistlogError as error:
+        return KafkaRefusal(code_of(error), str(error))
+    return None
 
 
 async def _check_and_propose(produce: Produce, batches: Sequence[ProducedBatch]) -> None:
@@ -380,9 +393,19 @@ def _propose(
         stamp = None
         if found.producer_id >= 0:
             stamp = ProducerStamp(
-                found.producer_id, found.producer_epoch, found.base_sequence, is_kafka=True
+                found.producer_id,
+                found.producer_epoch,
+                found.base_sequence,
+                is_kafka=True,
+                is_transactional=found.is_transactional,
             )
         try:
+            if found.is_transactional:
+                # The client may use only this id, so the producer must belong to it.
+                name = produce.transactional_id or ""
+                context.log.transactions.check_producer(
+                    TransactionalProducer(name, found.producer_id, found.producer_epoch)
+                )
             waiter = partial(produce.settle, batch)
             context.log.propose_append_for(
                 waiter, batch.target, Block.from_kafka(found.data), stamp

@@ -15,10 +15,10 @@ REFUSALS = {
     Code.TOPIC_AUTHORIZATION_FAILED,
     Code.GROUP_AUTHORIZATION_FAILED,
     Code.CLUSTER_AUTHORIZATION_FAILED,
+    Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 }
 # Values for the fields that do not matter.
 SAMPLES: dict[str, Any] = {
-    "transactional_id": None,
     "key_type": 0,
     "acks": -1,
     "cursor": None,
@@ -35,10 +35,16 @@ SAMPLES: dict[str, Any] = {
 def sample(schema: Any) -> dict[str, Any]:
     """Return values for all fields of a structure: one element in each array, and the topic or group `orders`."""
     return {
-        each.name: SAMPLES[each.name] if each.name in SAMPLES else _value(each.type)
+        each.name: _field(each.name, each.type)
         for each in fields(schema)
         if "tag" not in each.metadata
     }
+
+
+def _field(name: str, kind: Any) -> Any:
+    if name == "transactional_id" and type(None) in get_args(kind):
+        return None
+    return SAMPLES[name] if name in SAMPLES else _value(kind)
 
 
 def _value(kind: Any) -> Any:
@@ -68,7 +74,7 @@ def codes_in(answer: Any) -> Iterator[int]:
     elif is_dataclass(answer):
         for each in fields(answer):
             value = getattr(answer, each.name)
-            if each.name == "error_code":
+            if each.name in ("error_code", "partition_error_code"):
                 yield int(value)
             else:
                 yield from codes_in(value)

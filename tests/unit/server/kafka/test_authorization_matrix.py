@@ -36,6 +36,7 @@ denied     CreateTopics DeleteTopics CreatePartitions DeleteRecords DescribeLogD
 denied     DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeAcls CreateAcls DeleteAcls
 denied     DescribeQuorum DescribeUserScramCredentials AlterUserScramCredentials
 denied     JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups DeleteGroups
+denied     AddPartitionsToTxn AddOffsetsToTxn TxnOffsetCommit EndTxn
 """
 WORDS = [line.split() for line in TABLE.strip().splitlines()]
 OUTCOMES = {name: outcome for outcome, *names in WORDS for name in names}

@@ -59,9 +59,7 @@ def test_the_leader_coordinates_every_group(version: int) -> None:
             assert (found.error_code, found.node_id) == (Code.NONE, 1)
             assert (found.host, found.port) == ("127.0.0.1", server.port)
         if version >= 1:
-            (refused, *_) = await find(1)
-            assert refused.error_code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-            assert "transactional.id" in refused.error_message
+            assert await find(1) == await find(0)
             assert (await find(2))[0].error_code == Code.INVALID_REQUEST
         server.fake.leader_id = ""
         assert (await find(0))[0].error_code == Code.COORDINATOR_NOT_AVAILABLE

@@ -116,13 +116,15 @@ def request_of_version_3(values: dict[str, object]) -> bytes:
     ("values", "code"),
     [
         ({"acks": 2}, Code.INVALID_REQUIRED_ACKS),
-        ({"transactional_id": "t"}, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+        ({"transactional_id": None}, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+        ({"transactional_id": "unknown"}, Code.INVALID_PRODUCER_ID_MAPPING),
     ],
 )
 def test_a_whole_request_can_be_refused(values: dict[str, object], code: Code) -> None:
     async def body(server: Serving) -> None:
         client = await server.connect()
-        assert (await client.produce("default", BATCH, **values)).error_code == code
+        batch = kafka_batch([b"a"], producer=(7, 0, 0), is_transactional=True)
+        assert (await client.produce("default", batch, **values)).error_code == code
         assert server.fake.proposed == []
 
     serve(body)

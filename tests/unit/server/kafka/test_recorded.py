@@ -197,7 +197,9 @@ async def describe_log_dirs(r: Recorder) -> None:
 @scenario("InitProducerId")
 async def init_producer_id(r: Recorder) -> None:
     await r.record(DENIED, transactional_id=None, transaction_timeout=SECOND)
-    await r.record(transactional_id="x", transaction_timeout=SECOND)
+    for client in (DENIED, FOLLOWER):
+        await r.record(client, transactional_id="x", transaction_timeout=SECOND)
+    await r.record(transactional_id="x", transaction_timeout=3601 * SECOND)
     data = request(r.key, r.version, {"transactional_id": None, "transaction_timeout": SECOND})
     await r.record_bytes(
         data, mask=lambda found: read_response(r.key, r.version, found).producer_id.to_bytes(8)
@@ -416,6 +418,38 @@ async def sasl_authenticate(r: Recorder) -> None:
         connection = await r.ports[LEADER].connect()
         await connection.call(request(Key.SASL_HANDSHAKE, 1, {"mechanism": mechanism}))
         await r.record_bytes(request(r.key, r.version, {"auth_bytes": message}), LEADER, connection)
+
+
+@scenario("AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn")
+async def transaction(r: Recorder) -> None:
+    await with_topic(r)
+    opened = await r.prepare(
+        Key.INIT_PRODUCER_ID, 4, transactional_id="x", transaction_timeout=60 * SECOND
+    )
+
+    def fields(topic: str = "t", **changes: Any) -> dict[str, Any]:
+        own = {
+            "transactional_id": "x",
+            "producer_id": opened.producer_id,
+            "producer_epoch": opened.producer_epoch,
+            **changes,
+        }
+        offset = {"partition_index": 0, "committed_offset": 1, "committed_metadata": None}
+        return {
+            **own,
+            **{f"v3_and_below_{name}": value for name, value in own.items()},
+            "v3_and_below_topics": [{"name": topic, "partitions": (0, 1)}],
+            "topics": [{"name": topic, "partitions": [offset]}],
+            "group_id": "g",
+            "committed": True,
+        }
+
+    await r.record(**fields())
+    await r.prepare(Key.ADD_OFFSETS_TO_TXN, 4, **fields())
+    await r.record_all(**fields())
+    await r.record(**fields("no"))
+    await r.record(**fields(producer_epoch=99))
+    await r.record(**fields(transactional_id="no"))
 
 
 @scenario("DescribeUserScramCredentials")

@@ -149,8 +149,9 @@ def test_init_producer_id(version: int) -> None:
         assert answers[0].producer_id != answers[1].producer_id
         assert answers[0].producer_epoch == 0
         values["transactional_id"] = "t"
-        refused = await client.call(Key.INIT_PRODUCER_ID, version, values)
-        assert refused.error_code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        first, second = [await client.call(Key.INIT_PRODUCER_ID, version, values) for _ in range(2)]
+        assert first.producer_id == second.producer_id
+        assert (first.producer_epoch, second.producer_epoch) == (0, 1)
 
     serve(body)
 

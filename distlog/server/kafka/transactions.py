@@ -1,0 +1,73 @@
+"""The steps that all requests of transactional producers share: the permission for the id, the time limit, and the error codes."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from typing import TypeVar
+
+from distlog.cluster.replica.transaction_coordinator import ConnectionOutdated
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NotAuthorized,
+    OutcomeUnknown,
+    ProducerFenced,
+)
+from distlog.server.common.deadlines import write_deadline
+from distlog.server.common.gate import Access
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, group_code_of
+from distlog.server.kafka.request import Request
+
+Outcome = TypeVar("Outcome")
+# The first version of each API that knows PRODUCER_FENCED.  Earlier ones, and all other APIs, get INVALID_PRODUCER_EPOCH.
+FENCED_FROM = {"InitProducerId": 4, "AddPartitionsToTxn": 2, "AddOffsetsToTxn": 2, "EndTxn": 2}
+# The codes of InvalidRequest, by its field.
+INVALID = {
+    "timeout_ms": Code.INVALID_TRANSACTION_TIMEOUT,
+    "group": Code.INVALID_GROUP_ID,
+    "metadata": Code.INVALID_COMMIT_OFFSET_SIZE,
+}
+
+
+def permission_code(access: Access | None, transactional_id: str, group: str | None = None) -> int:
+    """Return why the client may not use a transactional id, or a group with it; 0: it may."""
+    if access is None:
+        return Code.NONE
+    refused = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    try:
+        access.check_transaction(transactional_id)
+        refused = Code.GROUP_AUTHORIZATION_FAILED
+        if group is not None:
+            access.check_group(group)
+    except DistlogError as error:
+        return refused if isinstance(error, NotAuthorized) else group_code_of(error)
+    return Code.NONE
+
+
+async def coordinated(
+    context: KafkaContext, request: Request, call: Awaitable[Outcome]
+) -> tuple[int, Outcome | None]:
+    """Run a call of the transaction coordinator.  Return the error code, and the result if there is no error."""
+    try:
+        async with write_deadline(context.limits.write_timeout_s):
+            return Code.NONE, await call
+    except ConnectionOutdated:
+        request.closes_connection = True
+        return Code.NOT_COORDINATOR, None
+    except DistlogError as error:
+        return transaction_code_of(error, request), None
+
+
+def transaction_code_of(error: DistlogError, request: Request) -> Code:
+    """Return the code for a request of a transactional producer."""
+    match error:
+        case OutcomeUnknown():
+            # The transaction may be committed.  The client asks the next leader, and learns the outcome.
+            return Code.NOT_COORDINATOR
+        case ProducerFenced() if request.version >= FENCED_FROM.get(request.api.name, 1 << 15):
+            return Code.PRODUCER_FENCED
+        case InvalidRequest(field=field):
+            return INVALID.get(field, Code.INVALID_REQUEST)
+        case _:
+            return group_code_of(error)
