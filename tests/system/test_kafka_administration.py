@@ -126,7 +126,9 @@ def test_kafka_tools_administer_topics(make_cluster: MakeCluster, tmp_path: Path
             run("GetOffsetShell", *topic, "--time", "max-timestamp"),
             run("LogDirsCommand", "--describe"),
         )
-        assert "Configs: max.message.bytes=2000000,retention.ms=604800000" in described
+        # Java prints them in the order of a hash table.
+        configs = described.partition("Configs: ")[2].split()[0].split(",")
+        assert sorted(configs) == ["max.message.bytes=2000000", "retention.ms=604800000"]
         assert offsets.startswith("orders:0:")
         sizes = json.loads(directories.splitlines()[-1])
         assert [each["broker"] for each in sizes["brokers"]] == [1, 2, 3]
