@@ -84,29 +84,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     _add_configs(create, "delete")
     describe = add_action(actions, "describe", "show one topic", "distlog topic describe orders")
     _add_name(describe, optional=True)
-    configure = add_action(
-        actions,
-        "configure",
-        "change the settings of a topic, or add partitions",
-        "distlog topic configure orders --retention-age 30d",
-    )
-    _add_name(configure)
-    _add_partitions(configure, "new number of partitions; it can only grow")
-    _add_limits(configure, None, ("unchanged",) * 3)
-    _add_retention(configure, ("unchanged", "unchanged"))
-    _add_configs(configure, "unchanged")
-    configure.add_argument(
-        "--unset",
-        action="append",
-        default=[],
-        metavar="NAME",
-        help="return a setting of --set to its default; may be repeated",
-    )
-    configure.add_argument(
-        "--force",
-        action="store_true",
-        help="add partitions to a compacted topic, although keys that move keep their old values in their old partitions",
-    )
+    _add_configure(actions)
     trim = add_action(
         actions,
         "trim",
@@ -130,6 +108,32 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     _add_name(delete)
     delete.add_argument(
         "--yes", action="store_true", help="do not ask; required without a terminal"
+    )
+
+
+def _add_configure(actions: Any) -> None:
+    configure = add_action(
+        actions,
+        "configure",
+        "change the settings of a topic, or add partitions",
+        "distlog topic configure orders --retention-age 30d",
+    )
+    _add_name(configure)
+    _add_partitions(configure, "new number of partitions; it can only grow")
+    _add_limits(configure, None, ("unchanged",) * 3)
+    _add_retention(configure, ("unchanged", "unchanged"))
+    _add_configs(configure, "unchanged")
+    configure.add_argument(
+        "--unset",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="return a setting of --set to its default; may be repeated",
+    )
+    configure.add_argument(
+        "--force",
+        action="store_true",
+        help="add partitions to a compacted topic, although keys that move keep their old values in their old partitions",
     )
 
 
