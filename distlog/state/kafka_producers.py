@@ -152,9 +152,9 @@ class KafkaProducerTable:
         )
 
     def orphan(self, stamp: ProducerStamp, name: TopicPartition | None) -> bytes | None:
-        """Return the window that this producer had, in this epoch, in a deleted partition of this name."""
+        """Return the window that this producer had in a deleted partition of this name, unless it has raised its epoch since."""
         row = name and self._rows.get(KEY.pack(stamp.producer_id, _orphan_id(name)))
-        return row if row and ROW_START.unpack_from(row)[2] == stamp.epoch else None
+        return row if row and ROW_START.unpack_from(row)[2] >= stamp.epoch else None
 
     def _check_first(
         self, stamp: ProducerStamp, now_ms: int, expected: int | None
@@ -247,10 +247,13 @@ def _check_after_orphan(
 
     None of them counts as a duplicate: the client may have begun again at 0, and then an equal sequence is a new batch.
     """
+    _, _, epoch, _, _, next_sequence = ROW_START.unpack_from(orphan)
+    if stamp.epoch < epoch:
+        return ProducerFenced(stamp.producer_id, epoch)
     if stamp.sequence == expected:
         return None
     if stamp.sequence and _batches_before(orphan, stamp, record_count) is None:
-        next_sequence = ROW_START.unpack_from(orphan)[5] if expected is None else expected
+        next_sequence = next_sequence if expected is None else expected
         return OutOfSequence(stamp.producer_id, next_sequence, stamp.sequence)
     # The batch in flight decides whether this one is a duplicate.
     return None if expected is None else Overloaded("first batches in a new topic", 1)

@@ -33,9 +33,9 @@ UuidOf = Callable[[str], bytes]
 
 
 def kio_versions(api: Api[Any, Any]) -> range:
-    """Return the versions that a node serves and kio knows.  kio has those of Kafka 4; `tests/compat/kafka_parity` checks the older
-    ones."""
-    return range(max(api.first, min(schema_name_map[api_key_map[api.key]])), api.last + 1)
+    """Return the versions that a node serves and kio knows.  `tests/compat/kafka_parity` checks the older and newer ones."""
+    known = schema_name_map[api_key_map[api.key]]
+    return range(max(api.first, min(known)), min(api.last, max(known)) + 1)
 
 
 def request(

@@ -121,11 +121,14 @@ def test_kafka_tools_administer_topics(make_cluster: MakeCluster, tmp_path: Path
         written = await asyncio.to_thread(confluent_write, address, "orders", [b"a", b"b"], "none")
         assert list(written) == [0, 1]
         # Run them concurrently, because each takes a second to start.
-        described, offsets, directories = await asyncio.gather(
+        described, offsets, directories, quorum = await asyncio.gather(
             run("TopicCommand", "--describe", *topic),
             run("GetOffsetShell", *topic, "--time", "max-timestamp"),
             run("LogDirsCommand", "--describe"),
+            run("MetadataQuorumCommand", "describe", "--replication"),
         )
+        roles = sorted(line.split()[-1] for line in quorum.splitlines()[1:])
+        assert roles == ["Follower", "Follower", "Leader"]
         # Java prints them in the order of a hash table.
         configs = described.partition("Configs: ")[2].split()[0].split(",")
         assert sorted(configs) == ["max.message.bytes=2000000", "retention.ms=604800000"]

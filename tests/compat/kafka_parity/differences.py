@@ -115,11 +115,6 @@ INTENDED = (
 
 OPEN = (
     Difference(
-        "ApiVersions 5 and DeleteGroups 3 of Kafka 4.4 are missing",
-        "clients use the version before",
-        {"ApiVersions": r"\.(ApiVersions: 5 -> 4|DeleteGroups: 3 -> 2)$"},
-    ),
-    Difference(
         "`transaction.version=2` and the error `TRANSACTION_ABORTABLE` are missing",
         "clients use the older protocol of transactions",
         {

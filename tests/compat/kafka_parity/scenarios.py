@@ -328,6 +328,24 @@ async def api_versions(c: Conversation) -> None:
     # Only the newest versions count: distlog serves more of the old ones.
     newest = {each["api_key"]: each["max_version"] for each in answer["api_keys"]}
     c.compare("usual", answer | {"api_keys": []})
+    own = (await c.call("Metadata", 4, topics=[]))["cluster_id"]
+    destinations = {
+        "own": (own, 1),
+        "other node": (own, 2),
+        "other cluster": ("x", 1),
+        "no node": (own, -1),
+        "no cluster": (None, 1),
+    }
+    for case, (cluster_id, node_id) in destinations.items() if c.version >= 5 else ():
+        found = await c.call(
+            c.api,
+            c.version,
+            client_software_name="a",
+            client_software_version="1",
+            cluster_id=cluster_id,
+            node_id=node_id,
+        )
+        c.compare(case, found | {"api_keys": bool(found["api_keys"])})
     if c.version == VERSIONS[c.api][-1]:
         c.compare("newest versions", {api.name: newest[api.key] for api in APIS.values()})
 

@@ -21,7 +21,7 @@ def examples() -> list[bytes]:
     """Return requests without their size.  Each is the longest of a few random ones, so that few of its arrays are empty."""
     found, random = [], Random(0)
     for api in APIS.values():
-        for version in (kio_versions(api)[0], api.last):
+        for version in (kio_versions(api)[0], kio_versions(api)[-1]):
             schema = load_request_schema(api.key, version)
             header = HEADER.pack(api.key, version, 1, 1) + b"c" + b"\0" * schema.__flexible__
             bodies = [bytes_of(random_message(schema, random)) for _ in range(CANDIDATE_COUNT)]

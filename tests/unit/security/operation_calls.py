@@ -20,7 +20,7 @@ from distlog.server.kafka.table import APIS
 from distlog.state.groups.stored import CommittedOffset, GroupTable
 from tests.support import kafka_server as kafka_serving
 from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.support.kafka_protocol import TOPIC_ID_VERSIONS, Key
+from tests.support.kafka_protocol import TOPIC_ID_VERSIONS, Key, kio_versions
 from tests.unit.server.grpc.matrix import outcome
 from tests.unit.server.kafka.requests import creation, wanted
 from tests.unit.server.kafka.samples import REFUSALS, codes_in, sample
@@ -89,7 +89,7 @@ ALL_TOPICS = Call(
 
 def last_by_name(key: int) -> int:
     """Return the newest version that names its topics: a missing topic has no id to ask for."""
-    return TOPIC_ID_VERSIONS.get(key, APIS[key].last + 1) - 1
+    return TOPIC_ID_VERSIONS.get(key, kio_versions(APIS[key]).stop) - 1
 
 
 def all_calls() -> Iterator[Call]:

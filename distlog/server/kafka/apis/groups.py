@@ -138,29 +138,27 @@ async def delete_groups(
     context: KafkaContext, request: Request, body: DeleteGroupsRequest
 ) -> DeleteGroupsResponse:
     names = list(dict.fromkeys(body.groups_names))
-    codes = await together(partial(_delete, context, request), names)
-    results = [
-        DeletableGroupResult(group_id=name, error_code=request.note(code))
-        for name, code in zip(names, codes, strict=True)
-    ]
+    results = await together(partial(_delete, context, request), names)
+    for each in results:
+        request.note(each.error_code)
     return DeleteGroupsResponse(results=results)
 
 
-async def _delete(context: KafkaContext, request: Request, name: str) -> int:
-    access, code, outcome = None, 0, DONE
+async def _delete(context: KafkaContext, request: Request, name: str) -> DeletableGroupResult:
+    access, code, problem, outcome = None, 0, None, DONE
     try:
         access = check_group(request, name)
         async with write_deadline(context.limits.write_timeout_s):
             await context.log.groups.delete(name)
     except DistlogError as error:
-        code, outcome = group_code_of(error), error.reason
+        code, problem, outcome = group_code_of(error), str(error), error.reason
     if access is not None:
         access.ended(outcome)
-    return code
+    return DeletableGroupResult(group_id=name, error_code=code, error_message=problem)
 
 
 APIS = (
     Api(LIST_GROUPS, 0, 5, Operation.LIST_GROUPS, list_groups),
     Api(DESCRIBE_GROUPS, 0, 6, Operation.DESCRIBE_GROUP, describe_groups),
-    Api(DELETE_GROUPS, 0, 2, Operation.DELETE_GROUP, delete_groups),
+    Api(DELETE_GROUPS, 0, 3, Operation.DELETE_GROUP, delete_groups),
 )

@@ -9,10 +9,14 @@ from distlog.server.kafka.schema import Array, Field, Message, Schema
 class ApiVersionsRequest(Message, frozen=True):
     client_software_name: str
     client_software_version: str
+    cluster_id: str | None
+    node_id: int
 
     FIELDS = (
         Field("client_software_name", "string", first=3, default=""),
         Field("client_software_version", "string", first=3, default=""),
+        Field("cluster_id", "string", first=5, is_nullable=True),
+        Field("node_id", "int32", first=5, default=-1),
     )
 
 
@@ -72,4 +76,4 @@ class ApiVersionsResponse(Message, frozen=True, kw_only=True):
     )
 
 
-API_VERSIONS = Schema(18, "ApiVersions", 4, 3, ApiVersionsRequest, ApiVersionsResponse)
+API_VERSIONS = Schema(18, "ApiVersions", 5, 3, ApiVersionsRequest, ApiVersionsResponse)

@@ -19,10 +19,12 @@ class DeleteGroupsRequest(Message, frozen=True):
 class DeletableGroupResult(Message, frozen=True, kw_only=True):
     group_id: str
     error_code: int = 0
+    error_message: str | None = None
 
     FIELDS = (
         Field("group_id", "string"),
         Field("error_code", "int16"),
+        Field("error_message", "string", first=3, is_nullable=True),
     )
 
 
@@ -36,4 +38,4 @@ class DeleteGroupsResponse(Message, frozen=True, kw_only=True):
     )
 
 
-DELETE_GROUPS = Schema(42, "DeleteGroups", 2, 2, DeleteGroupsRequest, DeleteGroupsResponse)
+DELETE_GROUPS = Schema(42, "DeleteGroups", 3, 2, DeleteGroupsRequest, DeleteGroupsResponse)

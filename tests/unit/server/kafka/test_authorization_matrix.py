@@ -15,7 +15,7 @@ from kio.index import load_request_schema
 from distlog.security.policy import Permission, Policy
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.table import APIS
-from tests.support.kafka_protocol import Key
+from tests.support.kafka_protocol import Key, kio_versions
 from tests.support.kafka_server import Client
 from tests.support.secured_server import AUTHORITY, END, NOW
 from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
@@ -70,8 +70,10 @@ def test_every_request_follows_table(name: str, tmp_path: Path) -> None:
         for api in APIS.values():
             if api.key in (Key.SASL_HANDSHAKE, Key.SASL_AUTHENTICATE):
                 continue
-            values = sample(load_request_schema(api.key, api.last))
-            answer = await client.call(api.key, api.last, values)
+            version = kio_versions(api)[-1]
+            answer = await client.call(
+                api.key, version, sample(load_request_schema(api.key, version))
+            )
             is_denied = bool(REFUSALS & set(codes_in(answer)))
             where = f"{name} {api.name}: {answer!r}"
             assert is_denied == (OUTCOMES[api.name] == "denied" and name not in ALLOWED), where
