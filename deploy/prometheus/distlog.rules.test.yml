@@ -208,6 +208,23 @@ tests:
             exp_annotations:
               summary: "n1 has 2 damaged segments"
               runbook: docs/operate/alerts.md#distlogcorruption
+  - name: CompactionLags
+    interval: 1m
+    input_series:
+      - {series: 'distlog_compaction_backlog_age_seconds{job="distlog", instance="n1"}', values: '0+60x80'}
+    alert_rule_test:
+      - eval_time: 60m
+        alertname: DistlogCompactionLags
+      - eval_time: 70m
+        alertname: DistlogCompactionLags
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: distlog
+              instance: n1
+            exp_annotations:
+              summary: "a partition has waited more than an hour for compaction on n1"
+              runbook: docs/operate/alerts.md#distlogcompactionlags
   - name: SlowSync
     interval: 1m
     input_series:

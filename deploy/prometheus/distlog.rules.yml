@@ -94,6 +94,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} damaged segments"
           runbook: docs/operate/alerts.md#distlogcorruption
+      - alert: DistlogCompactionLags
+        expr: >-
+          distlog_compaction_backlog_age_seconds > 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a partition has waited more than an hour for compaction on {{ $labels.instance }}"
+          runbook: docs/operate/alerts.md#distlogcompactionlags
       - alert: DistlogSlowSync
         expr: >-
           histogram_quantile(0.99, rate(distlog_journal_sync_duration_seconds_bucket[5m])) > 0.1

@@ -1,6 +1,7 @@
 """The port through which a node runs other programs, with their files and network ports.
 
-Nothing else in distlog starts a process.  `SystemPrograms` starts real ones; tests use a substitute that starts none.
+A node starts no other process, except its cleaner (node/cleaner_process.py).
+`SystemPrograms` starts real ones; tests use a substitute that starts none.
 """
 
 from __future__ import annotations

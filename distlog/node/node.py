@@ -20,6 +20,7 @@ from distlog.base.runtime import Worker
 from distlog.cluster.raft.messages import Message
 from distlog.cluster.raft.rules import Rules, complete_rules
 from distlog.cluster.replica.checkpoints import Recovered
+from distlog.cluster.replica.compaction import CompactionInterfaces, LocalCleaner
 from distlog.cluster.replica.formation import Formation
 from distlog.cluster.replica.members import ReplacementPolicy
 from distlog.cluster.replica.relay import Relay
@@ -120,6 +121,11 @@ class Node:
             addresses_of=self._known_peers.addresses_of,
             waiting_for=self._joining.waiting_for,
             durability=settings.durability,
+            compaction=CompactionInterfaces(
+                cleaner=interfaces.cleaner or LocalCleaner(self._disk),
+                make_worker=lambda: self._worker("cleaner"),
+                free_size=lambda: self.disk_free_size() - settings.reserve_size // 4,
+            ),
         )
         self.replicated_log.invite = self._known_peers.invite
         self.replicated_log.kafka_address_of = self._known_peers.kafka_address_of

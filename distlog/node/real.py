@@ -24,6 +24,7 @@ from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.cluster.transport.limits import ChannelLimits, PeerLimits
 from distlog.errors import ConfigurationInvalid
+from distlog.node.cleaner_process import CleanerProcess, can_start_python
 from distlog.node.config import ServeConfig
 from distlog.node.config.kinds import Address
 from distlog.node.settings import (
@@ -82,6 +83,7 @@ def real_interfaces(
         resolve=resolve,
         programs=SystemPrograms(),
         random_bytes=secrets.token_bytes,
+        cleaner=CleanerProcess() if can_start_python() else None,
     )
 
 
@@ -138,6 +140,7 @@ def node_settings(config: ServeConfig) -> NodeSettings:
                 config.default_partitions,
                 Retention(config.default_retention_size, config.default_retention_age),
             ),
+            compaction_rate_max=config.compaction_rate_max,
         ),
         copy_rate_max=config.copy_rate_max,
         scrub=ScrubSettings(config.scrub_interval_s, config.scrub_rate_max),

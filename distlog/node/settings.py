@@ -15,6 +15,7 @@ from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.dns import AskNode, Resolve
 from distlog.cluster.discovery.serf.agent import SerfOptions
 from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.replica.compaction import Cleaner
 from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
@@ -130,6 +131,8 @@ class NodeInterfaces:
     # Runs other programs; returns random bytes for keys.  Used by serf discovery.
     programs: Programs | None = None
     random_bytes: Callable[[int], bytes] = bytes
+    # Runs compaction passes; None: in a worker.
+    cleaner: Cleaner | None = None
     # Records traces of requests.
     tracer: Tracer = NO_TRACER
 

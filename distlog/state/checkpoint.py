@@ -66,7 +66,10 @@ ROW_SIZE = struct.Struct("<I")
 GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS, OFFSET_LIFETIME = 1, 2, 4, 5, 6
 # Kafka's transactions: their ids, the offsets that open ones have written, the aborted ranges, and the staged offsets of groups.
 TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES, STAGED_OFFSETS = TRANSACTION_SECTIONS = range(11, 15)
+# The ages of the tombstones in clean logs.
+TOMBSTONES = 10
 SECTIONS = (
+    TOMBSTONES,
     GROUPS,
     COMMITTED_OFFSETS,
     USERS,
@@ -105,8 +108,6 @@ class Role(IntEnum):
     CLEAN = 1
     # The output of a compaction pass that has not finished.
     CLEANING = 2
-    # Ranges of offsets that aborted transactions wrote.
-    ABORTED = 3
 
 
 class HiddenLogImage(NamedTuple):

@@ -28,6 +28,16 @@ from distlog.state.access import (
     encode_removal,
     encode_user,
 )
+from distlog.state.cleaning_commands import (
+    CLEANING_KINDS,
+    AbandonCleaning,
+    AppendCleaned,
+    BeginCleaning,
+    CleaningCommand,
+    FinishCleaning,
+    decode_cleaning,
+    encode_cleaning,
+)
 from distlog.state.configs import (
     NO_CONFIGS,
     ConfigChanges,
@@ -135,6 +145,7 @@ FLAGS = {
     SET_TOPIC_SETTINGS: FLAG_RETENTION | FLAG_PARTITIONS | FLAG_CREATION | FLAG_CONFIGS,
     EXPIRE_GROUPS: 0,
     SET_OFFSET_LIFETIME: 0,
+    **dict.fromkeys(CLEANING_KINDS, 0),
     **dict.fromkeys(TRANSACTION_KINDS, 0),
 }
 
@@ -361,6 +372,7 @@ OtherCommand = (
     | SetTopicSettings
     | ChangePolicy
     | SmallCommand
+    | CleaningCommand
     | GroupCommand
     | UserCommand
     | TransactionCommand
@@ -472,6 +484,9 @@ def _encode_body(command: Atomic | OtherCommand) -> tuple[int, int, bytes]:
             return EXPIRE_GROUPS, 0, encode_names(groups)
         case SetOffsetLifetime(lifetime_ms):
             return SET_OFFSET_LIFETIME, 0, LIFETIME.pack(lifetime_ms)
+        case BeginCleaning() | AppendCleaned() | FinishCleaning() | AbandonCleaning():
+            kind, body = encode_cleaning(command)
+            return kind, 0, body
         case SetUser(user):
             return SET_USER, 0, encode_user(user)
         case RemoveUser(name, mechanisms):
@@ -555,6 +570,8 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
         return ChangePolicy(*decode_change(payload[body:end], body), may_open=bool(flags)), end
     if kind in (COMMIT_OFFSETS, STORE_GROUP, DELETE_OFFSETS, EXPIRE_GROUPS, SET_OFFSET_LIFETIME):
         return _decode_group_command(kind, flags, payload[body:end], body), end
+    if kind in CLEANING_KINDS:
+        return decode_cleaning(kind, payload[body:end], body), end
     if kind in TRANSACTION_KINDS:
         return _decode_transaction_command(kind, payload[body:end], body), end
     if kind in (SET_USER, REMOVE_USER):

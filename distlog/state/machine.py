@@ -47,9 +47,23 @@ from distlog.state.checkpoint import (
     COMMITTED_OFFSETS,
     GROUPS,
     OFFSET_LIFETIME,
+    TOMBSTONES,
     TOPIC_SETTINGS,
     USERS,
     CheckpointImage,
+)
+from distlog.state.cleaning import (
+    apply_cleaning,
+    check_cleaning,
+    restore_tombstones,
+    tombstone_rows,
+)
+from distlog.state.cleaning_commands import (
+    AbandonCleaning,
+    AppendCleaned,
+    BeginCleaning,
+    CleaningCommand,
+    FinishCleaning,
 )
 from distlog.state.commands import (
     FIRST_LEVEL,
@@ -92,6 +106,7 @@ from distlog.state.producers import ProducerTable
 from distlog.state.results import (
     AppendResult,
     AtomicResult,
+    Cleaned,
     GroupStored,
     LevelRaised,
     OffsetLifetimeSet,
@@ -247,6 +262,10 @@ class StateMachine:
             topics.restore_settings(decode_settings_rows(image.sections.get(TOPIC_SETTINGS, ())))
         except (struct.error, ValueError, EntryUnknown) as error:
             raise CorruptCheckpoint(topics_path, f"settings of topics: {error}") from error
+        try:
+            restore_tombstones(topics, image.sections.get(TOMBSTONES, ()))
+        except (struct.error, ValueError) as error:
+            raise CorruptCheckpoint(topics_path, f"tombstones: {error}") from error
         machine = cls(topics, producers, kafka_producers, groups)
         try:
             machine.users = UserTable(image.sections.get(USERS, ()))
@@ -354,6 +373,8 @@ class StateMachine:
                 return self.groups.check_delete(group, partitions)
             case SetOffsetLifetime(lifetime_ms):
                 return self.groups.check_lifetime(lifetime_ms)
+            case BeginCleaning() | AppendCleaned() | FinishCleaning() | AbandonCleaning():
+                return check_cleaning(self._topics, command, self.stable_offset)
             case SetUser(user):
                 return self.users.check_set(user)
             case RemoveUser(name, mechanisms):
@@ -517,7 +538,7 @@ class StateMachine:
             return self._not_found(partition_id)
         log = partition.log
         if start_offset > log.next_offset:
-            return OffsetOutOfRange(start_offset, log.start_offset, log.next_offset)
+            return OffsetOutOfRange(start_offset, partition.start_offset, log.next_offset)
         return None
 
     def _check_delete(self, topic_id: int) -> DistlogError | None:
@@ -681,7 +702,9 @@ class StateMachine:
                 partition = self._topics.partitions[partition_id]
                 self._topics.trim(partition, start_offset, self.last_applied_index)
                 self.transactions.partitions.trimmed(partition_id, partition.log.start_offset)
-                return TopicTrimmed(partition.log.start_offset)
+                return TopicTrimmed(partition.start_offset)
+            case BeginCleaning() | AppendCleaned() | FinishCleaning() | AbandonCleaning():
+                return self._apply_cleaning(command)
             case DeleteTopic(topic_id):
                 for partition in self._topics.by_id[topic_id].partitions:
                     self.transactions.partitions.deleted(partition.partition_id)
@@ -716,6 +739,18 @@ class StateMachine:
                 return TransactionChanged()
             case _:
                 return self._apply_group(command)
+
+    def _apply_cleaning(self, command: CleaningCommand) -> Cleaned:
+        result = apply_cleaning(
+            self._topics,
+            command,
+            raft_index=self.last_applied_index,
+            now_ms=self.producers.now_ms,
+            new_id=lambda: self._new_ids(1)[0],
+        )
+        log = self._topics.partitions[command.partition_id].log
+        self.transactions.partitions.trimmed(command.partition_id, log.start_offset)
+        return result
 
     def _apply_spill(self, command: SpillAborted) -> TransactionChanged:
         partition = self._topics.partitions[command.partition_id]
@@ -809,6 +844,10 @@ class StateMachine:
         """Close the idle files of a segment that was replaced on disk.  `path` is its store file.  Any thread may call this."""
         self._topics.drop_idle_files(path)
 
+    def note_damaged(self, path: str) -> None:
+        """Report a store in which another process has found damage, as `take_damaged` returns it."""
+        self._topics.note_damaged(path)
+
     def take_damaged(self) -> set[str]:
         """Return the paths of the stores in which a read found a damaged batch since the last call."""
         return self._topics.take_damaged()
@@ -842,6 +881,7 @@ class StateMachine:
             USERS: self.users.rows(),
             TOPIC_SETTINGS: self._topics.settings_rows(),
             OFFSET_LIFETIME: self.groups.setting_rows(),
+            TOMBSTONES: tombstone_rows(self._topics),
             **self.transactions.capture(),
         }
         return CheckpointImage(

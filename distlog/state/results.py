@@ -119,9 +119,17 @@ class UsersChanged:
     """The user was added, changed or removed."""
 
 
+@dataclass(frozen=True, slots=True)
+class Cleaned:
+    """A step of a compaction pass was applied to the hidden log with this id."""
+
+    log_id: int
+
+
 Result = (
     AppendResult
     | AtomicResult
+    | Cleaned
     | TopicCreated
     | PartitionsAdded
     | TopicTrimmed

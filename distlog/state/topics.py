@@ -28,6 +28,7 @@ from distlog.state.settings import (
     TopicSettings,
     encode_settings_row,
 )
+from distlog.state.tombstones import NO_TOMBSTONES, Tombstones
 from distlog.storage.log import Log, remove_log
 from distlog.storage.log_mark import MarkFile
 from distlog.storage.retention import KEEP_ALL, Retention
@@ -79,6 +80,33 @@ class Partition:
     # The cached image for checkpoints; None if the partition has changed since the last capture.
     image: PartitionImage | None = None
     hidden: dict[Role, HiddenLog] = field(default_factory=dict)
+    # Empty unless there is a clean log.
+    tombstones: Tombstones = NO_TOMBSTONES
+
+    @property
+    def clean(self) -> Log | None:
+        """The records below the start of `log` that compaction has kept (cleaning.py); None if there are none."""
+        hidden = self.hidden.get(Role.CLEAN) if self.hidden else None
+        return None if hidden is None else hidden.log
+
+    @property
+    def logs(self) -> tuple[Log, ...]:
+        """The logs that clients read, in the order of their offsets."""
+        return (self.log,) if self.clean is None else (self.clean, self.log)
+
+    @property
+    def start_offset(self) -> int:
+        """The first offset that clients can read."""
+        return (self.clean or self.log).start_offset
+
+    @property
+    def size(self) -> int:
+        """Bytes of store in `logs`."""
+        return self.log.size + (0 if self.clean is None else self.clean.size)
+
+    def log_at(self, offset: int) -> Log:
+        """Return the log that holds an offset."""
+        return self.log if offset >= self.log.start_offset else self.clean or self.log
 
 
 @dataclass(slots=True, eq=False)
@@ -207,6 +235,12 @@ class Topics:
 
     def trim(self, partition: Partition, start_offset: int, raft_index: int) -> None:
         """Make the records of a partition before `start_offset` unreadable."""
+        clean = partition.hidden.get(Role.CLEAN)
+        if clean is not None and start_offset < clean.log.next_offset:
+            self.trim_hidden(clean, start_offset, raft_index)
+        elif clean is not None:
+            self.delete_hidden(clean, raft_index)
+            partition.tombstones = NO_TOMBSTONES
         if partition.log.next_offset:
             partition.log.trim(start_offset)
             self._changed(partition, raft_index)
@@ -287,6 +321,10 @@ class Topics:
     def drop_idle_files(self, path: str) -> None:
         """Close the idle files of a segment that was replaced on disk.  `path` is its store file.  Any thread may call this."""
         self._cache.drop(path)
+
+    def note_damaged(self, path: str) -> None:
+        """Add a store to the result of `take_damaged`."""
+        self._cache.damaged.add(path)
 
     def take_damaged(self) -> set[str]:
         """Return the stores in which a read found damage since the last call."""

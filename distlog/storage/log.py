@@ -255,6 +255,11 @@ class Log:
         self._segments.append(self._active)
         self._names_changed = True
 
+    def roll_above(self, offset: int) -> None:
+        """Begin a new segment if the active one has records below `offset`.  Raises StorageFull."""
+        if self._active is not None and self._active.base_offset < min(offset, self.next_offset):
+            self._roll()
+
     def _roll(self) -> Segment:
         """Seal the active segment and begin the next one."""
         assert self._active is not None
@@ -346,6 +351,11 @@ class Log:
             # The search may have to read any number of batches, so a worker does it.
             segments[-1] = self._active.frozen()
         return LatestSearch(segments, self.start_offset)
+
+    def frozen_segments(self) -> list[Segment]:
+        """Return the kept segments as they are now, for another thread to read.  `hold` keeps their files."""
+        kept = [each for each in self._kept_segments() if isinstance(each, Segment)]
+        return [each.frozen() if each is self._active else each for each in kept]
 
     @property
     def size(self) -> int:

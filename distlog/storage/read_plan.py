@@ -355,7 +355,7 @@ class LatestSearch:
                 # The record with the greatest time of the frame may be trimmed.
                 kept = records_in(batch, range(start, frame.next_offset), path)
                 times += [record.timestamp_ms for record in kept]
-        return max(times)
+        return max(times, default=-1)
 
     def release(self) -> None:
         """Release the segments without searching."""

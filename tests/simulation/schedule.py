@@ -11,7 +11,8 @@ import logging
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
+from itertools import product
 from typing import Any
 
 from distlog.cluster.raft import voter
@@ -23,6 +24,7 @@ from distlog.storage.log import StoredBatch
 from distlog.storage.survey import survey_log
 from tests.simulation.clients import Clients
 from tests.simulation.faults import Faults
+from tests.simulation.table_clients import INTERVAL_S, TableClients
 from tests.simulation.topic_clients import TopicClient
 from tests.support.history import History
 from tests.support.partitions import partition_named
@@ -53,6 +55,8 @@ class Shape:
     # The first node bootstraps, and members join and leave during the run.
     is_changing: bool
     spares: tuple[str, ...] = ()
+    # A further topic is compacted several times a second.
+    compacts: bool = False
 
     @classmethod
     def of(cls, seed: int) -> Shape:
@@ -66,6 +70,7 @@ class Shape:
             forgets=seed % 5 == 3 or seed % 10 == 9,
             is_changing=is_changing,
             spares=SPARES if is_changing else (),
+            compacts=seed % 4 >= 2,
         )
 
 
@@ -87,6 +92,9 @@ def simulate(seed: int, rules: Any = complete_rules, **options: Any) -> Run:
     """
     run = Run(seed)
     shape = Shape.of(seed)
+    if options:
+        # Old releases cannot compact, and the writer of the table relies on durable acknowledgements.
+        shape = replace(shape, compacts=False)
     # The nodes' logs are useful only when examining a single seed.
     before = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
@@ -127,7 +135,8 @@ async def _run_schedule(run: Run, shape: Shape, **options: Any) -> None:
         names=shape.names,
         in_flight_size_max=(8 if shape.is_small else 256) << 10,
         replicated_log=ReplicatedLogSettings(
-            journal_size_max=SMALL_JOURNAL_SIZE if shape.forgets else 256 << 20
+            journal_size_max=SMALL_JOURNAL_SIZE if shape.forgets else 256 << 20,
+            retention_interval_s=INTERVAL_S if shape.compacts else 10.0,
         ),
         **options,
         spares=shape.spares,
@@ -147,19 +156,23 @@ async def _load_and_heal(cluster: SimulatedCluster, history: History, shape: Sha
     clients, topics = Clients(cluster, history), TopicClient(cluster)
     stopping = asyncio.Event()
     topic_task = asyncio.ensure_future(topics.run(stopping))
+    tables = [TableClients(cluster)] if shape.compacts else []
+    table_tasks = [asyncio.ensure_future(each.run(stopping)) for each in tables]
     faults = Faults(cluster)
     await faults.run(cluster.loop.time() + shape.faults_s)
     await faults.heal()
     clients.stop()
     stopping.set()
     # Liveness: every client finishes what it began.
-    done, pending = await asyncio.wait([*clients.tasks, topic_task], timeout=HEAL_S)
+    done, pending = await asyncio.wait([*clients.tasks, topic_task, *table_tasks], timeout=HEAL_S)
     for _ in pending:
         cluster.watch.fail("liveness: a client has no answer after everything was healed")
     for task in done:
         if task.exception() is not None:
             cluster.watch.fail(f"a client failed: {task.exception()!r}")
     if not pending and await settled(cluster):
+        for each, machine in product(tables, cluster.members()):
+            await each.check(machine)
         await _compare(cluster, history, topics)
 
 

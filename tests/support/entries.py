@@ -11,6 +11,13 @@ from distlog.records.block import Block
 from distlog.security.passwords import Credential, Mechanism
 from distlog.security.policy import Permission, RoleMembership, Rule
 from distlog.security.users import StoredUser
+from distlog.state.cleaning_commands import (
+    AbandonCleaning,
+    AppendCleaned,
+    BeginCleaning,
+    FinishCleaning,
+    encode_cleaning,
+)
 from distlog.state.commands import (
     HIGHEST_LEVEL,
     AddPartitions,
@@ -46,6 +53,7 @@ from distlog.state.settings import (
 )
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
+from tests.support.kafka_batches import kafka_batch
 
 U32 = st.integers(0, (1 << 32) - 1)
 U64 = st.integers(0, (1 << 64) - 1)
@@ -70,6 +78,8 @@ def comparable(value: Any) -> Any:
         return (value.partition_id, value.block.encode(), value.producer, value.expected_offset)
     if isinstance(value, Atomic):
         return (comparable(value.appends), value.commit, value.previous_offsets)
+    if isinstance(value, AppendCleaned):
+        return encode_cleaning(value)
     if isinstance(value, TopicNotFound):
         # A node knows the name of a deleted topic only until it restarts, and its id afterwards.
         return type(value)
@@ -111,6 +121,18 @@ def commands() -> st.SearchStrategy[Command]:
         group_commands(),
         atomic_commands(),
         user_commands(),
+        cleaning_commands(),
+    )
+
+
+def cleaning_commands() -> st.SearchStrategy[Command]:
+    small = st.integers(0, 4) | U64
+    batch = st.just(Block.from_kafka(kafka_batch([b"v"])))
+    return st.one_of(
+        st.builds(BeginCleaning, small, small),
+        st.builds(AppendCleaned, small, small, small, st.integers(-1, 1 << 62), U64, batch),
+        st.builds(FinishCleaning, small, small, small, small),
+        st.builds(AbandonCleaning, small, small),
     )
 
 

@@ -19,6 +19,8 @@ FLOORS = {
     "joins begun": 10,
     "removals": 2,
     "replacements": 2,
+    "compactions": 100,
+    "tables read": 500,
     "acknowledged": 38_000,
     "virtual seconds": 550,
 }

@@ -34,6 +34,7 @@ from distlog.errors import (
     PartitionNotFound,
     TopicNotFound,
 )
+from distlog.state.checkpoint import Role
 from distlog.state.machine import DEFAULT_TOPIC
 
 EXAMPLES = (
@@ -154,7 +155,7 @@ def _batches_lines(
         if partition.log.is_seed:
             yield "the old system kept no batches"
             continue
-        if partition.partition_count > 1:
+        if partition.partition_count > 1 or len(partitions) > 1:
             yield f"{title(partition)}:"
         for batch in batches_of(disk, partition.log, first, end):
             yield from batch_lines(batch)
@@ -167,7 +168,7 @@ def chosen(
 
     Raises TopicNotFound, PartitionNotFound.
     """
-    found = directory_survey.partitions
+    found = [each for each in directory_survey.partitions if each.role is not Role.CLEANING]
     if topic is not None or len(found) != 1:
         topic = topic or DEFAULT_TOPIC
         # `--topic` also takes a name from the JSON output, such as orders:3.
@@ -184,11 +185,12 @@ def chosen(
 def with_record(
     directory_survey: DirectorySurvey, namespace: argparse.Namespace
 ) -> PartitionSurvey:
-    """Return the partition that `--record` reads.  Raises as `chosen` does, and OffsetOutOfRange if it has no files."""
+    """Return the log that `--record` reads.  Raises as `chosen` does, and OffsetOutOfRange if it has no files."""
     found = chosen(directory_survey, namespace.topic, namespace.partition)
     if not found:
         raise OffsetOutOfRange(namespace.record, 0, 0)
-    return found[0]
+    is_behind = found[0].role is Role.CLEAN and namespace.record >= found[0].log.next_offset
+    return found[1] if is_behind and len(found) > 1 else found[0]
 
 
 def offsets(text: str | None) -> tuple[int, int]:

@@ -74,6 +74,10 @@ def _checkpoint_json(image: CheckpointImage) -> dict[str, Any]:
         "previous_entry": _entry_json(image.previous),
         "last_entry": _entry_json(image.last),
         "topics": [_partition_image_json(partition) for partition in image.partitions],
+        "hidden_logs": [
+            each._asdict() | {"role": each.role.name.lower(), "mark": each.mark._asdict()}
+            for each in image.hidden_logs
+        ],
         "producer_count": len(image.producer_rows) - kafka_window_count,
         "kafka_window_count": kafka_window_count,
         "level": image.level,
@@ -121,6 +125,8 @@ def name_json(partition: PartitionSurvey) -> dict[str, Any]:
     fields: dict[str, Any] = {"name": partition.log_name, "topic_id": partition.partition_id}
     if partition.name is not None and partition.partition_count > 1:
         fields |= partition.name._asdict() | {"partition_count": partition.partition_count}
+    if partition.role is not None:
+        fields["role"] = partition.role.name.lower()
     return fields
 
 

@@ -25,14 +25,20 @@ from distlog.records.block import ATTRIBUTE_STRUCTURED
 from distlog.state.checkpoint import (
     COMMITTED_OFFSETS,
     GROUPS,
+    TOMBSTONES,
     TOPIC_SETTINGS,
     USERS,
     CheckpointImage,
     PartitionImage,
+    Role,
 )
 from distlog.state.kafka_producers import is_kafka_row
 from distlog.state.settings import NO_SETTINGS, decode_settings_rows
+from distlog.state.tombstones import decode_tombstones
 from distlog.storage.survey import SegmentSurvey
+
+# Follows the name of a partition, for each of its logs.
+ROLE_TEXTS = {None: "", Role.CLEAN: " (compacted part)", Role.CLEANING: " (unfinished compaction)"}
 
 
 def survey_lines(directory_survey: DirectorySurvey) -> list[str]:
@@ -82,14 +88,12 @@ def _node_lines(directory_survey: DirectorySurvey) -> list[str]:
 
 def _partition_lines(partition: PartitionSurvey) -> list[str]:
     lines = [f"{title(partition)}: {extent_text(partition)}"]
-    return lines + [
-        _segment_line(segment, partition.log.is_seed) for segment in partition.log.segments
-    ]
+    return lines + [_segment_line(segment, partition) for segment in partition.log.segments]
 
 
-def _segment_line(segment: SegmentSurvey, is_seed: bool) -> str:
-    parts = [count_text(segment.record_count, "record")]
-    if not is_seed:
+def _segment_line(segment: SegmentSurvey, partition: PartitionSurvey) -> str:
+    parts = [count_text(segment.record_count, "offset" if partition.role else "record")]
+    if not partition.log.is_seed:
         parts.append(count_text(segment.batch_count, "batch", "batches"))
     parts.append(size_text(segment.store_size))
     if segment.first_entry and segment.last_entry:
@@ -111,7 +115,7 @@ def title(partition: PartitionSurvey) -> str:
         return "a log of the old system" if partition.log.is_seed else "a log"
     if partition.name is None:
         return f"a topic with id {partition.partition_id}"
-    return partition_text(partition.name, partition.partition_count)
+    return partition_text(partition.name, partition.partition_count) + ROLE_TEXTS[partition.role]
 
 
 def total_lines(directory_survey: DirectorySurvey) -> list[str]:
@@ -119,8 +123,7 @@ def total_lines(directory_survey: DirectorySurvey) -> list[str]:
     totals: Counter[tuple[str, int]] = Counter()
     for each in directory_survey.partitions:
         if each.name is not None and each.partition_count > 1:
-            record_count = each.log.next_offset - each.log.start_offset
-            totals[each.name.topic, each.partition_count] += record_count
+            totals[each.name.topic, each.partition_count] += each.record_count
     return [
         f"topic {topic}: {count_text(record_count, 'record')} in {partition_count} partitions"
         for (topic, partition_count), record_count in totals.items()
@@ -145,7 +148,7 @@ def batch_lines(batch: ShownBatch) -> list[str]:
     """Return one batch, and the Kafka batches in it."""
     last = batch.next_offset - 1
     parts = [
-        count_text(batch.record_count, "record"),
+        count_text(batch.record_count - batch.gap_count, "record"),
         f"{size_text(batch.size)} at byte {batch.position} of {batch.segment_base_offset:020d}.log",
         f"entry {batch.raft_index} of term {batch.term}",
         time_text(batch.timestamp_ms or 0),
@@ -208,6 +211,14 @@ def checkpoint_lines(directory_survey: DirectorySurvey) -> list[str]:
     names = partition_names(image)
     for partition in image.partitions:
         lines += _image_lines(partition, partition_text(*names[partition.partition_id]))
+    for log_id, partition_id, role, mark in image.hidden_logs:
+        lines.append(f"{partition_text(*names[partition_id])}{ROLE_TEXTS[role]}, id {log_id}")
+        lines.append(f"  offsets from {mark.start_offset} to before {mark.next_offset}")
+    for partition_id, tombstones in map(decode_tombstones, image.sections.get(TOMBSTONES, ())):
+        lines.append(
+            f"{partition_text(*names[partition_id])}: last compacted {time_text(tombstones.finished_ms)}, "
+            f"no tombstone to remove before offset {tombstones.first_offset}"
+        )
     kafka_window_count = sum(map(is_kafka_row, image.producer_rows))
     lines.append(count_text(len(image.producer_rows) - kafka_window_count, "producer"))
     if kafka_window_count:

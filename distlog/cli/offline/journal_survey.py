@@ -19,6 +19,7 @@ from distlog.errors import CorruptJournal, DiskFailed, EntryCorrupt, EntryUnknow
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import CheckpointImage
+from distlog.state.cleaning_commands import BeginCleaning
 from distlog.state.commands import (
     NO_OP,
     AddPartitions,
@@ -64,7 +65,9 @@ class JournalSurvey:
     # Base names and sizes of the files, oldest first.
     files: list[tuple[str, int]] = field(default_factory=list)
     # The commands that create partitions, by raft index; only if `deep`.
-    created: dict[int, list[CreateTopic | AddPartitions]] = field(default_factory=dict)
+    created: dict[int, list[CreateTopic | AddPartitions | BeginCleaning]] = field(
+        default_factory=dict
+    )
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -90,6 +93,9 @@ class JournalSurvey:
             # As the state machine assigns them.
             ids = itertools.count(raft_index, 1 << PARTITION_ID_SHIFT)
             for command in commands if raft_index > after else ():
+                if isinstance(command, BeginCleaning):
+                    next(ids)
+                    continue
                 if isinstance(command, CreateTopic):
                     topic_id = next(ids)
                     topics[topic_id] = [(topic_id, TopicPartition(command.name, 0))]
@@ -101,8 +107,11 @@ class JournalSurvey:
                     for number in range(len(partitions), count):
                         partitions.append((next(ids), TopicPartition(name, number)))
 
-    def provenance(self, last_applied: int) -> Provenance:
-        """Return a function that finds rows whose entry has another term, or was not applied by `last_applied`."""
+    def provenance(self, last_applied: int, *, has_entry_terms: bool = True) -> Provenance:
+        """Return a function that finds rows whose entry has another term, or was not applied by `last_applied`.
+
+        has_entry_terms: False for the output of compaction, whose rows keep the terms of their input.
+        """
         terms, first = np.array(self.terms, dtype=np.uint64), self.first_index
 
         def of_nobody(rows: Rows) -> npt.NDArray[np.intp]:
@@ -110,7 +119,8 @@ class JournalSurvey:
             wrong = indexes > last_applied
             known = np.flatnonzero((indexes >= first) & (indexes < first + len(terms)))
             places = (indexes[known] - np.uint64(first)).astype(np.intp)
-            wrong[known] |= terms[places] != rows["term"][known]
+            differs = np.not_equal if has_entry_terms else np.less
+            wrong[known] |= differs(terms[places], rows["term"][known])
             return np.flatnonzero(wrong)
 
         return of_nobody
@@ -190,7 +200,11 @@ def _check_entry(journal: JournalSurvey, operation: Operation) -> None:
         fault = Fault(path, operation.position, None, problem, Invariant.ENTRY_READABLE)
         journal.faults.append(fault)
         return
-    created = [each for each in entry.commands if isinstance(each, CreateTopic | AddPartitions)]
+    created = [
+        each
+        for each in entry.commands
+        if isinstance(each, CreateTopic | AddPartitions | BeginCleaning)
+    ]
     if created:
         journal.created[operation.raft_index] = created
 

@@ -13,15 +13,16 @@ from functools import partial
 
 from distlog.base.disk import Disk
 from distlog.cli.offline.journal_survey import JournalSurvey, survey_journal
+from distlog.cli.offline.stored_records import batches_of
 from distlog.errors import CorruptCheckpoint, DataDirectoryUnusable, DiskFailed
 from distlog.records.partitions import TopicPartition, log_name
-from distlog.state.checkpoint import CheckpointImage, PartitionImage, read_checkpoint
+from distlog.state.checkpoint import CheckpointImage, Role, read_checkpoint
 from distlog.state.configuration import Configuration
 from distlog.state.machine import DEFAULT_TOPIC, FIRST_INDEX
 from distlog.state.topics import LOG_NAME, synced_log
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.invariants import Fault, Invariant, unreadable
-from distlog.storage.log_mark import EMPTY_MARK, MARK_NAME
+from distlog.storage.log_mark import EMPTY_MARK, MARK_NAME, LogMark
 from distlog.storage.segment_files import SUFFIXES
 from distlog.storage.survey import FAULT_COUNT_MAX, LogSurvey, survey_log
 
@@ -48,10 +49,18 @@ class PartitionSurvey:
     # None outside a data directory.
     partition_id: int | None
     log: LogSurvey
-    # The partition in the checkpoint; None if it is not there.
-    image: PartitionImage | None = None
     # The number of partitions of its topic, including those without files.
     partition_count: int = 1
+    # For a hidden log: its role, and its offsets without a record.  `partition_id` is then the log's own id.
+    role: Role | None = None
+    gap_count: int = 0
+
+    @property
+    def record_count(self) -> int:
+        """The records that clients can read."""
+        if self.role is Role.CLEANING:
+            return 0
+        return max(0, self.log.next_offset - self.log.start_offset - self.gap_count)
 
     @property
     def log_name(self) -> str | None:
@@ -270,32 +279,42 @@ def _check_partitions(
     progress: Progress,
 ) -> None:
     checkpoint = directory_survey.checkpoint
-    known = {each.partition_id: each for each in checkpoint.partitions} if checkpoint else {}
+    marks = checkpoint.marks() if checkpoint else {}
+    hidden = {each.log_id: each for each in checkpoint.hidden_logs} if checkpoint else {}
     on_disk = {int(name) for name in _log_directories(disk, directory)}
     names = partition_names(checkpoint, directory_survey.journal)
     checked = 0
-    for partition_id in [*names, *sorted(on_disk - names.keys())]:
-        path, image = directory.partition_path(partition_id), known.get(partition_id)
-        if image is not None and not image.has_files:
-            # If the log exists, its first append came after the checkpoint.
-            image = None
-        if partition_id not in on_disk:
-            if image is not None:
+    places = {partition_id: place for place, partition_id in enumerate(names)}
+    owners = {log_id: each.partition_id for log_id, each in hidden.items()}
+    # Hidden logs come before their partition's own log, which has the later offsets.
+    known = [*hidden, *names]
+    known.sort(key=lambda each: places[owners.get(each, each)])
+    for log_id in [*known, *sorted(on_disk.difference(known))]:
+        path, mark = directory.partition_path(log_id), marks.get(log_id)
+        role = hidden[log_id].role if log_id in hidden else None
+        if log_id not in on_disk:
+            if mark is not None:
                 fault = Fault(path, 0, None, "the directory is missing", Invariant.FILE_PRESENT)
                 directory_survey.faults.append(fault)
             continue
         log = _survey(
-            disk, directory_survey, path, image, deep, partial(_report, progress, checked)
+            disk, directory_survey, path, mark, role, deep, partial(_report, progress, checked)
         )
         if log is None:
             continue
         checked += log.store_size
-        name, count = names.get(partition_id, (None, 1))
-        partition = PartitionSurvey(name, partition_id, log, image, count)
+        name, count = names.get(owners.get(log_id, log_id), (None, 1))
+        gap_count = _gap_count(disk, log) if role and not log.faults else 0
+        partition = PartitionSurvey(name, log_id, log, count, role, gap_count)
         directory_survey.partitions.append(partition)
         _note_strangers(disk, directory_survey, path, LOG_FILES)
-        if image is None and checkpoint is not None:
+        if mark is None and checkpoint is not None:
             directory_survey.notes.append(_unknown(path, partition))
+
+
+def _gap_count(disk: Disk, log: LogSurvey) -> int:
+    batches = batches_of(disk, log, log.start_offset, log.next_offset)
+    return sum(each.gap_count for each in batches)
 
 
 def partition_names(
@@ -322,13 +341,14 @@ def _survey(
     disk: Disk,
     directory_survey: DirectorySurvey,
     path: str,
-    partition: PartitionImage | None,
+    mark: LogMark | None,
+    role: Role | None,
     deep: bool,
     progress: Progress,
 ) -> LogSurvey | None:
     """Read the log of one partition; return None and report why if that is impossible."""
     journal, image = directory_survey.journal, directory_survey.checkpoint
-    if partition is None and not disk.exists(f"{path}/{MARK_NAME}"):
+    if mark is None and not disk.exists(f"{path}/{MARK_NAME}"):
         # A log writes its mark first.  A directory without one, inside a data directory, is not a log of the old system either.
         directory_survey.notes.append(
             f"{path} holds no log: its creation, or its removal, was interrupted"
@@ -340,15 +360,17 @@ def _survey(
     without = None if lost else EMPTY_MARK
     provenance = None
     if journal is not None and journal.terms and not lost:
-        provenance = journal.provenance(image.raft_index if image else journal.last_index)
+        provenance = journal.provenance(
+            image.raft_index if image else journal.last_index, has_entry_terms=role is None
+        )
     remaining = max(1, FAULT_COUNT_MAX - len(directory_survey.all_faults()))
     try:
         return survey_log(
             disk,
             path,
-            partition.mark if partition else without,
+            mark or without,
             deep=deep,
-            is_removed=partition is None,
+            is_removed=mark is None,
             fault_count_max=remaining,
             provenance=provenance,
             progress=progress,

@@ -13,10 +13,10 @@ from google.protobuf.message import DecodeError
 from distlog.api.log.v1 import log_pb2
 from distlog.base.disk import Disk, DiskFile
 from distlog.cli.console.units import count_text, size_text, time_text
-from distlog.errors import CorruptBatch, OffsetOutOfRange
+from distlog.errors import CorruptBatch, OffsetInGap, OffsetOutOfRange
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, PREFIX, PREFIX_SIZE, crc32c
 from distlog.records.kafka import BatchRefused, records_of
-from distlog.records.kafka.header import CODEC_MASK, HEADER, HEADER_SIZE
+from distlog.records.kafka.header import CODEC_MASK, CONTROL, HEADER, HEADER_SIZE
 from distlog.records.kafka.records import Headers
 from distlog.records.kafka.unpacking import CODEC_NAMES
 from distlog.state.kafka_producers import BATCH, ROW_START, is_kafka_row
@@ -47,6 +47,10 @@ class ShownBatch:
     data_crc32c: int | None
     # Whether the frames are Kafka batches, and those that are readable.
     kafka_batches: tuple[ShownKafkaBatch, ...] = ()
+
+    @property
+    def gap_count(self) -> int:
+        return sum(each.gap_count for each in self.kafka_batches)
 
     @property
     def next_offset(self) -> int:
@@ -131,7 +135,7 @@ def _with_kafka_batches(disk: Disk, directory: str, batch: ShownBatch) -> ShownB
 def record_of(disk: Disk, log: LogSurvey, offset: int) -> ShownRecord:
     """Return one record with the bytes that the file has now.
 
-    Raises OffsetOutOfRange, and CorruptBatch if the place of the record is unknown.
+    Raises OffsetOutOfRange, OffsetInGap, and CorruptBatch if the place of the record is unknown.
     """
     if not log.start_offset <= offset < log.next_offset:
         raise OffsetOutOfRange(offset, log.start_offset, log.next_offset)
@@ -178,7 +182,9 @@ def _kafka_record(
             each.base_offset, each.record_count, batch.attributes, 0, 0, 0, 0, data
         )
         try:
-            for record in records_of(stored, range(offset, offset + 1)):
+            for record in records_of(stored, range(offset, each.next_offset)):
+                if record.offset > offset:
+                    raise OffsetInGap(offset, record.offset)
                 return ShownRecord(
                     offset,
                     path,
@@ -191,6 +197,8 @@ def _kafka_record(
                     record.headers,
                     record.value,
                 )
+            if is_intact:
+                raise OffsetInGap(offset, each.next_offset)
         except BatchRefused as error:
             problem = f"the Kafka batch at this position is unreadable: {error}"
     position = found[0].position if found else batch.position
@@ -280,6 +288,8 @@ class ShownKafkaBatch:
     producer_id: int | None
     producer_epoch: int | None
     base_sequence: int | None
+    # The offsets among `record_count` that have no record.
+    gap_count: int = 0
 
     @property
     def next_offset(self) -> int:
@@ -296,7 +306,7 @@ def kafka_batches_in(
         if len(data) < PREFIX_SIZE + HEADER_SIZE:
             return
         (length,) = PREFIX.unpack_from(data)
-        *_, attributes, last_offset_delta, first, greatest, producer_id, epoch, sequence, _ = (
+        *_, attributes, last_offset_delta, first, greatest, producer_id, epoch, sequence, count = (
             HEADER.unpack_from(data, PREFIX_SIZE)
         )
         is_within = HEADER_SIZE <= length <= end - position - PREFIX_SIZE
@@ -315,6 +325,7 @@ def kafka_batches_in(
             producer_id=producer_id if is_idempotent else None,
             producer_epoch=epoch if is_idempotent else None,
             base_sequence=sequence if is_idempotent else None,
+            gap_count=last_offset_delta + 1 - (0 if attributes & CONTROL else count),
         )
         yield batch
         base_offset, position = batch.next_offset, position + batch.size
@@ -328,7 +339,7 @@ def kafka_batch_line(batch: ShownKafkaBatch) -> str:
     )
     first_ms, last_ms = batch.first_timestamp_ms, batch.last_timestamp_ms
     parts = [
-        count_text(batch.record_count, "record"),
+        count_text(batch.record_count - batch.gap_count, "record"),
         size_text(batch.size),
         f"codec {batch.codec}",
         time_text(first_ms)

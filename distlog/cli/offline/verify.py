@@ -90,7 +90,8 @@ def compare(disk: Disk, one: DirectorySurvey, other: DirectorySurvey) -> Compari
             comparison.both_empty = False
             comparison.notes.append(f"only {one.path} has {title(partition)}")
             continue
-        comparison.record_count += len(common_offsets(partition.log, twin.log))
+        offset_count = len(common_offsets(partition.log, twin.log))
+        comparison.record_count += min(offset_count, partition.record_count)
         comparison.both_empty &= _are_empty(partition.log, twin.log)
         comparison.differences += compare_logs(disk, partition.log, twin.log)
         comparison.notes += compared_text(one, partition, other, twin)
@@ -216,7 +217,7 @@ def conclusion(surveys: list[DirectorySurvey], comparison: Comparison | None) ->
         if count
     ]
     records = sum(
-        partition.log.next_offset - partition.log.start_offset
+        partition.record_count
         for directory_survey in surveys
         for partition in directory_survey.partitions
     )

@@ -23,7 +23,8 @@ from distlog.errors import DescriptorsExhausted, DistlogError
 from distlog.state.commands import COMMAND_HEADER, ENTRY_HEADER, NO_OP
 
 # These limits bound the cost of an entry: the partitions that it writes to, and the partitions whose files it creates.  Creating a topic
-# creates the files of partition 0.  Any other partition gets its files with its first append.
+# creates the files of partition 0.  Any other partition gets its files with its first append.  A command of compaction counts as
+# a creation, because it may begin a hidden log or a segment.
 ENTRY_TOPIC_COUNT_MAX = 256
 ENTRY_CREATED_COUNT_MAX = 16
 # How often an entry may start another batch for a partition instead of extending the last.  With small segments, each batch is a segment.

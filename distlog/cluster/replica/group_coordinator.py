@@ -619,7 +619,7 @@ class GroupCoordinator:
         log = partition.log
         if not any_offset and not 0 <= new.offset <= log.next_offset:
             # A consumer that resumed at this offset would be reset to another one, and skip or repeat records.
-            return OffsetOutOfRange(new.offset, log.start_offset, log.next_offset)
+            return OffsetOutOfRange(new.offset, partition.start_offset, log.next_offset)
         if len(new.metadata.encode()) > STORED.metadata_size_max:
             problem = f"has at most {STORED.metadata_size_max} bytes for each partition"
             return InvalidRequest("metadata", problem)
@@ -1026,13 +1026,13 @@ def progress_of(
             found[TopicPartition(topic.name, committed.partition)] = PartitionProgress(
                 topic.name,
                 committed.partition,
-                committed.resume_offset(log.start_offset, log.next_offset),
-                log.start_offset,
+                committed.resume_offset(read.start_offset, log.next_offset),
+                read.start_offset,
                 log.next_offset,
                 committed.metadata,
             )
     for partition in owned:
         if partition not in found and (read := state.partition_by_name(partition)):
-            ends = read.log.start_offset, read.log.next_offset
+            ends = read.start_offset, read.log.next_offset
             found[partition] = PartitionProgress(*partition, None, *ends)
     return [found[partition] for partition in sorted(found)]

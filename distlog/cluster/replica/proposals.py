@@ -54,6 +54,7 @@ from distlog.errors import (
     UserNotFound,
 )
 from distlog.records.partitions import TopicPartition
+from distlog.state.cleaning_commands import AbandonCleaning, CleaningCommand, FinishCleaning
 from distlog.state.commands import (
     COMMAND_COUNT_MAX,
     ENTRY_HEADER,
@@ -88,7 +89,7 @@ GATHER_TIME_MAX_S = 0.005
 
 # Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
 # could free space.  Ending a transaction frees none, but it writes to no log, and readers wait for it.
-FREEING = (TrimTopic, DeleteTopic, EndTransaction)
+FREEING = (TrimTopic, DeleteTopic, FinishCleaning, AbandonCleaning, EndTransaction)
 
 
 # Receives the outcome of a command: a future, or a callback that gets the result or the error.
@@ -481,7 +482,7 @@ def _end_of_entry(
                     attributes[partition_id] = found
         else:
             attributes.clear()
-            created_count += isinstance(command, CreateTopic)
+            created_count += isinstance(command, CreateTopic | CleaningCommand)
         if position > first and (
             size + waiting[position].size > ENTRY_SIZE_TARGET
             or batch_count + created_count > ENTRY_TOPIC_COUNT_MAX

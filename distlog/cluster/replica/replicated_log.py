@@ -21,6 +21,7 @@ from distlog.base.runtime import Clock, Worker
 from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replica.access import ReplicatedPolicy, ReplicatedUsers
+from distlog.cluster.replica.compaction import CompactionInterfaces, Compactor
 from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.leader_clock import LeaderClock
@@ -94,7 +95,7 @@ from distlog.state.settings import (
 from distlog.state.topics import Partition, Topic
 from distlog.state.transactions.aborted import Aborted, committed_batches
 from distlog.storage.journal.durability import Durability
-from distlog.storage.log import StoredBatch
+from distlog.storage.log import FoundRecord, StoredBatch
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
@@ -125,6 +126,7 @@ class ReplicatedLog:
         addresses_of: Callable[[str], Addresses],
         waiting_for: Callable[[], Sequence[str]],
         durability: Durability,
+        compaction: CompactionInterfaces,
     ) -> None:
         """Create a detached log, which refuses requests with NoLeader until `attach`.
 
@@ -176,6 +178,16 @@ class ReplicatedLog:
             leading_term=self._leading_term,
         )
         self._spills = Spills(read_worker)
+        self.compactor = Compactor(
+            interfaces=compaction,
+            clock=self.clock,
+            read_worker=read_worker,
+            propose=self._propose_as_leader,
+            aborted=self.aborted,
+            short_members=self._short_members,
+            interval_s=settings.retention_interval_s,
+            rate_max=settings.compaction_rate_max,
+        )
         # A progress message while this node opens its files; otherwise "".
         self.opening = ""
 
@@ -208,6 +220,7 @@ class ReplicatedLog:
 
     def detach(self, why: str) -> None:
         """Refuse everything with NoLeader, and say why, until the next `attach`."""
+        self.compactor.stop()
         self.proposals.abandon(why, self._refusal)
         self.groups.abandon(no_leader(why))
         # The group must not call back while it stops.
@@ -495,6 +508,7 @@ class ReplicatedLog:
         """Run the periodic work of retention and consumer groups."""
         self._trimmer.tick()
         if self.is_leader:
+            self.compactor.tick(self._state)
             self.groups.tick()
             self.transactions.tick()
 
@@ -515,6 +529,17 @@ class ReplicatedLog:
         self._check_journal(self._replica)
         return self.proposals.submit(command)
 
+    def _propose_as_leader(self, command: Command) -> asyncio.Future[Any]:
+        self._require_leadership()
+        return self._propose(command)
+
+    def _short_members(self) -> list[str]:
+        """Return the connected members whose disks are full, as the leader knows them."""
+        replica = self._replica
+        return (
+            sorted(replica.raft.followers.lacking_space) + [self._node_id] * replica.space.is_full
+        )
+
     def _check_journal(self, replica: Replica) -> None:
         journal, limit = replica.journal, self._settings.journal_size_max
         # A single entry may exceed the limit, so accept writes if the checkpoint covers the whole journal.
@@ -531,6 +556,7 @@ class ReplicatedLog:
     def leadership_changed(self) -> None:
         """Fail pending proposals and group requests if this node no longer leads, and call the `on_role_change` callbacks."""
         if not self._replica.raft.is_leader:
+            self.compactor.stop()
             cause = "leadership was lost before the append was committed"
             self.proposals.abandon(cause, self._refusal)
             self.groups.abandon(self._refusal())
@@ -545,9 +571,7 @@ class ReplicatedLog:
         """Return the readable range of a partition as this node has applied it.  Raises TopicNotFound."""
         found = self._partition(partition)
         first_open = self._state.transactions.partitions.first_open(found.partition_id)
-        return LogExtent(
-            found.log.start_offset, found.log.next_offset, found.partition_id, first_open
-        )
+        return LogExtent(found.start_offset, found.log.next_offset, found.partition_id, first_open)
 
     def settings(self, name: str) -> TopicSettings:
         """Return the settings that writes to a topic are checked against; the defaults if it does not exist."""
@@ -631,10 +655,18 @@ class ReplicatedLog:
         return await self._search_time(partition, timestamp_ms)
 
     async def _search_time(self, partition: TopicPartition, timestamp_ms: int) -> OffsetAtTime:
-        search = self._partition(partition).log.plan_time_search(timestamp_ms)
+        # Plan both at once: a compaction may move records from one log to the other while the first search waits.
+        logs = self._partition(partition).logs
+        for search in [log.plan_time_search(timestamp_ms) for log in logs]:
+            found = await self._finish(search.step, search.blocking)
+            if found.found:
+                break
+        return found
+
+    async def _finish(self, step: Callable[[], FoundRecord | None], blocking: bool) -> OffsetAtTime:
         found = None
         while found is None:
-            found = await self._run(search.step, search.blocking)
+            found = await self._run(step, blocking)
         return OffsetAtTime(found.offset, found.timestamp_ms is not None, found.timestamp_ms)
 
     async def latest_record(self, partition: TopicPartition) -> OffsetAtTime:
@@ -642,10 +674,9 @@ class ReplicatedLog:
 
         Raises TopicNotFound, CorruptBatch.  The caller must set a timeout: the search may cover days of records with old timestamps.
         """
-        search, found = self._partition(partition).log.plan_latest_search(), None
-        while found is None:
-            found = await self._read_worker.submit(search.step)
-        return OffsetAtTime(found.offset, found.timestamp_ms is not None, found.timestamp_ms)
+        searches = [log.plan_latest_search() for log in self._partition(partition).logs]
+        found = [await self._finish(search.step, blocking=True) for search in searches]
+        return max(found, key=lambda each: (each.found, each.timestamp_ms or 0))
 
     async def read(
         self,
@@ -671,13 +702,13 @@ class ReplicatedLog:
         if found is None:
             raise not_found(partition)
         end = self._end(found, uncommitted)
-        if offset < found.log.start_offset or offset >= end:
+        if offset < found.start_offset or offset >= end:
             raise OffsetOutOfRange(
                 offset=offset,
-                start_offset=found.log.start_offset,
+                start_offset=found.start_offset,
                 high_watermark=end,
             )
-        plan = found.log.plan_read(offset, size_max)
+        plan = found.log_at(offset).plan_read(offset, size_max)
         # Take the ranges before the read: a trim or a compaction may drop them while it waits.
         ranges = self._state.transactions.partitions.aborted(found.partition_id)
         is_filtered = not uncommitted and (ranges is not None or end < found.log.next_offset)
@@ -871,6 +902,7 @@ class ReplicatedLog:
     def refuse_new(self) -> None:
         """Refuse new writes and waits, and fail waiting readers and group requests.  Writes in flight continue."""
         self._closing = True
+        self.compactor.stop()
         self.tails.fail(ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S))
         self.groups.abandon(ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S))
         for callback in self._role_callbacks:
@@ -900,9 +932,11 @@ class ReplicatedLogSettings:
     waiting_reads_max: int = 20_000
     # The leader refuses proposals when the journal reaches this size.  Compaction prevents that, unless no checkpoint can be written.
     journal_size_max: int = 256 << 20
-    # The interval between retention checks.
+    # The interval between checks for retention and compaction.
     retention_interval_s: float = 10.0
     topic_defaults: TopicDefaults = TopicDefaults()  # noqa: RUF009 (its values are immutable)
+    # The bytes a second that compaction may write.
+    compaction_rate_max: int = 32 << 20
 
 
 # --- Read counters --------------------------------------------------------------------------------

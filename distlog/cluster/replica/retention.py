@@ -40,6 +40,8 @@ class Planned(NamedTuple):
 
     partition_id: int
     plan: RetentionPlan
+    # The start of the log that is searched.  A compacted partition has two, and a plan for each.
+    start_offset: int
 
 
 class Answered(NamedTuple):
@@ -54,25 +56,34 @@ def plan_partitions(partitions: Sequence[Partition], clock: LeaderClock) -> list
     planned = []
     for partition in partitions:
         retention = partition.topic.retention
-        if not retention or partition.log.start_offset == partition.log.next_offset:
+        if not _is_limited(partition) or partition.start_offset == partition.log.next_offset:
             continue
         before_ms = clock.cutoff_ms(retention.age_ms) if retention.age_ms else None
         # After a jump of the clock the cutoff stands still for a while.  The records before it have then used up their slack.
         overdue_ms = clock.wall_ms() - retention.age_ms - retention.age_ms // SLACK_PART
         slack_ms = 0 if before_ms is None else max(0, before_ms - overdue_ms)
-        plan = partition.log.plan_retention(
-            size=retention.size, before_ms=before_ms, slack_ms=slack_ms
-        )
-        planned.append(Planned(partition.partition_id, plan))
+        size = retention.size
+        for log in reversed(partition.logs):
+            plan = log.plan_retention(size=size, before_ms=before_ms, slack_ms=slack_ms)
+            planned.append(Planned(partition.partition_id, plan, log.start_offset))
+            if size and partition.clean is not None:
+                # The clean log keeps what is missing.  A segment that is partly compacted does not count.
+                whole = [each for each in log.describe() if each.base_offset >= log.start_offset]
+                size = max(1, size - sum(each.store_size for each in whole))
     return planned
 
 
+def _is_limited(partition: Partition) -> bool:
+    return bool(partition.topic.retention) and partition.topic.settings.retention_deletes
+
+
 def answer_plans(planned: Sequence[Planned]) -> list[Answered]:
-    """Run the plans.  Blocks.  A plan that fails does not stop the others."""
+    """Run the plans, and return those that ask for a trim.  Blocks.  A plan that fails does not stop the others."""
     answered = []
-    for partition_id, plan in planned:
+    for partition_id, plan, before in planned:
         try:
-            answered.append(Answered(partition_id, plan.run()))
+            if (start_offset := plan.run()) > before:
+                answered.append(Answered(partition_id, start_offset))
         except DistlogError as error:
             answered.append(Answered(partition_id, error))
     return answered
@@ -124,7 +135,7 @@ class Trimmer:
         if is_due:
             partitions = self._state_machine.partitions()
             self._round.extend(
-                [partition.partition_id for partition in partitions if partition.topic.retention]
+                [partition.partition_id for partition in partitions if _is_limited(partition)]
             )
         if self._round and not self._is_asking:
             self._ask()
@@ -138,7 +149,7 @@ class Trimmer:
             if partition is not None and partition.partition_id not in self._in_flight
         ]
         planned = plan_partitions(partitions, self._clock)
-        if any(plan.blocking for _, plan in planned):
+        if any(each.plan.blocking for each in planned):
             self._is_asking = True
             self._worker.submit(answer_plans, planned).add_done_callback(self._answered)
         else:
@@ -151,9 +162,9 @@ class Trimmer:
 
     def _trim(self, answered: Sequence[Answered]) -> None:
         for partition_id, start_offset in answered:
-            # The partition may have been deleted meanwhile, or this node may have lost leadership.
+            # The partition may have been deleted or its policy changed meanwhile, or this node may have lost leadership.
             partition = self._state_machine.partition_by_id(partition_id)
-            if partition is None or not self._is_leader():
+            if partition is None or not _is_limited(partition) or not self._is_leader():
                 continue
             if isinstance(start_offset, DistlogError):
                 logger.warning(
@@ -161,7 +172,7 @@ class Trimmer:
                     *partition.name,
                     start_offset,
                 )
-            elif start_offset > partition.log.start_offset:
+            elif start_offset > partition.start_offset and partition_id not in self._in_flight:
                 self._trim_partition(partition, start_offset)
 
     def _trim_partition(self, partition: Partition, start_offset: int) -> None:

@@ -502,11 +502,11 @@ def _describe_partition(state: StateMachine | None, partition: Partition) -> Par
     log = partition.log
     return PartitionDescription(
         partition=partition.name.partition,
-        start_offset=log.start_offset,
+        start_offset=partition.start_offset,
         high_watermark=log.next_offset,
         last_timestamp_ms=log.last_timestamp_ms,
-        size=log.size,
         unstable_count=0 if state is None else log.next_offset - state.stable_offset(partition),
+        size=partition.size,
     )
 
 

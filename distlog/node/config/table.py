@@ -376,9 +376,16 @@ class ServeConfig:
     retention_interval_s: float = setting(
         SECONDS,
         10.0,
-        "time between two searches for records that retention can remove",
+        "time between two searches for records that retention or compaction can remove",
         minimum=0.1,
         maximum=86400,
+    )
+    compaction_rate_max: int = setting(
+        BYTES,
+        32 * MIB,
+        "bytes per second that compaction writes while this node leads",
+        minimum=64 * KIB,
+        maximum=1024 * GIB,
     )
     copy_rate_max: int = setting(
         BYTES,

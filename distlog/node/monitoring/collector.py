@@ -208,6 +208,7 @@ class NodeCollector(Collector):
             _clock(samples, self._sources.node)
             _loop(samples, replica)
         _files(samples, self._sources.node)
+        _compaction(samples, self._sources.node)
         return samples.families()
 
 
@@ -326,12 +327,12 @@ class TopicTotals:
         """Add the values of all topics, which are in the order of their creation."""
         samples.put("topics", len(topics))
         for topic in topics[:TOPIC_COUNT_MAX]:
-            logs, name = [partition.log for partition in topic.partitions], topic.name
-            start_offset = sum([log.start_offset for log in logs])
-            high_watermark = sum([log.next_offset for log in logs])
+            partitions, name = topic.partitions, topic.name
+            start_offset = sum([each.start_offset for each in partitions])
+            high_watermark = sum([each.log.next_offset for each in partitions])
             samples.put("topic_start_offset", start_offset, name)
             samples.put("topic_high_watermark", high_watermark, name)
-            samples.put("topic_size_bytes", sum([log.size for log in logs]), name)
+            samples.put("topic_size_bytes", sum([each.size for each in partitions]), name)
             samples.put("topic_records", high_watermark - start_offset, name)
         if len(topics) > TOPIC_COUNT_MAX:
             others = topics[TOPIC_COUNT_MAX:]
@@ -344,10 +345,9 @@ class TopicTotals:
     def _refresh_some(self, partitions: list[Partition]) -> None:
         """Look at the next of the others: at all of ten thousand each time would hold up the node."""
         refreshed = partitions[self._position : self._position + REFRESH_COUNT]
-        logs = [partition.log for partition in refreshed]
         size, record_count = self._adding
-        size += sum(log.size for log in logs)
-        record_count += sum(log.next_offset - log.start_offset for log in logs)
+        size += sum(each.size for each in refreshed)
+        record_count += sum(each.log.next_offset - each.start_offset for each in refreshed)
         self._position += REFRESH_COUNT
         self._adding = (size, record_count)
         if self._position >= len(partitions):
@@ -419,6 +419,17 @@ def _disk(samples: MetricSamples, node: Node) -> None:
         # The disk does not answer.  The node reports this itself when it needs the disk.
         pass
     samples.put("reserve_max_bytes", node.reserve.size)
+
+
+def _compaction(samples: MetricSamples, node: Node) -> None:
+    compactor = node.replicated_log.compactor
+    samples.put("compaction_backlog_bytes", compactor.backlog_size)
+    samples.put("compaction_backlog_age_seconds", compactor.backlog_age_s)
+    for result, count in compactor.pass_counts.items():
+        samples.put("compaction_passes_total", count, result)
+    samples.put("compaction_read_records_total", compactor.read_count)
+    samples.put("compaction_kept_records_total", compactor.kept_count)
+    samples.put("compaction_written_bytes_total", compactor.written_size)
 
 
 def _files(samples: MetricSamples, node: Node) -> None:

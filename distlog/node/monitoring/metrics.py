@@ -422,6 +422,23 @@ CHAPTERS = (
         ),
     ),
     MetricGroup(
+        "Compaction",
+        (
+            _gauge(
+                "compaction_backlog_bytes",
+                "Bytes that wait for compaction in the partitions that are due; 0 on followers.",
+            ),
+            _gauge(
+                "compaction_backlog_age_seconds",
+                "The longest time for which a partition has been due without a finished pass; 0 on followers.",
+            ),
+            _counter("compaction_passes", "Passes of this node: finished, and failed.", "result"),
+            _counter("compaction_read_records", "Records that finished passes have examined."),
+            _counter("compaction_kept_records", "Records that they have kept."),
+            _counter("compaction_written_bytes", "Bytes that they have written."),
+        ),
+    ),
+    MetricGroup(
         "Other nodes",
         (
             _counter("peer_bytes", "Bytes to and from the other nodes.", "direction"),

@@ -25,15 +25,18 @@ def encode_batch(
     timestamp_ms: int,
     attributes: int = 0,
     greatest_delta_ms: int = 0,
+    offset_count: int = 0,
 ) -> bytes:
     """Return a batch of encoded records.
 
-    timestamp_ms: the time that the records' timestamp deltas count from.  attributes: their compression.
+    timestamp_ms: the time that the records' timestamp deltas count from.  attributes: their compression.  offset_count: the
+    offsets that the batch covers, if there are gaps between its records.
     """
     size = HEADER_SIZE - SIZE_START + len(records)
     first = (base_offset, size, leader_epoch, MAGIC)
     greatest_ms = timestamp_ms + greatest_delta_ms
-    last = (attributes, record_count - 1, timestamp_ms, greatest_ms, -1, -1, -1, record_count)
+    last_delta = (offset_count or record_count) - 1
+    last = (attributes, last_delta, timestamp_ms, greatest_ms, -1, -1, -1, record_count)
     covered = HEADER.pack(*first, 0, *last)[ATTRIBUTES_POSITION:]
     crc = google_crc32c.extend(google_crc32c.value(covered), records)
     return HEADER.pack(*first, crc, *last) + records

@@ -19,6 +19,7 @@ from distlog.records.kafka.header import (
     SIZE_START,
 )
 from distlog.records.kafka.reading import StoredRecords
+from distlog.records.kafka.records import KafkaRecord
 
 
 class FetchableBatch(StoredRecords, Protocol):
@@ -77,18 +78,27 @@ def encoded_records(frames: bytes | memoryview, record_count: int, attributes: i
     """Return the records of gRPC clients as Kafka encodes them."""
     data = split_exactly(bytes(frames), record_count)
     if attributes & ATTRIBUTE_STRUCTURED:
-        return b"".join(map(_encode_structured, range(len(data)), data))
+        return b"".join([encode_record(index, *_fields(each)) for index, each in enumerate(data)])
     return encode_values(data)
 
 
-def _encode_structured(index: int, data: bytes) -> bytes:
-    """Return a record that is stored as a `Record` message."""
+def native_records(stored: StoredRecords) -> list[KafkaRecord]:
+    """Return the records of gRPC clients as a Kafka consumer sees them.  Raises ValueError if the frames are malformed."""
+    data, time_ms = split_exactly(bytes(stored.frames), stored.record_count), stored.timestamp_ms
+    records = enumerate(data, stored.base_offset)
+    if stored.attributes & ATTRIBUTE_STRUCTURED:
+        return [KafkaRecord(offset, *_fields(each), time_ms) for offset, each in records]
+    return [KafkaRecord(offset, value, None, (), time_ms) for offset, value in records]
+
+
+def _fields(data: bytes) -> tuple[bytes, bytes | None, tuple[tuple[str, bytes], ...]]:
+    """Return value, key and headers of a record that is stored as a `Record` message."""
     try:
         record = log_pb2.Record.FromString(data)
     except DecodeError:
         # The producer sent no such message.  All readers get the bytes as the value.
-        return encode_record(index, data)
+        return data, None, ()
     key = record.key if record.HasField("key") else None
     # The check is faster than a loop over none.
-    headers = [(each.name, each.value) for each in record.headers] if record.headers else ()
-    return encode_record(index, record.value, key, headers)
+    headers = tuple([(each.name, each.value) for each in record.headers]) if record.headers else ()
+    return record.value, key, headers

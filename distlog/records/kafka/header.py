@@ -26,6 +26,8 @@ ATTRIBUTES_POSITION = 21
 LAST_OFFSET_DELTA = struct.Struct(">i")
 LAST_OFFSET_DELTA_POSITION = 23
 FIRST_TIMESTAMP_POSITION, GREATEST_TIMESTAMP_POSITION = 27, 35
+# A batch covers at most this many offsets.
+OFFSET_COUNT_MAX = (1 << 31) - 1
 
 CODEC_MASK = 0b111
 # The time of the records is greatest_timestamp, set by the broker.

@@ -84,6 +84,11 @@ def records_of(stored: StoredRecords, offsets: range | None = None) -> Iterator[
             yield from records
 
 
+def batch_records(batch: bytes, base_offset: int) -> Iterable[KafkaRecord]:
+    """Return the records of one Kafka batch of a log.  Raises BatchRefused if they are malformed."""
+    return _records(_unpacked(batch), base_offset)
+
+
 def has_gaps(stored: StoredRecords) -> bool:
     """Tell whether a stored batch has an offset without a record.  Reads only the headers of its Kafka batches."""
     return bool(stored.attributes & ATTRIBUTE_KAFKA) and any(

@@ -17,15 +17,18 @@ from dataclasses import replace
 
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX, PREFIX_SIZE, crc32c
 from distlog.records.kafka.control import control_batch, control_payload
-from distlog.records.kafka.header import ATTRIBUTES_POSITION, CONTROL, TRANSACTIONAL
+from distlog.records.kafka.header import (
+    ATTRIBUTES_POSITION,
+    CONTROL,
+    OFFSET_COUNT_MAX,
+    TRANSACTIONAL,
+)
 from distlog.storage.stored_batch import StoredBatch
 
 # owner, first offset, end offset.  The owner is a producer id, or the complement of the offset of a spill, which is negative.
 ROW = struct.Struct("<qQQ")
 # The fields of a Kafka batch from its attributes to its producer id.
 ATTRIBUTES_AND_PRODUCER = struct.Struct(">h20xq")
-# A Kafka batch covers at most this many offsets.
-OFFSET_COUNT_MAX = (1 << 31) - 1
 
 
 class AbortedRanges:
@@ -85,6 +88,11 @@ class Aborted:
         for owner, first, end in map(ROW.unpack, ranges.pointers):
             if first < self._end and self._first < end:
                 self.unread.append(~owner)
+
+    def encoded(self) -> list[bytes]:
+        """Return the rows of each part, without pointers, for another process."""
+        assert not self.unread, "the spills were read"
+        return [b"".join(part.ranges) for part in self._parts]
 
     def hides(self, frames: bytes | memoryview, position: int, offset: int) -> bool:
         """Tell whether the frame at `position`, a Kafka batch that begins at `offset`, is aborted or a control batch."""

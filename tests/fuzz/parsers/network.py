@@ -39,7 +39,13 @@ from distlog.records.block import Block
 from distlog.server.grpc.consume import structured_response
 from distlog.server.grpc.produce import parse_request
 from distlog.server.grpc.requests import check_topic, parse
-from distlog.state.commands import decode_entry
+from distlog.state.cleaning_commands import (
+    AbandonCleaning,
+    AppendCleaned,
+    BeginCleaning,
+    FinishCleaning,
+)
+from distlog.state.commands import decode_entry, encode_entry
 from distlog.state.configuration import (
     Configuration,
     decode_configuration_entry,
@@ -57,6 +63,7 @@ from tests.fuzz.parsers.parser import (
     sealed,
 )
 from tests.fuzz.recording import recorded
+from tests.support.gaps import sparse_batch
 
 MEMBER = {
     "Name": "n1.5",
@@ -155,6 +162,7 @@ def peer_parsers() -> list[Parser[bytes]]:
         Parser(
             "entry", [(GOLDEN / "entry").read_bytes()], decode_entry, broken_entry, changed_bytes
         ),
+        Parser("compaction entry", [cleaning_entry()], decode_entry, broken_entry, changed_bytes),
         Parser(
             "configuration entry",
             [encode_configuration_entry(configuration, 5)],
@@ -396,3 +404,10 @@ def finding_parsers() -> list[Parser[bytes]]:
             protobuf_field,
         ),
     ]
+
+
+def cleaning_entry() -> bytes:
+    block = Block.from_kafka(sparse_batch({4: (b"k", b"v")}, 5))
+    output = AppendCleaned(2, 9, 0, 1000, 1, block)
+    commands = [BeginCleaning(2, 0), output, FinishCleaning(2, 9, 5, 5), AbandonCleaning(2, 9)]
+    return encode_entry(commands, 1000)

@@ -22,7 +22,7 @@ def with_hidden_log() -> Replica:
     replica = Replica()
     replica.apply(RaiseLevel(4), CreateTopic("t", SegmentLimits(4096, 16)))
     topics = replica.machine._topics
-    hidden = topics.create_hidden(replica.partition("t"), Role.ABORTED, LOG_ID, 2, start_offset=7)
+    hidden = topics.create_hidden(replica.partition("t"), Role.CLEANING, LOG_ID, 2, start_offset=7)
     for value in (b"a", b"b", b"c"):
         block = Block.from_records([value * 3000])
         topics.append_hidden(hidden, block, timestamp_ms=0, raft_index=2, term=1)
@@ -32,13 +32,13 @@ def with_hidden_log() -> Replica:
 def test_checkpointed_log_survives_a_crash() -> None:
     replica = with_hidden_log()
     replica.checkpoint()
-    log = replica.after_crash(Random(1)).partition("t").hidden[Role.ABORTED].log
+    log = replica.after_crash(Random(1)).partition("t").hidden[Role.CLEANING].log
     assert [log.read_record(offset)[:1] for offset in range(7, 10)] == [b"a", b"b", b"c"]
 
 
 def test_trimmed_segments_go_with_the_checkpoint() -> None:
     replica = with_hidden_log()
-    replica.machine._topics.trim_hidden(replica.partition("t").hidden[Role.ABORTED], 9, 2)
+    replica.machine._topics.trim_hidden(replica.partition("t").hidden[Role.CLEANING], 9, 2)
     replica.checkpoint()
     stores = [name for name in files(replica) if name.startswith(f"{LOG_ID:020d}/0")]
     assert {name.split("/")[1][:20] for name in stores} == {f"{9:020d}"}

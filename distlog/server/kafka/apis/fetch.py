@@ -203,6 +203,9 @@ async def _read_one(
         parts = await _frames_of(context, batch, wanted.offset, room, is_first=is_first)
         if not parts:
             return sum(len(each.frames) for each in batches[number:])
+        if wanted.size and INT64.unpack_from(parts[0])[0] < wanted.offset:
+            # Compaction has merged batches since the last read.  Some clients would deliver the records of the overlap twice.
+            return 0
         size = sum(map(len, parts))
         wanted.parts += parts
         wanted.size += size

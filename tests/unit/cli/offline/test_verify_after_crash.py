@@ -92,10 +92,13 @@ def start(disk: SimulatedDisk) -> None:
 
 def is_synced_ahead(disk: SimulatedDisk, look: DirectorySurvey) -> bool:
     """Tell whether a log was synced beyond its checkpoint."""
+    known = look.checkpoint.marks() if look.checkpoint else {}
     marks = [
-        (MarkFile.open(disk, each.log.path), each.image) for each in look.partitions if each.image
+        (MarkFile.open(disk, each.log.path), known[each.partition_id])
+        for each in look.partitions
+        if each.partition_id in known
     ]
-    return any(own is not None and own.mark != image.mark for own, image in marks)
+    return any(own is not None and own.mark != mark for own, mark in marks)
 
 
 @pytest.mark.slow

@@ -1,0 +1,291 @@
+"""The cleaner: reads a partition's segments, and yields the records that compaction keeps.
+
+    1. Map each key of the dirty range to its last offset.  The pass ends where the map is full.
+    2. Read the clean log and the mapped range.  Keep each record that no later one replaces, unless it is an expired tombstone.
+
+The last record of the range always stays, even a tombstone: some readers are ready only when they have seen the last offset.  Records
+without a key stay, too.  Aborted records never enter the map or the output.
+
+A job is plain data and the cleaner only reads files, so it can run in another process.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import blake2b
+from typing import NamedTuple
+
+import numpy as np
+
+from distlog.base.disk import Disk
+from distlog.errors import CorruptBatch
+from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
+from distlog.records.kafka import BatchRefused, KafkaRecord
+from distlog.records.kafka.fetching import native_records
+from distlog.records.kafka.header import CODEC_MASK, HEADER
+from distlog.records.kafka.reading import batch_records, kafka_batches
+from distlog.records.kafka.sparse import SparseBatches
+from distlog.state.transactions.aborted import Aborted, AbortedRanges, split_rows
+from distlog.storage.segment import Segment, SegmentCache
+from distlog.storage.segment_files import Extent
+from distlog.storage.stored_batch import StoredBatch
+
+# A dict doubles its table above 1,398,101 keys.  Up to there, the map takes at most 200 MiB.
+KEY_COUNT_MAX = 1_390_000
+# The map holds a digest instead of a longer key.  A digest has one byte more, so it cannot equal a key in the map.
+KEY_SIZE_MAX = 32
+READ_SIZE = 1 << 20
+# Uncompressed bytes of one output batch.  Each is one Raft entry, for which the writes of clients wait.
+BATCH_SIZE = 128 << 10
+
+
+class SegmentSource(NamedTuple):
+    """A segment as it was when the pass was planned.  Its files may grow meanwhile."""
+
+    directory: str
+    base_offset: int
+    next_offset: int
+    store_size: int
+    batch_count: int
+    unindexed_count: int
+
+
+class CleaningJob(NamedTuple):
+    """One pass over one partition."""
+
+    # The clean log holds [start_offset, dirty_offset), and the partition's own log the rest.
+    clean: Sequence[SegmentSource]
+    dirty: Sequence[SegmentSource]
+    start_offset: int
+    dirty_offset: int
+    # The pass ends here at the latest.  No transaction below it is open, and no Kafka batch or block spans it.
+    end_offset: int
+    # Tombstones of the clean log below this offset have expired.
+    tombstone_horizon: int = 0
+    # An output batch expires as a whole, so it joins only input of one period of this length.  0: any input.
+    period_ms: int = 0
+    # The aborted ranges of the dirty range, from `Aborted.encoded`.
+    aborted: Sequence[bytes] = ()
+    key_count_max: int = KEY_COUNT_MAX
+    batch_size: int = BATCH_SIZE
+
+
+class CleanBatch(NamedTuple):
+    """The next Kafka batch of the output, with the time and the term of its last input."""
+
+    block: Block
+    timestamp_ms: int
+    term: int
+
+
+class PassEnd(NamedTuple):
+    """The output is complete.  If there was none, the pass had nothing to do."""
+
+    end_offset: int
+    # The first tombstone in the output, other than its last record; `end_offset` if there is none.
+    tombstone_offset: int
+    # The records that the pass has examined, and those of them in the output.
+    read_count: int
+    kept_count: int
+
+
+# None is a sign of life, about once for each READ_SIZE.
+Step = CleanBatch | PassEnd | None
+
+
+class _Frame(NamedTuple):
+    """A Kafka batch, or a stored batch of other records."""
+
+    row: StoredBatch
+    base_offset: int
+    next_offset: int
+    # None unless it is a Kafka batch.
+    kafka: bytes | None
+    # The store that it is in.
+    path: str
+
+
+def clean(disk: Disk, job: CleaningJob) -> Iterator[Step]:
+    """Yield the output of a pass, and last its `PassEnd`.  Each step blocks.  Raises CorruptBatch and the errors of the disk."""
+    return _Pass(disk, job).run()
+
+
+class _Pass:
+    def __init__(self, disk: Disk, job: CleaningJob) -> None:
+        self._disk = disk
+        self._job = job
+        self._aborted = Aborted(None, job.dirty_offset, job.end_offset)
+        for rows in job.aborted:
+            self._aborted.add(AbortedRanges(split_rows(rows)))
+        # The last offset of each key in the mapped range, and the offsets of its records without a key.
+        self._latest: dict[bytes, int] = {}
+        self._keyless = array("q")
+        # One past the last record of the mapped range.
+        self._end_offset = job.dirty_offset
+        self._batches = SparseBatches(job.start_offset, job.batch_size)
+        # The input row of the last record that was kept.
+        self._row: StoredBatch | None = None
+        self._tombstone_offset: int | None = None
+        self._read_count = self._kept_count = 0
+
+    def run(self) -> Iterator[Step]:
+        job = self._job
+        yield from self._map()
+        if self._end_offset > job.dirty_offset or job.tombstone_horizon > job.start_offset:
+            yield from self._copy_clean()
+            yield from self._copy_dirty()
+            yield from self._output(self._batches.flush())
+            assert self._batches.next_offset == self._end_offset, "the last record stays"
+        first = self._end_offset if self._tombstone_offset is None else self._tombstone_offset
+        yield PassEnd(self._end_offset, first, self._read_count, self._kept_count)
+
+    def _map(self) -> Iterator[None]:
+        job, latest, keyless = self._job, self._latest, self._keyless
+        for frame in self._frames(job.dirty, job.dirty_offset, job.end_offset):
+            if frame is None:
+                yield None
+                continue
+            count = len(latest) + len(keyless)
+            if count and count + frame.next_offset - frame.base_offset > job.key_count_max:
+                return
+            if frame.kafka and self._aborted.hides(frame.kafka, -PREFIX_SIZE, frame.base_offset):
+                continue
+            records = _records(frame, job.dirty_offset)
+            for offset, _, key, _, _ in records:
+                if key is None:
+                    keyless.append(offset)
+                else:
+                    latest[key if len(key) <= KEY_SIZE_MAX else _digest(key)] = offset
+            if records:
+                self._read_count += len(records)
+                self._end_offset = records[-1].offset + 1
+
+    def _copy_clean(self) -> Iterator[Step]:
+        job, latest = self._job, self._latest
+        horizon = min(job.tombstone_horizon, self._end_offset - 1)
+        for frame in self._frames(job.clean, job.start_offset, job.dirty_offset):
+            if frame is None:
+                yield None
+                continue
+            records = _records(frame, job.start_offset)
+            self._read_count += len(records)
+            kept = [
+                record
+                for record in records
+                if (key := record.key) is None
+                or (
+                    (key if len(key) <= KEY_SIZE_MAX else _digest(key)) not in latest
+                    and (record.value is not None or record.offset >= horizon)
+                )
+            ]
+            yield from self._keep(frame, kept)
+
+    def _copy_dirty(self) -> Iterator[Step]:
+        """Copy the records that the map names.  A frame without any is not unpacked."""
+        job, latest = self._job, self._latest
+        keyed = np.fromiter(latest.values(), dtype=np.int64, count=len(latest))
+        latest.clear()
+        survivors = np.sort(np.concatenate((keyed, np.array(self._keyless, dtype=np.int64))))
+        if not len(survivors):
+            return
+        first = 0
+        for frame in self._frames(job.dirty, int(survivors[0]), self._end_offset):
+            if frame is None:
+                yield None
+            elif survivors[first] < frame.next_offset:
+                end = int(survivors.searchsorted(frame.next_offset))
+                wanted = set(survivors[first:end].tolist())
+                records = _records(frame, job.dirty_offset)
+                kept = [record for record in records if record.offset in wanted]
+                assert len(kept) == len(wanted), "both readings find the same records"
+                yield from self._keep(frame, kept)
+                first = end
+
+    def _keep(self, frame: _Frame, records: Sequence[KafkaRecord]) -> Iterator[CleanBatch]:
+        if not records:
+            return
+        period_ms, before, row = self._job.period_ms, self._row, frame.row
+        if (
+            period_ms
+            and before
+            and before.timestamp_ms // period_ms < row.timestamp_ms // period_ms
+        ):
+            yield from self._output(self._batches.flush())
+        self._row = row
+        self._kept_count += len(records)
+        if self._tombstone_offset is None:
+            last = self._end_offset - 1
+            found = (r.offset for r in records if r.value is None and r.key is not None)
+            self._tombstone_offset = next((each for each in found if each < last), None)
+        codec = HEADER.unpack_from(frame.kafka)[5] & CODEC_MASK if frame.kafka else 0
+        yield from self._output(self._batches.add(records, codec))
+
+    def _output(self, batches: Iterable[bytes]) -> Iterator[CleanBatch]:
+        for batch in batches:
+            assert self._row is not None
+            yield CleanBatch(Block.from_kafka(batch), self._row.timestamp_ms, self._row.term)
+
+    def _frames(
+        self, sources: Sequence[SegmentSource], offset: int, end: int
+    ) -> Iterator[_Frame | None]:
+        """Yield the frames that overlap [offset, end), and None after each read."""
+        for source in sources:
+            segment = _segment(self._disk, source)
+            while offset < min(end, source.next_offset):
+                assert offset >= source.base_offset, "the segments of a log follow each other"
+                try:
+                    frames = [
+                        frame
+                        for row in segment.read(offset, READ_SIZE)
+                        for frame in _split(row, segment.path)
+                    ]
+                except (CorruptBatch, BatchRefused) as error:
+                    raise _damage(segment.path, offset, error) from error
+                for frame in frames:
+                    if frame.next_offset > offset and frame.base_offset < end:
+                        yield frame
+                offset = frames[-1].next_offset
+                yield None
+        assert offset >= end, "the segments cover the range"
+
+
+def _segment(disk: Disk, source: SegmentSource) -> Segment:
+    # Its cache keeps no files, so none stay open if the pass is given up.
+    segment = Segment(disk, source.directory, source.base_offset, SegmentCache(open_max=0))
+    segment.measure(
+        Extent(source.batch_count, source.next_offset, source.store_size, 0, source.unindexed_count)
+    )
+    return segment
+
+
+def _split(row: StoredBatch, path: str) -> Iterator[_Frame]:
+    if not row.attributes & ATTRIBUTE_KAFKA:
+        yield _Frame(row, row.base_offset, row.next_offset, None, path)
+        return
+    for first, end, start, stop in kafka_batches(row):
+        yield _Frame(row, first, end, row.frames[start:stop], path)
+
+
+def _records(frame: _Frame, start_offset: int) -> list[KafkaRecord]:
+    """Return the records of a frame that are not trimmed."""
+    try:
+        if frame.kafka is None:
+            records = native_records(frame.row)
+        else:
+            records = list(batch_records(frame.kafka, frame.base_offset))
+    except (BatchRefused, ValueError) as error:
+        raise _damage(frame.path, frame.base_offset, error) from error
+    if frame.base_offset < start_offset:
+        return [record for record in records if record.offset >= start_offset]
+    return records
+
+
+def _damage(path: str, offset: int, error: Exception) -> CorruptBatch:
+    position = error.position if isinstance(error, CorruptBatch) else 0
+    problem = error.problem if isinstance(error, CorruptBatch) else f"at offset {offset}: {error}"
+    return CorruptBatch(path=path, position=position, problem=problem)
+
+
+def _digest(key: bytes) -> bytes:
+    return blake2b(key, digest_size=KEY_SIZE_MAX + 1).digest()

@@ -1,0 +1,434 @@
+"""Compaction on the leader: finds the partitions that are due, runs the cleaner on one at a time, and proposes its output.
+
+    tick -> survey: measure each compacted partition [worker] -> the queue of due partitions, oldest first
+         -> pass: cleaner [another process] -> BeginCleaning, AppendCleaned ..., FinishCleaning
+
+Only the leader decides, by its own clock.  If it loses leadership, the pass ends, and the next leader deletes the output and starts
+again.  A pass needs room for a second copy of the live records, so the leader gives it up when the disk of any member is short.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Protocol
+
+from distlog.base.disk import Disk
+from distlog.base.runtime import Worker
+from distlog.cluster.replica.cleaner import CleaningJob, PassEnd, SegmentSource, Step, clean
+from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.replica.retention import SLACK_PART
+from distlog.errors import CorruptBatch, DistlogError, Overloaded
+from distlog.state.checkpoint import Role
+from distlog.state.cleaning_commands import (
+    AbandonCleaning,
+    AppendCleaned,
+    BeginCleaning,
+    FinishCleaning,
+)
+from distlog.state.commands import Command
+from distlog.state.configs import Compaction
+from distlog.state.machine import StateMachine
+from distlog.state.topics import Partition
+from distlog.state.transactions.aborted import Aborted
+from distlog.storage.backlog import Backlog, measure_backlog
+from distlog.storage.log import Log
+
+logger = logging.getLogger("distlog.consensus.compaction")
+
+# The dirty ratio counts only from this many dirty bytes on, or from the size of a segment if that is smaller.
+DIRTY_SIZE_MIN = 1 << 20
+# A pass rewrites the whole clean log.  Passes that `segment.ms` or tombstones ask for rewrite at most this many bytes a second on average.
+IDLE_RATE_MAX = 256 << 10
+# The longest pause before a partition's next pass after a failure.  The first pause is one interval, and each further failure doubles it.
+PAUSE_MAX_S = 600.0
+# A pass waits for an overloaded node this often, before it fails.
+OVERLOADED_COUNT_MAX, OVERLOADED_PAUSE_S = 600, 0.1
+# The partitions that a survey examines in one step of the event loop.
+PARTITIONS_PER_STEP = 256
+
+
+class Cleaner(Protocol):
+    """Runs the passes of cleaner.py, one at a time."""
+
+    def steps(self, job: CleaningJob) -> Iterator[Step]:
+        """Return the steps of a pass.  Take each in the worker.  They raise DistlogError or OSError."""
+
+    def interrupt(self) -> None:
+        """Make a step that is running end soon."""
+
+    def release(self) -> None:
+        """Free everything that passes have used.  Call it in the worker."""
+
+
+class LocalCleaner:
+    """Runs passes in the worker's thread.  That slows the event loop down, because they share the interpreter's lock."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+
+    def steps(self, job: CleaningJob) -> Iterator[Step]:
+        return clean(self._disk, job)
+
+    def interrupt(self) -> None:
+        """Steps are short."""
+
+    def release(self) -> None:
+        """Nothing is kept between two steps but the generator."""
+
+
+@dataclass(frozen=True, slots=True)
+class CompactionInterfaces:
+    """What the `Compactor` needs from its node."""
+
+    cleaner: Cleaner
+    # Called at most once, for the first pass.
+    make_worker: Callable[[], Worker]
+    # The bytes that a pass may still write to this node's disk.
+    free_size: Callable[[], int]
+
+
+class _ShortOfSpace(Exception):
+    """A member's disk has no room for the output."""
+
+
+@dataclass(slots=True)
+class _Due:
+    """A partition that waits for a pass, or is in one.  Times are monotonic."""
+
+    since: float
+    dirty_size: int
+    # After a failure: the pause, and its end.
+    pause_s: float = 0.0
+    retry_at: float = 0.0
+
+
+class Compactor:
+    """Compacts the partitions that this node leads.  It lives as long as the node."""
+
+    def __init__(
+        self,
+        *,
+        interfaces: CompactionInterfaces,
+        clock: LeaderClock,
+        read_worker: Worker,
+        propose: Callable[[Command], asyncio.Future[Any]],
+        aborted: Callable[[Partition, int, int], Awaitable[Aborted]],
+        short_members: Callable[[], list[str]],
+        interval_s: float,
+        rate_max: int,
+    ) -> None:
+        """propose(command): returns a future of the result, or raises immediately.  short_members(): the members whose disks are full.
+
+        interval_s: the time between two surveys.  rate_max: the bytes a second that passes may propose.
+        """
+        self._interfaces = interfaces
+        self._clock = clock
+        self._read_worker = read_worker
+        self._propose = propose
+        self._aborted = aborted
+        self._short_members = short_members
+        self._interval_s = interval_s
+        self._rate_max = rate_max
+        self._survey_at = clock.monotonic() + interval_s
+        self._surveying: asyncio.Task[None] | None = None
+        self._cleaning: asyncio.Task[None] | None = None
+        # All three by partition id.  The queue is in the order in which the partitions became due.
+        self._queue: dict[int, _Due] = {}
+        # The last measurement with its start offset, if it reached the last stable offset.  A quiet partition is not read again.
+        self._measured: dict[int, tuple[int, Backlog]] = {}
+        # The end of a dirty range in which a pass found no committed record.
+        self._fruitless: dict[int, int] = {}
+        # The partition that is in a pass; None if there is none.
+        self._current: Partition | None = None
+        # The cleaner may hold a process.
+        self._is_cleaner_used = False
+        self.pass_counts: Counter[str] = Counter(finished=0, failed=0)
+        # Totals of the finished passes: records examined and kept, and bytes written.
+        self.read_count = self.kept_count = self.written_size = 0
+
+    @cached_property
+    def _worker(self) -> Worker:
+        return self._interfaces.make_worker()
+
+    @property
+    def backlog_size(self) -> int:
+        """The dirty bytes of the partitions that are due."""
+        return sum(each.dirty_size for each in self._queue.values())
+
+    @property
+    def backlog_age_s(self) -> float:
+        """How long the first partition in the queue has been due."""
+        now = self._clock.monotonic()
+        return now - next((each.since for each in self._queue.values()), now)
+
+    def tick(self, state: StateMachine) -> None:
+        """Start a survey or the passes when they are due.  Call it often while this node leads.  Raises the error of a broken task."""
+        now = self._clock.monotonic()
+        if _is_idle(self._surveying) and now >= self._survey_at:
+            self._survey_at = now + self._interval_s
+            self._surveying = _start(self._survey(state))
+        if _is_idle(self._cleaning) and self._next_due() is not None:
+            self._cleaning = _start(self._clean_all(state))
+
+    def stop(self) -> None:
+        """End the survey and the pass, because this node does not lead any more."""
+        for task in (self._surveying, self._cleaning):
+            if task is not None:
+                task.cancel()
+        self._surveying = self._cleaning = self._current = None
+        self._queue.clear()
+        self._release_cleaner()
+
+    def _release_cleaner(self) -> None:
+        if self._is_cleaner_used:
+            self._is_cleaner_used = False
+            self._interfaces.cleaner.interrupt()
+            self._worker.submit(self._interfaces.cleaner.release)
+
+    # --- Which partitions are due ----------------------------------------------------------------
+
+    async def _survey(self, state: StateMachine) -> None:
+        partitions = [
+            partition
+            for topic in state.topics()
+            for partition in topic.partitions
+            if topic.settings.compaction is not None or Role.CLEANING in partition.hidden
+        ]
+        known = {partition.partition_id for partition in partitions}
+        for table in (self._queue, self._measured, self._fruitless):
+            for partition_id in table.keys() - known:
+                del table[partition_id]
+        for number, partition in enumerate(partitions, 1):
+            if number % PARTITIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+            if partition is not self._current:
+                await self._abandon(partition)
+            try:
+                backlog = await self._backlog_if_due(state, partition)
+            except DistlogError:
+                # The pass reports the problem.
+                backlog = Backlog(0, partition.log.size)
+            if backlog is None:
+                self._queue.pop(partition.partition_id, None)
+            else:
+                due = _Due(self._clock.monotonic(), 0)
+                self._queue.setdefault(partition.partition_id, due).dirty_size = backlog.size
+
+    async def _backlog_if_due(self, state: StateMachine, partition: Partition) -> Backlog | None:
+        """Return what a pass may clean now, or None if no pass is due.  Raises CorruptBatch and the errors of the disk."""
+        settings, start = partition.topic.settings.compaction, partition.log.start_offset
+        if settings is None or not _exists(state, partition):
+            return None
+        backlog = await self._measure(partition, settings, state.stable_offset(partition))
+        if not _exists(state, partition) or partition.log.start_offset != start:
+            # It was trimmed meanwhile.  The next survey measures it again.
+            return None
+        return backlog if self._is_due(partition, settings, backlog) else None
+
+    async def _measure(self, partition: Partition, settings: Compaction, end: int) -> Backlog:
+        log, partition_id = partition.log, partition.partition_id
+        start = log.start_offset
+        before_ms = self._clock.cutoff_ms(settings.min_lag_ms) if settings.min_lag_ms else None
+        is_paused = settings.min_lag_ms and before_ms is None
+        if start >= end or is_paused or self._fruitless.get(partition_id) == end:
+            return Backlog(start)
+        known_start, backlog = self._measured.get(partition_id, (-1, Backlog(0)))
+        is_old = before_ms is None or log.last_timestamp_ms <= before_ms
+        if (known_start, backlog.end_offset) != (start, end) or not is_old:
+            with log.hold(start, end):
+                backlog = await self._read_worker.submit(
+                    measure_backlog, log.frozen_segments(), start, end, before_ms
+                )
+            self._measured[partition_id] = start, backlog
+        return backlog
+
+    def _is_due(self, partition: Partition, settings: Compaction, backlog: Backlog) -> bool:
+        clean_size = partition.clean.size if partition.clean is not None else 0
+        is_rested = not clean_size or self._has_passed(
+            1000 * clean_size // IDLE_RATE_MAX, partition.tombstones.finished_ms
+        )
+        if is_rested and self._tombstone_horizon(partition):
+            return True
+        if not backlog.size:
+            return False
+        is_dirty = backlog.size >= settings.dirty_ratio * (backlog.size + clean_size)
+        size_min = min(DIRTY_SIZE_MIN, partition.topic.limits.store_size_max)
+        return (
+            (is_dirty and backlog.size >= size_min)
+            or ((is_dirty or is_rested) and self._has_passed(settings.segment_ms, backlog.first_ms))
+            or self._has_passed(settings.max_lag_ms, backlog.first_ms)
+        )
+
+    def _has_passed(self, duration_ms: int, since_ms: int) -> bool:
+        cutoff_ms = self._clock.cutoff_ms(duration_ms)
+        return cutoff_ms is not None and since_ms <= cutoff_ms
+
+    def _tombstone_horizon(self, partition: Partition) -> int:
+        """Return the offset below which tombstones have expired; 0 if the clean log has no such tombstone."""
+        settings, tombstones = partition.topic.settings.compaction, partition.tombstones
+        cutoff_ms = self._clock.cutoff_ms(settings.delete_retention_ms) if settings else None
+        horizon = 0 if cutoff_ms is None else tombstones.horizon(cutoff_ms)
+        return horizon if horizon > max(tombstones.first_offset, partition.start_offset) else 0
+
+    # --- Passes ----------------------------------------------------------------------------------
+
+    def _next_due(self) -> int | None:
+        now = self._clock.monotonic()
+        return next((each for each, due in self._queue.items() if due.retry_at <= now), None)
+
+    async def _clean_all(self, state: StateMachine) -> None:
+        while (partition_id := self._next_due()) is not None:
+            self._current = partition = state.partition_by_id(partition_id)
+            if partition is None or await self._try_pass(state, partition):
+                self._queue.pop(partition_id, None)
+            elif (due := self._queue.get(partition_id)) is not None:
+                due.pause_s = min(PAUSE_MAX_S, 2 * due.pause_s or self._interval_s)
+                due.retry_at = self._clock.monotonic() + due.pause_s
+            self._current = None
+        self._release_cleaner()
+
+    async def _try_pass(self, state: StateMachine, partition: Partition) -> bool:
+        """Run a pass if it is still due.  Return False if it has failed."""
+        try:
+            backlog = await self._backlog_if_due(state, partition)
+            if backlog is not None:
+                await self._pass(state, partition, backlog.end_offset)
+            return True
+        except (DistlogError, OSError, _ShortOfSpace) as error:
+            self._release_cleaner()
+            if isinstance(error, CorruptBatch):
+                state.note_damaged(error.path)
+            if _exists(state, partition) and partition.topic.settings.compaction is not None:
+                self.pass_counts["failed"] += 1
+                logger.warning(
+                    "compaction failed and will be retried: fix the reported problem if it lasts topic=%s partition=%d problem=%s",
+                    *partition.name,
+                    error,
+                )
+        await self._abandon(partition)
+        return False
+
+    async def _pass(self, state: StateMachine, partition: Partition, end_offset: int) -> None:
+        began_at = self._clock.monotonic()
+        self._require_space(partition.clean.size if partition.clean is not None else 0)
+        aborted = await self._aborted(partition, partition.log.start_offset, end_offset)
+        if not _exists(state, partition):
+            return
+        job = plan_pass(partition, end_offset, self._tombstone_horizon(partition), aborted)
+        with ExitStack() as held:
+            for log in partition.logs:
+                held.enter_context(log.hold(0, log.next_offset))
+            self._is_cleaner_used = True
+            log_id, end, size = await self._write_output(partition, job)
+        if not log_id:
+            self._fruitless[partition.partition_id] = end_offset
+            return
+        await self._commit(
+            FinishCleaning(partition.partition_id, log_id, end.end_offset, end.tombstone_offset)
+        )
+        self.pass_counts["finished"] += 1
+        self.read_count += end.read_count
+        self.kept_count += end.kept_count
+        self.written_size += size
+        logger.info(
+            "compacted topic=%s partition=%d end_offset=%d records=%d kept=%d size=%d duration_s=%.3f",
+            *partition.name,
+            end.end_offset,
+            end.read_count,
+            end.kept_count,
+            size,
+            self._clock.monotonic() - began_at,
+        )
+
+    async def _write_output(
+        self, partition: Partition, job: CleaningJob
+    ) -> tuple[int, PassEnd, int]:
+        """Return the id of the output (0 if there is none), the end of the pass, and the bytes written."""
+        steps, partition_id = self._interfaces.cleaner.steps(job), partition.partition_id
+        log_id, offset, size = 0, job.start_offset, 0
+        while not isinstance(step := await self._worker.submit(next, steps), PassEnd):
+            if step is None:
+                continue
+            block, timestamp_ms, term = step
+            self._require_space(block.size)
+            next_at = self._clock.monotonic() + block.size / self._rate_max
+            if not log_id:
+                log_id = (await self._commit(BeginCleaning(partition_id, offset))).log_id
+            await self._commit(
+                AppendCleaned(partition_id, log_id, offset, timestamp_ms, term, block)
+            )
+            offset, size = offset + block.record_count, size + block.size
+            await asyncio.sleep(next_at - self._clock.monotonic())
+        return log_id, step, size
+
+    async def _commit(self, command: Command) -> Any:
+        """Propose a command and return its result.  Wait while the node is overloaded, because failing would waste the pass."""
+        for _ in range(OVERLOADED_COUNT_MAX):
+            with suppress(Overloaded):
+                return await self._propose(command)
+            await asyncio.sleep(OVERLOADED_PAUSE_S)
+        return await self._propose(command)
+
+    def _require_space(self, size: int) -> None:
+        if short := self._short_members():
+            raise _ShortOfSpace(f"the disk of {', '.join(short)} is full")
+        if self._interfaces.free_size() < size:
+            raise _ShortOfSpace(
+                "the leader's disk has no room for a second copy of the live records"
+            )
+
+    async def _abandon(self, partition: Partition) -> None:
+        """Delete the output of an unfinished pass, if there is one.  If that fails, the next survey tries again."""
+        output = partition.hidden.get(Role.CLEANING)
+        if output is not None:
+            with suppress(DistlogError):
+                await self._propose(AbandonCleaning(partition.partition_id, output.log_id))
+
+
+def plan_pass(
+    partition: Partition, end_offset: int, tombstone_horizon: int, aborted: Aborted
+) -> CleaningJob:
+    """Return the job of a pass up to `end_offset`.  Raises CorruptBatch if a segment is set aside."""
+    topic = partition.topic
+    age_ms = topic.retention.age_ms if topic.settings.retention_deletes else 0
+    return CleaningJob(
+        clean=_sources(partition.clean) if partition.clean is not None else (),
+        dirty=_sources(partition.log),
+        start_offset=partition.start_offset,
+        dirty_offset=partition.log.start_offset,
+        end_offset=end_offset,
+        tombstone_horizon=tombstone_horizon,
+        period_ms=age_ms and max(1, age_ms // SLACK_PART),
+        aborted=aborted.encoded(),
+    )
+
+
+def _sources(log: Log) -> list[SegmentSource]:
+    sources = []
+    for each in log.frozen_segments():
+        if each.quarantine is not None:
+            raise CorruptBatch(**each.quarantine.fields())
+        counts = (each.store_size, each.batch_count, each.unindexed_count)
+        sources.append(SegmentSource(log.path, each.base_offset, each.next_offset, *counts))
+    return sources
+
+
+def _exists(state: StateMachine, partition: Partition) -> bool:
+    return state.partition_by_id(partition.partition_id) is partition
+
+
+def _start(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    return asyncio.get_running_loop().create_task(work)
+
+
+def _is_idle(task: asyncio.Task[None] | None) -> bool:
+    """Tell whether a task has ended.  Raises its error."""
+    if task is not None and task.done() and not task.cancelled():
+        task.result()
+    return task is None or task.done()

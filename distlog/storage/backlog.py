@@ -1,0 +1,42 @@
+"""Measures the part of a log that a compaction pass may clean, from the batch tables alone."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from distlog.storage.segment import Segment
+
+
+class Backlog(NamedTuple):
+    """The records from a log's start to `end_offset`."""
+
+    end_offset: int
+    # Bytes of store, in whole batches.
+    size: int = 0
+    # When the first of them was appended.
+    first_ms: int = 0
+
+
+def measure_backlog(
+    segments: Sequence[Segment], start_offset: int, end_offset: int, before_ms: int | None
+) -> Backlog:
+    """Measure the records in [start_offset, end_offset) that were appended at or before `before_ms`; None: at any time.
+
+    segments: from `Log.frozen_segments`.  Blocks.  Raises CorruptBatch and the errors of the disk.
+    """
+    backlog = Backlog(start_offset)
+    for segment in segments:
+        first, end = backlog.end_offset, min(end_offset, segment.next_offset)
+        if before_ms is not None and first < end and segment.time_range()[1] > before_ms:
+            end = end_offset = min(end, segment.find_time(before_ms + 1, first).base_offset)
+        if first >= end:
+            break
+        size, first_ms = segment.store_size, backlog.first_ms
+        if end < segment.next_offset:
+            size = segment.batch_of(end - 1).end_position
+        if first == start_offset:
+            row = segment.batch_of(first)
+            size, first_ms = size - row.position, row.timestamp_ms
+        backlog = Backlog(end, backlog.size + size, first_ms)
+    return backlog

@@ -1,0 +1,374 @@
+"""Compaction on whole clusters: when passes run, what readers get, and what happens to a pass under faults."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+import pytest
+
+from distlog.cli.offline.stopped_node import survey_directory
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.status import Consistency
+from distlog.errors import OffsetOutOfRange, Overloaded
+from distlog.records.kafka import KafkaRecord
+from distlog.records.partitions import TopicPartition
+from distlog.state.checkpoint import Role
+from distlog.state.commands import ProducerStamp
+from distlog.state.settings import SettingsChange, TopicSettings
+from distlog.state.tombstones import Tombstones
+from distlog.state.topics import Partition
+from distlog.state.transactions.commands import (
+    BeginTransaction,
+    EndTransaction,
+    OpenTransactionalProducer,
+    SpillAborted,
+    TransactionalProducer,
+)
+from distlog.storage.retention import KEEP_ALL, Retention
+from distlog.storage.segment_files import SegmentLimits
+from tests.simulation.schedule import TOPICS_PATH, Shape, simulate
+from tests.simulation.short_journals import append_many, copies_of, simulated
+from tests.support.compacted import compacted, kafka_block, keyed, native_block, records_in
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import followers, led, log_of
+
+USERS = TopicPartition("users", 0)
+LIMITS = SegmentLimits(store_size_max=16 << 10, row_count_max=64)
+EAGER = compacted(max_compaction_lag_ms=1)
+# Time for several surveys.
+SURVEYS_S = 2.0
+
+
+async def created(
+    cluster: SimulatedCluster, settings: TopicSettings = EAGER, retention: Retention = KEEP_ALL
+) -> ReplicatedLog:
+    log = await led(cluster)
+    await log.create_topic(USERS.topic, LIMITS, retention, settings=settings)
+    return log
+
+
+async def put(log: ReplicatedLog, keys: str, value: bytes | None = b"v", time_ms: int = 1) -> None:
+    """Append one record for each letter."""
+    await log.propose_append(USERS, kafka_block([keyed(k.encode(), value, time_ms) for k in keys]))
+
+
+async def put_large(log: ReplicatedLog, key: str) -> None:
+    """Append a record that fills a batch of the cleaner.  A few of them fill the small journal."""
+    for _ in range(100):
+        with suppress(Overloaded):
+            return await put(log, key, bytes(70_000))
+        await asyncio.sleep(0.05)
+    raise AssertionError("the journal stays full")
+
+
+async def read(log: ReplicatedLog) -> list[KafkaRecord]:
+    records: list[KafkaRecord] = []
+    extent = log.extent(USERS)
+    offset = extent.start_offset
+    while offset < extent.stable_offset:
+        batches = await log.read(USERS, offset, size_max=1 << 20, consistency=Consistency.LOCAL)
+        records += records_in(batches, offset)
+        offset = batches[-1].next_offset
+    return records
+
+
+async def offsets_after(log: ReplicatedLog, seconds: float = SURVEYS_S) -> list[int]:
+    await asyncio.sleep(seconds)
+    return [record.offset for record in await read(log)]
+
+
+def partition_of(log: ReplicatedLog) -> Partition:
+    return log._partition(USERS)
+
+
+def policy(text: str) -> SettingsChange:
+    return SettingsChange(configs=(("cleanup.policy", text),))
+
+
+# --- When a pass is due ---
+
+
+def test_dirty_ratio_decides() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, compacted())
+        await put(log, "aa")
+        assert await offsets_after(log) == [0, 1], "too little is dirty"
+        await put(log, "abcd", bytes(10_000))
+        assert await offsets_after(log) == [2, 3, 4, 5]
+        await put(log, "abc", bytes(10_000))
+        assert await offsets_after(log) == [2, 3, 4, 5, 6, 7, 8]
+        await put(log, "ab", bytes(10_000))
+        assert await offsets_after(log) == [5, 8, 9, 10]
+        assert log.compactor.pass_counts == {"finished": 2, "failed": 0}
+
+    simulated(story)
+
+
+@pytest.mark.parametrize("name", ["segment_ms", "max_compaction_lag_ms"])
+def test_quiet_topic_is_compacted_and_frees_its_bytes(name: str) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, compacted(**{name: 5000}))
+        await put(log, "aaaaaaab", bytes(1000))
+        assert len(await offsets_after(log, 4)) == 8
+        assert await offsets_after(log, 6) == [6, 7]
+        assert 2000 < log.topic("users").partitions[0].size < 2200
+        for machine in cluster.machines.values():
+            own = partition_of(log_of(machine)).log
+            assert not machine.disk.exists(f"{own.path}/{0:020d}.log")
+
+    simulated(story)
+
+
+def test_young_records_wait_for_the_minimum_lag() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, compacted(min_compaction_lag_ms=6000, segment_ms=1))
+        await put(log, "aab")
+        assert await offsets_after(log, 4) == [0, 1, 2]
+        await put(log, "aab")
+        assert await offsets_after(log, 4) == [1, 2, 3, 4, 5]
+        assert await offsets_after(log, 4) == [4, 5]
+
+    simulated(story)
+
+
+def test_tombstone_counts_from_the_pass_that_kept_it() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, compacted(delete_retention_ms=4000, segment_ms=6000))
+        await put(log, "abc")
+        await put(log, "ab", None)
+        assert await offsets_after(log, 9) == [2, 3, 4]
+        assert await offsets_after(log, 3) == [2, 4], "the last record stays"
+        await asyncio.sleep(10)
+        assert log.compactor.pass_counts["finished"] == 2
+        await put(log, "d")
+        assert await offsets_after(log, 8) == [2, 5]
+
+    simulated(story)
+
+
+# --- Reading, trimming and retention ---
+
+
+def test_searches_by_time_cover_both_logs() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster)
+        for key, time_ms in zip("abac", (100, 900, 300, 400), strict=True):
+            await put(log, key, time_ms=time_ms)
+        assert await offsets_after(log) == [1, 2, 3]
+        await log.change_settings("users", policy("delete"))
+        await put(log, "d", time_ms=500)
+        assert (await log.latest_record(USERS)).offset == 1
+        assert (await log.offset_for_time(USERS, 50)).offset == 1
+        assert (await log.trim_topic(USERS, 2)).start_offset == 2
+        found = [await log.offset_for_time(USERS, time_ms) for time_ms in (50, 350, 450, 501)]
+        assert [each.offset for each in found] == [2, 3, 4, 5]
+        assert (await log.latest_record(USERS)).offset == 4
+        with pytest.raises(OffsetOutOfRange) as refused:
+            await log.read(USERS, 1, size_max=1)
+        assert refused.value.start_offset == 2
+
+    simulated(story)
+
+
+def test_retention_follows_the_policy() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, retention=Retention(size=1, age_ms=1000))
+        await put(log, "aabc", bytes(9000))
+        assert await offsets_after(log, 5) == [1, 2, 3]
+        await log.change_settings("users", policy("delete"))
+        assert await offsets_after(log) == []
+        assert log.extent(USERS).start_offset == 4
+        assert not partition_of(log).hidden
+
+    simulated(story)
+
+
+def test_old_records_expire_although_passes_go_on() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        settings = compacted("compact,delete", max_compaction_lag_ms=1)
+        log = await created(cluster, settings, Retention(age_ms=10_000))
+        await put(log, "o")
+        for second in range(14):
+            await put(log, "n")
+            assert (0 in await offsets_after(log, 1)) == (second < 9) or 9 <= second < 13
+
+    simulated(story)
+
+
+def test_size_limit_counts_both_logs() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, retention=Retention(size=200_000))
+        for key in "abcd":
+            await put_large(log, key)
+        assert await offsets_after(log) == [0, 1, 2, 3]
+        await log.change_settings("users", policy("delete"))
+        assert await offsets_after(log) == [1, 2, 3]
+        await put_large(log, "e")
+        assert await offsets_after(log) == [2, 3, 4]
+
+    simulated(story)
+
+
+def test_existing_topic_keeps_its_records_without_a_key() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, compacted("delete", segment_ms=1))
+        await log.propose_append(
+            USERS, native_block([keyed(k, b"") for k in (None, b"", b"", None)])
+        )
+        before = await read(log)
+        await log.change_settings("users", policy("compact"))
+        await asyncio.sleep(SURVEYS_S)
+        assert await read(log) == [before[0], *before[2:]]
+
+    simulated(story)
+
+
+@pytest.mark.parametrize("is_spilled", [False, True])
+def test_aborted_records_replace_nothing(is_spilled: bool) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, producer = await created(cluster), TransactionalProducer("writer", 7, 0)
+        ranges, partition_id = log._state.transactions.partitions, partition_of(log).partition_id
+        await log._propose(OpenTransactionalProducer(TransactionalProducer("writer"), 60_000, 7))
+        await put(log, "aab")
+        await log._propose(BeginTransaction(producer))
+        block = kafka_block([keyed(b"a", b"aborted"), keyed(b"b", None)], producer=(7, 0, 0))
+        await log.propose_append(USERS, block, ProducerStamp(7, 0, 0, True, True))
+        await put(log, "cc")
+        assert await offsets_after(log) == [1, 2]
+        assert partition_of(log).log.start_offset == 3, "a pass ends at the open transaction"
+        await log._propose(EndTransaction(producer, is_commit=False))
+        if is_spilled:
+            rows = ranges.aborted(partition_id).rows()
+            await log._propose(SpillAborted(partition_id, b"".join(rows)))
+        assert await offsets_after(log) == [1, 2, 6]
+        assert ranges.aborted_count == 0
+        batches = await log.read(USERS, 0, size_max=1 << 20, uncommitted=True)
+        assert [each.offset for each in records_in(batches, 0)] == [1, 2, 6]
+        assert log.compactor.backlog_size == 0
+
+    simulated(story)
+
+
+# --- Faults ---
+
+
+async def in_a_pass(cluster: SimulatedCluster) -> tuple[ReplicatedLog, list[KafkaRecord]]:
+    """Wait until a pass with several batches has begun; return the leader's log, and what the pass keeps."""
+    log = await created(cluster, compacted("delete", max_compaction_lag_ms=1))
+    for key in "abcdefab":
+        await put_large(log, key)
+    survivors = (await read(log))[2:]
+    await log.change_settings("users", policy("compact"))
+    await cluster.wait_until(lambda: Role.CLEANING in partition_of(log).hidden, "a pass")
+    return log, survivors
+
+
+def is_compacted(cluster: SimulatedCluster) -> Callable[[], bool]:
+    logs = [log_of(machine) for machine in cluster.machines.values()]
+    return lambda: all(partition_of(log).hidden.keys() == {Role.CLEAN} for log in logs)
+
+
+def leader_of(cluster: SimulatedCluster) -> Machine:
+    leader = cluster.leader()
+    assert leader is not None
+    return leader
+
+
+@pytest.mark.seeds(16)
+def test_pass_survives_a_power_cut_at_any_step(seed: int) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        _, survivors = await in_a_pass(cluster)
+        leader = leader_of(cluster)
+        leader.crash_within(cluster.random.randint(1, 150))
+        await cluster.wait_until(lambda: leader.node is None, "a crash")
+        assert not survey_directory(leader.disk, "data", deep=True).all_faults()
+        await cluster.restart_all()
+        await cluster.wait_until(is_compacted(cluster), "another pass")
+        for machine in cluster.machines.values():
+            assert await read(log_of(machine)) == survivors
+
+    simulated(story, seed=seed)
+
+
+@pytest.mark.parametrize("event", ["policy", "trim", "deletion"])
+def test_interrupted_pass_leaves_no_files(event: str) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, _ = await in_a_pass(cluster)
+        if event == "policy":
+            await log.change_settings("users", policy("delete"))
+        elif event == "trim":
+            await log.trim_topic(USERS, 8)
+        else:
+            await log.delete_topic("users")
+        await asyncio.sleep(8)
+        for machine in cluster.machines.values():
+            assert len(machine.disk.list_directory(TOPICS_PATH)) == (
+                1 if event == "deletion" else 2
+            )
+        assert log.compactor.pass_counts["finished"] == log.compactor.backlog_size == 0
+
+    simulated(story)
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_pass_waits_while_a_disk_is_full(is_leader: bool) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, survivors = await in_a_pass(cluster)
+        victim = leader_of(cluster) if is_leader else followers(cluster)[0]
+        victim.fill_disk(1000)
+        await asyncio.sleep(5)
+        log = await led(cluster)
+        assert len(await read(log)) == 8
+        assert log.compactor.pass_counts["failed"]
+        assert log.compactor.backlog_size > 500_000
+        assert log.compactor.backlog_age_s > 1
+        victim.free_disk()
+        await cluster.wait_until(is_compacted(cluster), "a pass")
+        assert await read(log_of(victim)) == survivors
+
+    simulated(story)
+
+
+def test_absent_node_copies_the_clean_log() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster)
+        await put(log, "aab")
+        assert await offsets_after(log) == [1, 2]
+        await put(log, "c")
+        away = followers(cluster)[0]
+        await away.stop()
+        await put(log, "ac")
+        await append_many(log, "", 150)
+        await asyncio.sleep(SURVEYS_S)
+        await away.start()
+        await cluster.wait_until(lambda: copies_of(away) == 1, "a copy")
+        assert await offsets_after(log_of(away)) == [2, 4, 5]
+        await put(log, "b")
+        assert await offsets_after(log_of(away)) == [4, 5, 6]
+
+    simulated(story)
+
+
+def test_damage_that_the_cleaner_finds_is_repaired() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster)
+        await put(log, "aab")
+        assert await offsets_after(log, 4) == [1, 2]
+        file = leader_of(cluster).disk.open(f"{partition_of(log).logs[0].path}/{0:020d}.log")
+        file.write_at(75, [b"\xff"])
+        file.close()
+        await put(log, "b")
+        assert await offsets_after(log, 10) == [1, 3]
+        assert log.compactor.pass_counts["failed"]
+        assert log.status().scrub.repaired_count == 1
+
+    simulated(story)
+
+
+def test_schedules_find_tombstones_that_go_too_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Tombstones, "horizon", lambda self, _: max(self.passes, default=(0,))[0])
+    # About every second schedule that compacts finds it.
+    runs = (simulate(seed) for seed in range(11, 60) if Shape.of(seed).compacts)
+    assert any("has a wrong table" in failure for run in runs for failure in run.failures)

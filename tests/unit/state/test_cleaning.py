@@ -1,0 +1,105 @@
+"""The commands of a compaction pass, and the batches that the cleaner writes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from aiokafka.record.memory_records import MemoryRecords
+
+from distlog.errors import InvalidRequest, OffsetMismatch, TopicNotFound
+from distlog.records.block import Block
+from distlog.records.kafka.fetching import kafka_frames
+from distlog.records.kafka.header import CODEC_MASK, HEADER, OFFSET_COUNT_MAX
+from distlog.records.kafka.reading import batch_records
+from distlog.records.kafka.sparse import SparseBatches
+from distlog.records.kafka.unpacking import GZIP, LZ4, NONE, SNAPPY, ZSTD
+from distlog.state.cleaning_commands import (
+    AbandonCleaning,
+    AppendCleaned,
+    BeginCleaning,
+    FinishCleaning,
+)
+from distlog.state.commands import Append, Command, CreateTopic, RaiseLevel
+from distlog.state.results import Cleaned
+from distlog.state.tombstones import NO_TOMBSTONES, PASS_COUNT_MAX
+from distlog.storage.segment_files import SegmentLimits
+from tests.support.compacted import compacted, kafka_block, keyed, pass_commands
+from tests.support.gaps import sparse_batch
+from tests.support.states import Replica
+
+# The ids follow from the entries of `with_records`.
+TOPIC_ID, LOG_ID = 2, 4
+OUTPUT = AppendCleaned(
+    TOPIC_ID, LOG_ID, 0, 5, 1, Block.from_kafka(sparse_batch({2: (b"", b"")}, 3))
+)
+
+
+def with_records(codec: int = NONE) -> Replica:
+    replica = Replica()
+    replica.apply(RaiseLevel(4), CreateTopic("t", SegmentLimits(), settings=compacted()))
+    records = [keyed(key, bytes(100), 1_000 - key[0]) for key in (b"a", b"a", b"b", b"c", b"b")]
+    replica.apply(Append(TOPIC_ID, kafka_block(records, codec)), timestamp_ms=77, term=2)
+    return replica
+
+
+@pytest.mark.parametrize(
+    ("command", "error"),
+    [
+        (BeginCleaning(1, 0), InvalidRequest),
+        (BeginCleaning(9, 0), TopicNotFound),
+        (BeginCleaning(TOPIC_ID, 1), InvalidRequest),
+        (OUTPUT, OffsetMismatch),
+        (replace(OUTPUT, expected_offset=3), InvalidRequest),
+        (replace(OUTPUT, expected_offset=3, block=Block.from_records([b""])), InvalidRequest),
+        (FinishCleaning(TOPIC_ID, LOG_ID, 5, 5), OffsetMismatch),
+        (FinishCleaning(TOPIC_ID, LOG_ID + 1, 3, 3), InvalidRequest),
+        (AbandonCleaning(TOPIC_ID, LOG_ID + 1), InvalidRequest),
+    ],
+)
+def test_command_that_does_not_fit_is_refused(command: Command, error: type) -> None:
+    replica = with_records()
+    assert replica.apply(BeginCleaning(TOPIC_ID, 0), OUTPUT, term=2) == [Cleaned(LOG_ID)] * 2
+    before = replica.capture()
+    assert isinstance(replica.apply(command, term=2)[0], error)
+    after = replica.capture()
+    assert (after.partitions, after.hidden_logs) == (before.partitions, before.hidden_logs)
+
+
+@pytest.mark.parametrize(
+    ("codec", "written"), [(NONE, NONE), (GZIP, GZIP), (LZ4, SNAPPY), (ZSTD, ZSTD)]
+)
+def test_client_reads_the_output(codec: int, written: int) -> None:
+    replica = with_records(codec)
+    partition = replica.partition("t")
+    for command in pass_commands(replica, partition):
+        replica.apply(command, timestamp_ms=500, term=3)
+    (stored,) = partition.log_at(0).read(0, 1 << 20)
+    assert (stored.timestamp_ms, stored.term) == (77, 2)
+    batch = MemoryRecords(b"".join(kafka_frames(stored, 0, 1 << 20))).next_batch()
+    assert batch.validate_crc()
+    assert (batch.compression_type, batch.producer_id, batch.next_offset) == (written, -1, 5)
+    found = [(each.offset, each.key, each.timestamp) for each in batch]
+    assert found == [(1, b"a", 903), (3, b"c", 901), (4, b"b", 902)]
+
+
+def test_wide_gaps_and_distant_times_split_batches() -> None:
+    places = ((10, 1), (11, 1 << 60), (12, -1), (12 + OFFSET_COUNT_MAX, 5), (10**10, 5))
+    records = [keyed(b"k", None, time_ms)._replace(offset=offset) for offset, time_ms in places]
+    batches, offset, found = SparseBatches(7, 1 << 20), 7, []
+    for batch in [*batches.add(records, NONE), *batches.flush()]:
+        found += batch_records(batch, offset)
+        header = HEADER.unpack_from(batch)
+        assert header[12] == 1, "no batch is empty"
+        assert header[5] & CODEC_MASK == NONE
+        offset += header[6] + 1
+    assert (found, offset) == (records, 10**10 + 1)
+
+
+def test_forgotten_pass_only_delays_tombstones() -> None:
+    tombstones = NO_TOMBSTONES
+    for number in range(1, 100):
+        tombstones = tombstones.after_pass(10 * number, 0, 1000 * number)
+    assert len(tombstones.passes) == PASS_COUNT_MAX
+    assert all(tombstones.horizon(1000 * number) <= 10 * number for number in range(100))
+    assert (tombstones.horizon(1000), tombstones.horizon(99_000)) == (10, 990)
