@@ -1,0 +1,280 @@
+"""Consume-transform-produce workers for a simulated cluster.  They speak Kafka's protocol to real listeners.
+
+Each input partition has one worker after the other.  An old worker is never told to stop, so it goes on as a zombie until a node refuses
+it.  The workers of partition 0 share a transactional id, as in Faust.  Those of partition 1 each have their own, as in Quix, and only
+their consumer group fences them.
+
+The network loses responses, and delays requests until after their client has repeated them on another connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import count
+from random import Random
+from typing import Any
+
+from aiokafka.record.memory_records import MemoryRecords
+
+from distlog.security.authorizer import Authorizer
+from distlog.server.kafka.error_codes import Code
+from tests.compat.kafka_parity.conversation import SCHEMAS
+from tests.compat.kafka_parity.scenarios import adding, fetching, instance, nested, producing
+from tests.compat.kafka_parity.wire import Values, decoded, encoded
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_recorder import Connection, Port
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+
+INPUT, OUTPUT = "in", "out"
+PARTITIONS = (0, 1)
+TRANSACTION_TIMEOUT_MS = 700
+RESPONSE_TIMEOUT_S = 0.5
+# Clients repeat a request after these errors.
+RETRIABLE = {
+    Code.NOT_LEADER_OR_FOLLOWER,
+    Code.REQUEST_TIMED_OUT,
+    Code.COORDINATOR_LOAD_IN_PROGRESS,
+    Code.NOT_COORDINATOR,
+    Code.NOT_ENOUGH_REPLICAS,
+    Code.COORDINATOR_NOT_AVAILABLE,
+    Code.KAFKA_STORAGE_ERROR,
+    Code.UNSTABLE_OFFSET_COMMIT,
+}
+# A worker stops after these: it has a successor, its transaction has timed out, or its id has expired.
+FENCED = {
+    Code.INVALID_PRODUCER_EPOCH,
+    Code.PRODUCER_FENCED,
+    Code.INVALID_PRODUCER_ID_MAPPING,
+    Code.FENCED_INSTANCE_ID,
+    Code.UNKNOWN_MEMBER_ID,
+    Code.ILLEGAL_GENERATION,
+    Code.REBALANCE_IN_PROGRESS,
+}
+ERROR_CODE = re.compile(r"error_code': (-?[1-9]\d*)")
+
+
+class Stopped(Exception):
+    """The worker is fenced, or has crashed."""
+
+
+@dataclass
+class Outcomes:
+    """What the workers know about their transactions, each by its number."""
+
+    commit_sent: set[int] = field(default_factory=set)
+    committed: set[int] = field(default_factory=set)
+    numbers: Iterator[int] = field(default_factory=count)
+
+
+class Ports:
+    """A Kafka listener in every process of every machine."""
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self.cluster = cluster
+        self._ports: dict[tuple[str, int], Port] = {}
+
+    async def connect(self, machine: Machine) -> Connection:
+        """Return a connection that the node has accepted.  Raises OSError."""
+        key = machine.name, machine.incarnation
+        if machine.node is None or machine.process is None:
+            raise ConnectionRefusedError(machine.name)
+        if key not in self._ports:
+            port = self._ports[key] = Port(machine, Authorizer.open_to_all())
+            await machine.process.run(port.start())
+        connection = await self._ports[key].connect()
+        if not await connection.call(encoded(SCHEMAS["ApiVersions"], 0, {})):
+            raise ConnectionResetError(machine.name)
+        return connection
+
+
+class Link:
+    """One connection of a client at a time."""
+
+    def __init__(self, ports: Ports, random: Random) -> None:
+        self._ports, self._random = ports, random
+        self._connection: Connection | None = None
+        self._late: set[asyncio.Future[bytes]] = set()
+
+    async def call(self, api: str, version: int, /, **values: Any) -> Values:
+        """Repeat a request until it succeeds.  Raises Stopped."""
+        while True:
+            response = await self.attempt(api, version, values, is_reliable=False)
+            codes = {int(each) for each in ERROR_CODE.findall(str(response))}
+            if response and not codes:
+                return response
+            if codes - RETRIABLE:
+                if codes - RETRIABLE - FENCED:
+                    problem = f"a client that keeps all rules is told: {api} {response}"
+                    self._ports.cluster.watch.fail(problem)
+                self._ports.cluster.counts["workers fenced"] += 1
+                raise Stopped
+            if Code.UNSTABLE_OFFSET_COMMIT not in codes:
+                self.close()
+            await asyncio.sleep(0.04 * self._random.random() if response else 0.001)
+
+    async def attempt(self, api: str, version: int, values: Values, *, is_reliable: bool) -> Values:
+        """Send a request once.  Return its response, or {} if none arrives."""
+        cluster, random = self._ports.cluster, self._random
+        data = encoded(SCHEMAS[api], version, values)
+        try:
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                if self._connection is None:
+                    machine = cluster.leader()
+                    if machine is None or random.random() < 0.1:
+                        await asyncio.sleep(0.05)
+                        machine = random.choice(cluster.used())
+                    self._connection = await self._ports.connect(machine)
+                # A group would take the late copy of a JoinGroup for a successor.
+                if not is_reliable and api != "JoinGroup" and random.random() < 0.1:
+                    cluster.counts["requests delayed"] += 1
+                    late, self._connection = self._connection, None
+                    self._late.add(asyncio.ensure_future(self._deliver_later(late, data)))
+                    return {}
+                frame = await self._connection.call(data)
+        except (OSError, TimeoutError):
+            frame = b""
+        return decoded(SCHEMAS[api], version, frame) if frame else {}
+
+    async def _deliver_later(self, connection: Connection, data: bytes) -> bytes:
+        await asyncio.sleep(0.2 * self._random.random() ** 2)
+        try:
+            return await connection.call(data)
+        finally:
+            connection.close()
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+        self._connection = None
+
+
+class Worker:
+    """Copies each record of an input partition to all output partitions, with the number of its transaction."""
+
+    def __init__(self, ports: Ports, outcomes: Outcomes, partition: int) -> None:
+        self._cluster, self._outcomes, self._partition = ports.cluster, outcomes, partition
+        self._random = Random(ports.cluster.random.getrandbits(64))
+        # As in librdkafka: the transaction coordinator, the group coordinator, and the leader of the partitions.
+        self._links = [Link(ports, self._random) for _ in range(3)]
+        self._coordinator, self._group, self._broker = self._links
+        self._producer: Values = {}
+        self._member: Values = {"group_id": group_of(partition)}
+        self._sequences = dict.fromkeys(PARTITIONS, 0)
+
+    async def run(self) -> None:
+        try:
+            offset = await self._start()
+            while inputs := await self._fetch(offset):
+                if await self._transact(inputs, offset + len(inputs)):
+                    offset += len(inputs)
+        except Stopped:
+            pass
+        finally:
+            for link in self._links:
+                link.close()
+
+    async def _start(self) -> int:
+        """Fence the predecessor, and return the offset at which to continue."""
+        name = f"worker-{self._random.getrandbits(32) if self._partition else 0}"
+        opened = await self._coordinator.call(
+            "InitProducerId",
+            4,
+            transactional_id=name,
+            transaction_timeout_ms=TRANSACTION_TIMEOUT_MS,
+        )
+        self._producer = {"transactional_id": name, **instance(opened)}
+        if self._partition:
+            await self._join()
+        wanted = [{"name": INPUT, "partition_indexes": [self._partition]}]
+        found = await self._group.call(
+            "OffsetFetch", 7, group_id=self._member["group_id"], topics=wanted, require_stable=True
+        )
+        return max(0, int(found["topics"][0]["partitions"][0]["committed_offset"]))
+
+    async def _join(self) -> None:
+        """Replace the only member of the group, which is static."""
+        self._member["group_instance_id"] = "only"
+        joined = await self._group.call(
+            "JoinGroup",
+            5,
+            **self._member,
+            session_timeout_ms=600_000,
+            rebalance_timeout_ms=1000,
+            protocol_type="simulated",
+            protocols=[{"name": "all"}],
+        )
+        self._member |= {name: joined[name] for name in ("member_id", "generation_id")}
+        await self._group.call("SyncGroup", 3, **self._member)
+
+    async def _fetch(self, offset: int) -> list[bytes]:
+        values = fetching({INPUT: [self._partition]}, offset, self._random.choice((1, 150, 250)))
+        found = await self._broker.call("Fetch", 11, **values, isolation_level=1)
+        return values_in(found["responses"][0]["partitions"][0]["records"])
+
+    async def _transact(self, inputs: list[bytes], next_offset: int) -> bool:
+        """Run one transaction, and tell whether it was committed."""
+        number = next(self._outcomes.numbers)
+        outputs = [b"%s %d" % (value, number) for value in inputs]
+        for partition in self._random.sample(PARTITIONS, len(PARTITIONS)):
+            added = adding(self._producer, {OUTPUT: [partition]})
+            await self._coordinator.call("AddPartitionsToTxn", 3, **added)
+            await self._hesitate()
+            request = self._produce_request(partition, outputs)
+            if self._random.random() < 0.05:
+                # The batch is stuck in the network.  The client gives up and aborts, and only then it arrives.
+                await self._end(committed=False)
+                if not await self._broker.attempt("Produce", 9, request, is_reliable=True):
+                    # It may still arrive, even during the next transaction.  Clients then need a new epoch.
+                    raise Stopped
+                return False
+            await self._broker.call("Produce", 9, **request)
+            self._sequences[partition] += len(outputs)
+        group_id = self._member["group_id"]
+        await self._coordinator.call("AddOffsetsToTxn", 3, **self._producer, group_id=group_id)
+        offsets = nested({INPUT: [self._partition]}, committed_offset=next_offset)
+        await self._group.call(
+            "TxnOffsetCommit", 3, **self._producer, **self._member, topics=offsets
+        )
+        await self._hesitate()
+        if self._random.random() < 0.25:
+            await self._end(committed=False)
+            return False
+        self._outcomes.commit_sent.add(number)
+        await self._end(committed=True)
+        self._outcomes.committed.add(number)
+        return True
+
+    def _produce_request(self, partition: int, outputs: list[bytes]) -> Values:
+        producer = self._producer
+        stamp = producer["producer_id"], producer["producer_epoch"], self._sequences[partition]
+        batch = kafka_batch(outputs, producer=stamp, is_transactional=True)
+        name = producer["transactional_id"]
+        return producing({OUTPUT: [partition]}, batch) | {"transactional_id": name}
+
+    async def _end(self, *, committed: bool) -> None:
+        await self._coordinator.call("EndTxn", 3, **self._producer, committed=committed)
+        self._cluster.counts["commits" if committed else "aborts"] += 1
+
+    async def _hesitate(self) -> None:
+        """Sometimes pause, so that a successor can overtake this worker, or crash."""
+        chance = self._random.random()
+        if chance < 0.01:
+            raise Stopped
+        await asyncio.sleep(0.2 * self._random.random() if chance < 0.2 else 0)
+
+
+def group_of(partition: int) -> str:
+    return f"group-{partition}"
+
+
+def values_in(data: bytes) -> list[bytes]:
+    """Return the values in Kafka batches, as a client sees them."""
+    batches, values = MemoryRecords(data), []
+    while batches.has_next():
+        batch = batches.next_batch()
+        assert batch.validate_crc()
+        values += [record.value for record in batch if not batch.is_control_batch]
+    return values
