@@ -5,7 +5,7 @@
       topics       topics, their partitions and their files; settings: the settings of a topic
       producers    deduplicates the appends of idempotent producers; kafka_producers: the same for Kafka clients
       groups       consumer groups; group_commands: the encoding of their commands
-      transactions Kafka's transactions: their ids, open and aborted ranges, and staged offsets
+      transactions Kafka's transactions: their ids, ranges and staged offsets; transaction_commands: their commands
       access       encodes policy rules and users, and holds the user table
     configuration  the members of the cluster
     checkpoint     the whole state after one entry, as a file

@@ -65,7 +65,7 @@ from distlog.state.settings import (
     encode_settings,
     encode_settings_change,
 )
-from distlog.state.transactions.commands import (
+from distlog.state.transaction_commands import (
     TRANSACTION_KINDS,
     TransactionCommand,
     decode_transaction_command,

@@ -131,7 +131,7 @@ from distlog.state.settings import (
     decode_settings_rows,
 )
 from distlog.state.topics import Partition, Topic, Topics, synced_log
-from distlog.state.transactions.commands import (
+from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
     ExpireTransactionalIds,

@@ -160,8 +160,10 @@ def shown(where: str, value: float) -> str:
     if "size" in name:
         size = int(value)
         unit, text = (1 << 20, "MiB") if size % (1 << 20) == 0 else (1 << 10, "KiB")
-        assert size % unit == 0
-        return f"{size // unit} {text}"
+        return f"{size:,} bytes" if size % unit else f"{size // unit} {text}"
+    if name.endswith("_ms_max"):
+        hours = value / 3_600_000
+        return f"{hours / 24:g} days" if hours > 24 else f"{hours:g} h"
     return f"{value:,}"
 
 

@@ -19,7 +19,7 @@ from distlog.state.commands import ProducerStamp
 from distlog.state.settings import SettingsChange, TopicSettings
 from distlog.state.tombstones import Tombstones
 from distlog.state.topics import Partition
-from distlog.state.transactions.commands import (
+from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
     OpenTransactionalProducer,

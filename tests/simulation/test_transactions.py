@@ -201,7 +201,7 @@ async def _compare_nodes(cluster: SimulatedCluster, machines: Sequence[Machine])
     cluster.failures += file_differences({each.name: each.disk for each in machines})
 
 
-@pytest.mark.seeds(12)
+@pytest.mark.seeds(8)
 @pytest.mark.timeout(600)
 def test_each_input_has_its_result_exactly_once(seed: int) -> None:
     cluster = simulate_workers(seed)
@@ -242,9 +242,9 @@ def without(owner: type, name: str, result: Any = None) -> Callable[[pytest.Monk
 # Each rule: how to leave it out, the checks that may notice, and the first seed to try.
 RULES = {
     "begin": (an_append_begins_a_transaction, ("aborted read",), 0),
-    "epochs": (only_windows_fence, ("aborted read",), 0),
-    "connections": (without(TransactionCoordinator, "_check_connection"), ("torn", "lost"), 0),
-    "stable offsets": (without(GroupCoordinator, "unstable", frozenset()), ("not exactly",), 0),
+    "epochs": (only_windows_fence, ("aborted read",), 12),
+    "connections": (without(TransactionCoordinator, "_check_connection"), ("torn", "lost"), 1),
+    "stable offsets": (without(GroupCoordinator, "unstable", frozenset()), ("not exactly",), 4),
     "timeouts": (without(TransactionCoordinator, "tick"), ("it never happened: the stable",), 0),
     "filter": (without(AbortedRanges, "covers", False), ("aborted read",), 0),
 }

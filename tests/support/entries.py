@@ -51,6 +51,15 @@ from distlog.state.settings import (
     SettingsChange,
     TopicSettings,
 )
+from distlog.state.transaction_commands import (
+    BeginTransaction,
+    EndTransaction,
+    ExpireTransactionalIds,
+    OpenTransactionalProducer,
+    SpillAborted,
+    StageOffsets,
+    TransactionalProducer,
+)
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.kafka_batches import kafka_batch
@@ -121,6 +130,7 @@ def commands() -> st.SearchStrategy[Command]:
         group_commands(),
         atomic_commands(),
         user_commands(),
+        transaction_commands(),
         cleaning_commands(),
     )
 
@@ -136,12 +146,29 @@ def cleaning_commands() -> st.SearchStrategy[Command]:
     )
 
 
+def transaction_commands() -> st.SearchStrategy[Command]:
+    """Commands about a few transactional ids, many of them consistent with each other."""
+    names = st.sampled_from(["a", "b"]) | st.text(max_size=5)
+    small = st.integers(-1, 1)
+    producer = st.builds(TransactionalProducer, names, small, small)
+    offsets = st.lists(st.builds(CommittedOffset, st.just(1), st.just(0), small, small), max_size=2)
+    return st.one_of(
+        st.builds(OpenTransactionalProducer, producer, small, small),
+        st.builds(BeginTransaction, producer),
+        st.builds(StageOffsets, producer, names, names, small, offsets.map(tuple)),
+        st.builds(EndTransaction, producer, st.booleans()),
+        st.builds(EndTransaction, producer, st.just(False), st.integers(1, 2) | U64),
+        st.builds(SpillAborted, st.just(1) | U64, st.binary(max_size=48)),
+        st.just(ExpireTransactionalIds()),
+    )
+
+
 @st.composite
 def atomic_commands(draw: st.DrawFn) -> Atomic:
     """Atomic commands, many of them valid for the default topic."""
     small = st.integers(0, 2)
     append = st.builds(Append, small, blocks(), st.none() | stamps(), st.none() | small)
-    offsets = draw(st.lists(st.builds(CommittedOffset, small, small, small), max_size=2))
+    offsets = draw(st.lists(st.builds(CommittedOffset, small, small, small, small), max_size=2))
     commit = CommitOffsets("workers", "", -1, tuple(offsets)) if offsets else None
     previous_offsets = tuple(draw(small | U64) for _ in offsets)
     return Atomic(tuple(draw(st.lists(append, max_size=3))), commit, previous_offsets)

@@ -20,7 +20,7 @@ from distlog.state.commands import (
     StoreGroup,
 )
 from distlog.state.groups.stored import GroupTable
-from distlog.state.transactions.commands import ProducerCommand
+from distlog.state.transaction_commands import ProducerCommand
 from distlog.state.transactions.table import TransactionTable
 
 if TYPE_CHECKING:

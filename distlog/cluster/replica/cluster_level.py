@@ -43,7 +43,7 @@ from distlog.state.commands import (
 )
 from distlog.state.machine import StateMachine
 from distlog.state.settings import NO_SETTINGS
-from distlog.state.transactions.commands import TransactionCommand
+from distlog.state.transaction_commands import TransactionCommand
 
 
 class Need(NamedTuple):

@@ -74,7 +74,7 @@ from distlog.state.kafka_producers import BATCH_COUNT
 from distlog.state.machine import StateMachine
 from distlog.state.producers import WINDOW_SEQUENCE_COUNT
 from distlog.state.results import AppendResult, AtomicResult, Result
-from distlog.state.transactions.commands import EndTransaction
+from distlog.state.transaction_commands import EndTransaction
 
 # A step packs the waiting commands into entries of about this size.  One large entry would delay the entries after it.
 ENTRY_SIZE_TARGET = 1 << 20

@@ -23,7 +23,7 @@ from distlog.state.commands import Command, CommitOffsets
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import StateMachine
 from distlog.state.results import ProducerOpened
-from distlog.state.transactions.commands import (
+from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
     ExpireTransactionalIds,

@@ -1,6 +1,5 @@
 """The replicated state of Kafka's transactions (docs/decisions/0044-transactions-without-markers.md).
 
-    commands      open a producer, begin, stage offsets, end, spill and expire, and their encoding
     table         one row for each transactional id; checks and applies the commands
       staged      the offsets that open transactions will commit
       partitions  for each partition, the records of open transactions and the aborted ranges

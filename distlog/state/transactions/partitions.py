@@ -9,8 +9,8 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 
 from distlog.errors import DistlogError, InvalidRequest, Overloaded
+from distlog.state.transaction_commands import PARTITION_ID, SpillAborted
 from distlog.state.transactions.aborted import ROW, AbortedRanges, split_rows
-from distlog.state.transactions.commands import PARTITION_ID, SpillAborted
 from distlog.state.transactions.limits import TransactionLimits
 
 # partition_id, producer_id, first offset, end offset

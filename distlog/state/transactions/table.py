@@ -27,7 +27,7 @@ from distlog.state.checkpoint import ABORTED_RANGES, OPEN_RANGES, STAGED_OFFSETS
 from distlog.state.commands import ProducerStamp
 from distlog.state.groups.stored import NAME, GroupTable
 from distlog.state.results import ProducerOpened, Result, TransactionChanged
-from distlog.state.transactions.commands import (
+from distlog.state.transaction_commands import (
     NONE,
     BeginTransaction,
     EndTransaction,

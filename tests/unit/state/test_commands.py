@@ -30,12 +30,22 @@ from distlog.state.commands import (
     decode_entry,
     encode_entry,
 )
+from distlog.state.transaction_commands import (
+    BeginTransaction,
+    EndTransaction,
+    ExpireTransactionalIds,
+    OpenTransactionalProducer,
+    SpillAborted,
+    StageOffsets,
+    TransactionalProducer,
+)
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import TIMESTAMPS, append, commands, comparable
 from tests.support.kafka_batches import kafka_batch
 from tests.support.paths import ROOT
 
+PRODUCER = TransactionalProducer("a", 7, 2)
 HEADER = "64 01 01 0000 01000000 e803000000000000"
 BLOCK = "02000000 0000 0000 8e96a630 19000000  05000000 04000000"
 FRAMES = "0500000000000000 68656c6c6f  0400000000000000 776f726c"
@@ -101,6 +111,27 @@ GOLDEN: dict[str, tuple[Command, str]] = {
         "10 00 0000 0b000000  02000000 0100 61 0200 6263",
     ),
     "set offset lifetime": (SetOffsetLifetime(1000), "11 00 0000 08000000  e803000000000000"),
+    "open transactional producer": (
+        OpenTransactionalProducer(TransactionalProducer("a"), 1000, 7),
+        "18 00 0000 19000000  ffffffffffffffff ffff 0100 61  e8030000 0700000000000000",
+    ),
+    "begin transaction": (
+        BeginTransaction(PRODUCER),
+        "19 00 0000 0d000000  0700000000000000 0200 0100 61",
+    ),
+    "stage offsets": (
+        StageOffsets(PRODUCER, "g", "m", 3, ()),
+        "1a 00 0000 1b000000  0700000000000000 0200 0100 61  03000000 00000000 0100 67 0100 6d",
+    ),
+    "end transaction": (
+        EndTransaction(PRODUCER, False, 5),
+        "1b 00 0000 16000000  0700000000000000 0200 0100 61  00 0500000000000000",
+    ),
+    "spill aborted ranges": (
+        SpillAborted(7, b"rows"),
+        "1c 00 0000 0c000000  0700000000000000 726f7773",
+    ),
+    "expire transactional ids": (ExpireTransactionalIds(), "1d 00 0000 00000000"),
     "raise level": (RaiseLevel(2), "08 00 0000 04000000  02000000"),
     "configure topic, the age alone": (
         ConfigureTopic(7, None, 0),

@@ -24,13 +24,13 @@ from distlog.state.commands import (
     TrimTopic,
 )
 from distlog.state.topics import Partition
-from distlog.state.transactions.aborted import Aborted, committed_batches
-from distlog.state.transactions.commands import (
+from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
     OpenTransactionalProducer,
     TransactionalProducer,
 )
+from distlog.state.transactions.aborted import Aborted, committed_batches
 from distlog.storage.incoming import check_listing
 from distlog.storage.listing import first_fault, list_log
 from distlog.storage.segment_files import SUFFIXES, SegmentLimits, segment_path

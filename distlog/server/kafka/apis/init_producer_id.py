@@ -17,7 +17,7 @@ from distlog.server.kafka.messages.init_producer_id import (
 )
 from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.transactions import coordinated, permission_code
-from distlog.state.transactions.commands import NONE, TransactionalProducer
+from distlog.state.transaction_commands import NONE, TransactionalProducer
 
 
 async def init_producer_id(

@@ -46,7 +46,7 @@ from distlog.state.commands import ProducerStamp
 from distlog.state.configs import LONG_MAX
 from distlog.state.results import AppendResult
 from distlog.state.settings import TopicSettings
-from distlog.state.transactions.commands import TransactionalProducer
+from distlog.state.transaction_commands import TransactionalProducer
 
 ACKS = (-1, 0, 1)
 # Earlier versions have no transactional id, and batches in formats that distlog does not store.

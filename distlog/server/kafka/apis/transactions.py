@@ -30,7 +30,7 @@ from distlog.server.kafka.pacing import merged, paced
 from distlog.server.kafka.permission import topic_code
 from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.transactions import coordinated, permission_code, transaction_code_of
-from distlog.state.transactions.commands import TransactionalProducer
+from distlog.state.transaction_commands import TransactionalProducer
 
 
 async def add_partitions(

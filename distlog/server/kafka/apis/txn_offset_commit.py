@@ -24,7 +24,7 @@ from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.transactions import coordinated, permission_code, transaction_code_of
 from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.limits import SESSIONS
-from distlog.state.transactions.commands import TransactionalProducer
+from distlog.state.transaction_commands import TransactionalProducer
 
 
 async def txn_offset_commit(
