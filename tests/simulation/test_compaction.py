@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 import pytest
 
 from distlog.cli.offline.stopped_node import survey_directory
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import Consistency
-from distlog.errors import OffsetOutOfRange, Overloaded
+from distlog.errors import OffsetOutOfRange
 from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import Role
@@ -55,12 +54,10 @@ async def put(log: ReplicatedLog, keys: str, value: bytes | None = b"v", time_ms
 
 
 async def put_large(log: ReplicatedLog, key: str) -> None:
-    """Append a record that fills a batch of the cleaner.  A few of them fill the small journal."""
-    for _ in range(100):
-        with suppress(Overloaded):
-            return await put(log, key, bytes(70_000))
-        await asyncio.sleep(0.05)
-    raise AssertionError("the journal stays full")
+    """Append a record that fills a batch of the cleaner.  Wait for a checkpoint, because a few of them fill the small journal."""
+    await put(log, key, bytes(70_000))
+    log._replica.checkpoints.request(log._state.last_applied_index)
+    await asyncio.sleep(1)
 
 
 async def read(log: ReplicatedLog) -> list[KafkaRecord]:
