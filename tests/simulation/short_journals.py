@@ -27,7 +27,7 @@ def simulated(story: Story, *, seed: int = 1, **options: Any) -> SimulatedCluste
     async def run() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
-        cluster = SimulatedCluster(loop, seed, replicated_log=SETTINGS, **options)
+        cluster = SimulatedCluster(loop, seed, **{"replicated_log": SETTINGS} | options)
         clusters.append(cluster)
         await cluster.start()
         await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from distlog.cli.offline.stopped_node import survey_directory
-from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import OffsetOutOfRange
 from distlog.records.kafka import KafkaRecord
@@ -27,8 +27,9 @@ from distlog.state.transaction_commands import (
 )
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
+from tests.simulation import short_journals
 from tests.simulation.schedule import TOPICS_PATH, Shape, simulate
-from tests.simulation.short_journals import append_many, copies_of, simulated
+from tests.simulation.short_journals import append_many, copies_of
 from tests.support.compacted import compacted, kafka_block, keyed, native_block, records_in
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import followers, led, log_of
@@ -36,6 +37,8 @@ from tests.support.stories import followers, led, log_of
 USERS = TopicPartition("users", 0)
 LIMITS = SegmentLimits(store_size_max=16 << 10, row_count_max=64)
 EAGER = compacted(max_compaction_lag_ms=1)
+# Only one such value fits into a batch of the cleaner.
+LARGE = bytes(70_000)
 # Time for several surveys.
 SURVEYS_S = 2.0
 
@@ -53,11 +56,9 @@ async def put(log: ReplicatedLog, keys: str, value: bytes | None = b"v", time_ms
     await log.propose_append(USERS, kafka_block([keyed(k.encode(), value, time_ms) for k in keys]))
 
 
-async def put_large(log: ReplicatedLog, key: str) -> None:
-    """Append a record that fills a batch of the cleaner.  Wait for a checkpoint, because a few of them fill the small journal."""
-    await put(log, key, bytes(70_000))
-    log._replica.checkpoints.request(log._state.last_applied_index)
-    await asyncio.sleep(1)
+def simulated(story: short_journals.Story, seed: int = 1) -> None:
+    settings = ReplicatedLogSettings(retention_interval_s=0.5)
+    short_journals.simulated(story, seed=seed, replicated_log=settings)
 
 
 async def read(log: ReplicatedLog) -> list[KafkaRecord]:
@@ -198,11 +199,11 @@ def test_size_limit_counts_both_logs() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await created(cluster, retention=Retention(size=200_000))
         for key in "abcd":
-            await put_large(log, key)
+            await put(log, key, LARGE)
         assert await offsets_after(log) == [0, 1, 2, 3]
         await log.change_settings("users", policy("delete"))
         assert await offsets_after(log) == [1, 2, 3]
-        await put_large(log, "e")
+        await put(log, "e", LARGE)
         assert await offsets_after(log) == [2, 3, 4]
 
     simulated(story)
@@ -255,7 +256,7 @@ async def in_a_pass(cluster: SimulatedCluster) -> tuple[ReplicatedLog, list[Kafk
     """Wait until a pass with several batches has begun; return the leader's log, and what the pass keeps."""
     log = await created(cluster, compacted("delete", max_compaction_lag_ms=1))
     for key in "abcdefab":
-        await put_large(log, key)
+        await put(log, key, LARGE)
     survivors = (await read(log))[2:]
     await log.change_settings("users", policy("compact"))
     await cluster.wait_until(lambda: Role.CLEANING in partition_of(log).hidden, "a pass")
@@ -345,7 +346,7 @@ def test_absent_node_copies_the_clean_log() -> None:
         await put(log, "b")
         assert await offsets_after(log_of(away)) == [4, 5, 6]
 
-    simulated(story)
+    short_journals.simulated(story)
 
 
 def test_damage_that_the_cleaner_finds_is_repaired() -> None:
