@@ -83,7 +83,7 @@ class GroupSummary:
     """A consumer group in `Client.list_groups`."""
 
     name: str
-    # Kafka's names: Empty, Stable, PreparingRebalance or CompletingRebalance.
+    # Kafka's names: Empty, Stable, PreparingRebalance, CompletingRebalance or Reconciling.
     state: str
     # "distlog", the assignor of Kafka clients, or "" for a group that never had members.
     protocol: str

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 
 from distlog.base.runtime import Network, SystemClock, ThreadWorker
 from distlog.base.tracing.spans import Tracer
@@ -53,7 +54,7 @@ class KafkaPort:
             worker=self._worker,
             random_bytes=random_bytes,
             creates_topics=config.kafka_create_topics,
-            limits=kafka_limits(limits),
+            limits=replace(kafka_limits(limits), group_session_s=config.kafka_session_timeout_s),
             budget=budget,
             directory=config.data_dir,
             disk_free_size=disk_free_size,

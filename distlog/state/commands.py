@@ -93,6 +93,8 @@ NEGATIVE_OFFSETS_LEVEL = 4
 ORPHANS_LEVEL = 4
 # From this level on, there are transactions of both kinds, and commits that only move forward.
 TRANSACTIONS_LEVEL = 4
+# From this level on, members of a consumer group can have their own epochs.
+MEMBER_EPOCHS_LEVEL = 4
 # From this level on, topics have configs, such as those of compaction.
 TOPIC_CONFIGS_LEVEL = 4
 

@@ -81,6 +81,9 @@ class Member:
         self.is_stopping = False
         self.task = asyncio.ensure_future(self._run())
 
+    def stop(self) -> None:
+        self.is_stopping = True
+
     def die(self) -> None:
         self.task.cancel()
         if self._attending is not None:
@@ -101,6 +104,9 @@ class Member:
         await self._let_go()
         if self._attending is not None:
             self._attending.cancel()
+        await self._leave()
+
+    async def _leave(self) -> None:
         await self._ask(lambda log: _leave(log, self.name))
 
     async def _ask(self, question: Callable[[ReplicatedLog], Awaitable[Any]]) -> Any:

@@ -3,7 +3,8 @@
 Usage: python -m tests.system.kafka_group_member CLIENT ADDRESS GROUP TOPIC SESSION_MS
 
 It commits the records that it reads, and prints each event with its time: `assigned`, `read PARTITION OFFSET VALUE`, and `committed
-PARTITION OFFSET` once the cluster confirms.  On SIGTERM it leaves the group cleanly.
+PARTITION OFFSET` once the cluster confirms.  On SIGTERM it leaves the group cleanly.  confluent-kafka also prints
+`owns PARTITION` and `drops PARTITION`.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 RECORDS_AT_ONCE = 100
@@ -45,22 +47,38 @@ def say_committed(ends: Mapping[int, int]) -> None:
         say("committed", partition, offset)
 
 
-def confluent(address: str, group: str, topic: str, session_ms: int, stop: Stop) -> None:
+def confluent(
+    address: str, group: str, topic: str, session_ms: int, stop: Stop, protocol: str = "classic"
+) -> None:
     from confluent_kafka import Consumer, KafkaException, TopicPartition
 
+    def owns(_: object, partitions: list[TopicPartition]) -> None:
+        say("assigned")
+        for each in partitions:
+            say("owns", each.partition)
+
+    def drops(_: object, partitions: list[TopicPartition]) -> None:
+        for each in partitions:
+            say("drops", each.partition)
+
+    # With the consumer protocol, these are up to the cluster.
+    classic = {
+        "session.timeout.ms": session_ms,
+        "heartbeat.interval.ms": session_ms // 4,
+        "partition.assignment.strategy": "range",
+    }
     consumer = Consumer(
         {
             "bootstrap.servers": address,
             "group.id": group,
-            "session.timeout.ms": session_ms,
-            "heartbeat.interval.ms": session_ms // 4,
-            "partition.assignment.strategy": "range",
+            "group.protocol": protocol,
+            **(classic if protocol == "classic" else {}),
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
             "log_level": 0,
         }
     )
-    consumer.subscribe([topic], on_assign=lambda *_: say("assigned"))
+    consumer.subscribe([topic], on_assign=owns, on_revoke=drops)
     while not stop.is_set:
         ends: dict[int, int] = {}
         for message in consumer.consume(RECORDS_AT_ONCE, WAIT_MAX_S):
@@ -156,6 +174,7 @@ def aiokafka(address: str, group: str, topic: str, session_ms: int, stop: Stop) 
 
 CLIENTS: dict[str, Callable[[str, str, str, int, Stop], Any]] = {
     "confluent-kafka": confluent,
+    "confluent-kafka consumer": partial(confluent, protocol="consumer"),
     "kafka-python": kafka_python,
     "aiokafka": aiokafka,
 }

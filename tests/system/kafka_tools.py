@@ -18,6 +18,8 @@ from tests.system.conftest import MakeCluster
 
 # Made by `make kafka-tools`.
 JARS = ROOT / ".venv" / "kafka-tools"
+# A short-lived JVM needs neither full optimization nor garbage collector threads.
+JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{JARS}/*")
 
 
 def in_cluster(make_cluster: MakeCluster, story: Callable[[ProcessCluster, str], object]) -> None:
@@ -33,9 +35,7 @@ def in_cluster(make_cluster: MakeCluster, story: Callable[[ProcessCluster, str],
 
 def tool(name: str, *arguments: str, data: bytes = b"") -> bytes:
     """Run one of Kafka's command line tools; return what it prints."""
-    # A short-lived JVM needs neither full optimization nor garbage collector threads.
-    quick = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
-    command = ["java", *quick, "-cp", f"{JARS}/*", f"org.apache.kafka.tools.{name}", *arguments]
+    command = [*JAVA, f"org.apache.kafka.tools.{name}", *arguments]
     done = subprocess.run(command, input=data, capture_output=True, timeout=2 * TIMEOUT_S)
     assert done.returncode == 0, done.stderr
     return done.stdout

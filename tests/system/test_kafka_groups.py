@@ -5,18 +5,25 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from pathlib import Path
 
 import pytest
-from confluent_kafka import ConsumerGroupState, ConsumerGroupTopicPartitions, TopicPartition
+from confluent_kafka import (
+    ConsumerGroupState,
+    ConsumerGroupTopicPartitions,
+    ConsumerGroupType,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.support.kafka_clients import KCAT, NO_KCAT, TIMEOUT_S, confluent_write
 from tests.support.paths import ROOT
-from tests.support.process_cluster import ProcessCluster, until
-from tests.system.kafka_tools import needs_java, tool
+from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
+from tests.system.conftest import MakeCluster
+from tests.system.kafka_tools import JAVA, needs_java, tool
 
 PARTITION_COUNT = 6
 RECORD_COUNT = 300
@@ -38,11 +45,15 @@ class Members:
     def __init__(self, directory: Path, address: str, topic: str) -> None:
         self._directory, self._address, self._topic = directory, address, topic
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        # When the test killed a member.
+        self._killed_s: dict[str, float] = {}
         self._names = (f"member-{number}" for number in count(1))
 
-    def start(self, client: str, session_ms: int) -> str:
+    def start(self, client: str, session_ms: int = 0) -> str:
         name = next(self._names)
         command = [sys.executable, "-m", "tests.system.kafka_group_member", client]
+        if client == "java consumer":
+            command = [*JAVA, "tests/system/java/GroupMember.java"]
         with open(self._directory / name, "wb") as output:
             self.processes[name] = subprocess.Popen(
                 [*command, self._address, "workers", self._topic, str(session_ms)],
@@ -51,6 +62,11 @@ class Members:
                 stderr=subprocess.DEVNULL,
             )
         return name
+
+    def kill(self, name: str) -> None:
+        self.processes[name].kill()
+        self.processes[name].wait()
+        self._killed_s[name] = time.monotonic()
 
     def close(self) -> None:
         for process in self.processes.values():
@@ -65,6 +81,33 @@ class Members:
     def assigned_count(self) -> int:
         """Return how often members were assigned partitions."""
         return sum(words[1] == "assigned" for name in self.processes for words in self.said(name))
+
+    def owners(self) -> dict[int, str]:
+        """Return the owner of each partition.  Fail if a partition has ever had two."""
+        events = [(at_s, name, "dies", 0) for name, at_s in self._killed_s.items()]
+        events += [
+            (float(at), name, event, int(numbers[0]))
+            for name in self.processes
+            for at, event, *numbers in self.said(name)
+            if event in ("owns", "drops")
+        ]
+        owners: dict[int, str] = {}
+        for _, name, event, partition in sorted(events):
+            if event == "owns":
+                assert owners.setdefault(partition, name) == name, f"{partition} has two owners"
+            elif event == "drops":
+                assert owners.pop(partition) == name
+            else:
+                owners = {each: owner for each, owner in owners.items() if owner != name}
+        return owners
+
+    async def share(self, *names: str) -> None:
+        """Return when these members have equal shares of the partitions."""
+
+        async def found() -> bool:
+            return sorted(self.owners().values()) == sorted(names * (PARTITION_COUNT // len(names)))
+
+        await until(found, f"{', '.join(names)} share the partitions")
 
     async def joined(self, *names: str) -> None:
         async def found() -> bool:
@@ -181,6 +224,56 @@ def test_no_skips_and_only_uncommitted_repeats(
         members.check_repeats()
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    "client", ["confluent-kafka consumer", pytest.param("java consumer", marks=needs_java)]
+)
+def test_consumer_protocol_never_has_two_owners(
+    client: str, make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    """Members with group.protocol=consumer join, leave and die, and the leader dies."""
+    cluster, written = make_cluster(NODE_IDS, "--kafka-session-timeout-s", "8"), 0
+    address = cluster.serve_kafka()
+    members = Members(tmp_path, address, "jobs")
+
+    async def write() -> None:
+        nonlocal written
+        values = [b"%d" % number for number in range(written, written + RECORD_COUNT)]
+        await asyncio.to_thread(confluent_write, address, "jobs", values, "none", **EVENLY)
+        written += RECORD_COUNT
+
+    async def story() -> None:
+        cluster.start()
+        await cluster.leader()
+        admin = await asyncio.to_thread(create, address, "jobs")
+        staying, dying = members.start(client), members.start("confluent-kafka consumer")
+        await members.share(staying, dying)
+        leaving = members.start(client)
+        await write()
+        await members.share(staying, dying, leaving)
+        owners, assigned_count = members.owners(), members.assigned_count()
+        cluster.kill(await cluster.leader())
+        await write()
+        await members.have_read(written)
+        described = admin.describe_consumer_groups(["workers"])["workers"].result(TIMEOUT_S)
+        assert (described.type, len(described.members)) == (ConsumerGroupType.CONSUMER, 3)
+        assert (members.owners(), members.assigned_count()) == (owners, assigned_count)
+        members.kill(dying)
+        members.processes[leaving].terminate()
+        await write()
+        await members.share(staying)
+        await members.have_read(written)
+        members.check_repeats()
+        if client == "java consumer":
+            asked = ("--bootstrap-server", address, "--describe", "--group", "workers", "--state")
+            shown = await asyncio.to_thread(tool, "consumer.group.ConsumerGroupCommand", *asked)
+            assert shown.split()[-3:] == [b"uniform", b"Stable", b"1"]
+
+    try:
+        asyncio.run(story())
+    finally:
+        members.close()
 
 
 def test_admin_client_manages_groups(address: str, running_cluster: ProcessCluster) -> None:

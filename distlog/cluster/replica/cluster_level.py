@@ -20,6 +20,7 @@ from distlog.security.policy import TRANSACTION, Action, Permission, Rule
 from distlog.state.commands import (
     FIRST_LEVEL,
     GROUP_LIFETIME_LEVEL,
+    MEMBER_EPOCHS_LEVEL,
     NEGATIVE_OFFSETS_LEVEL,
     ORPHANS_LEVEL,
     TOPIC_CONFIGS_LEVEL,
@@ -69,6 +70,7 @@ ATOMIC_WRITES = Need(TRANSACTIONS_LEVEL, "Transactions")
 USERS = Need(3, "Users with passwords")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
 TRANSACTIONS = Need(TRANSACTIONS_LEVEL, "Kafka's transactions")
+MEMBER_EPOCHS = Need(MEMBER_EPOCHS_LEVEL, "Groups with group.protocol=consumer")
 NEGATIVE_OFFSETS = Need(NEGATIVE_OFFSETS_LEVEL, "Negative committed offsets")
 
 
@@ -102,6 +104,8 @@ def need_of(command: Command) -> Need:
             return PARTITIONS
         case CommitOffsets(offsets=offsets) if any(each.offset < 0 for each in offsets):
             return NEGATIVE_OFFSETS
+        case StoreGroup(stored) if stored.has_epochs:
+            return MEMBER_EPOCHS
         case CommitOffsets() | StoreGroup() | DeleteOffsets():
             return GROUPS
         case ExpireGroups() | SetOffsetLifetime():

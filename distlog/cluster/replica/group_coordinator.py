@@ -54,6 +54,13 @@ from distlog.state.groups.classic import (
     MemberRefused,
     SyncResponse,
 )
+from distlog.state.groups.consumer import (
+    RECONCILING,
+    ConsumerGroup,
+    ConsumerHeartbeat,
+    ConsumerResponse,
+    Resolved,
+)
 from distlog.state.groups.consumer_protocol import (
     PROTOCOL_TYPE,
     decode_assignments,
@@ -66,6 +73,7 @@ from distlog.state.groups.cooperative import (
     HeartbeatRequest,
     HeartbeatResponse,
 )
+from distlog.state.groups.epochs import JOINING, LEAVING, PROTOCOLS
 from distlog.state.groups.limits import SESSIONS, STORED
 from distlog.state.groups.stored import (
     NAME_SIZE_MAX,
@@ -81,6 +89,13 @@ from distlog.state.machine import StateMachine
 logger = logging.getLogger("distlog.consensus.group_coordinator")
 
 Response = TypeVar("Response")
+Group = TypeVar("Group", bound=ClassicGroup | CooperativeGroup)
+# The protocol of each kind of group, as errors name it.
+SPOKEN = {
+    ClassicGroup: "Kafka's protocol (group.protocol=classic)",
+    ConsumerGroup: "Kafka's protocol (group.protocol=consumer)",
+    CooperativeGroup: "distlog's protocol",
+}
 # An offset commit, its weight in offsets, and the future that resolves when it is stored.
 Commit = tuple[CommitOffsets, int, asyncio.Future[None]]
 # Commits that arrive within this time after the last batch share an entry.
@@ -131,10 +146,8 @@ class GroupView:
     protocol_type: str
     protocol: str
     members: tuple[StoredMember, ...]
-
-    @property
-    def is_cooperative(self) -> bool:
-        return _is_cooperative(self.protocol_type, self.protocol)
+    # Whether it is a group of Kafka's consumer protocol.
+    has_epochs: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -236,21 +249,21 @@ class GroupCoordinator:
         self._stall_s = max(STALL_S, STALL_TICK_COUNT * tick_interval_s)
         self._term = 0
 
-    # --- Members that speak Kafka's protocol -----------------------------------------------------
+    # --- Members that speak Kafka's classic protocol ---------------------------------------------
 
     async def join(self, name: str, request: JoinRequest) -> JoinResponse:
         """Join the next generation of a group.  Raises InvalidRequest, Overloaded, NotLeader, NoLeader, ShuttingDown."""
         names = [name for name, _ in request.protocols]
         texts = (request.instance_id, request.protocol_type, *names)
-        # PROTOCOL is reserved: it identifies the groups of distlog's own clients.
-        if PROTOCOL in names or any(len(text) > NAME_SIZE_MAX for text in texts):
+        # These names identify the other kinds of groups.
+        is_reserved = not {PROTOCOL, *PROTOCOLS}.isdisjoint(names)
+        if is_reserved or any(len(text) > NAME_SIZE_MAX for text in texts):
             return JoinResponse(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
         self._reserve_memory(sum(len(text) + len(data) for text, data in request.protocols))
-        running = self._enter(name, CooperativeGroup)
-        if running is None:
+        try:
+            running, group = self._enter(name, ClassicGroup)
+        except GroupProtocolMismatch:
             return JoinResponse(GroupProblem.INCONSISTENT_GROUP_PROTOCOL, request.member_id)
-        group = running.group
-        assert isinstance(group, ClassicGroup)
         future: asyncio.Future[JoinResponse] = asyncio.get_running_loop().create_future()
         reply = _settle(future)
         group.join(request, self._now, reply)
@@ -264,6 +277,7 @@ class GroupCoordinator:
         instance_id: str,
         generation: int,
         assignments: Mapping[str, bytes],
+        protocol: tuple[str | None, str | None] = (None, None),
     ) -> SyncResponse:
         """Return a member's partition assignment.  Raises as `join` does."""
         running = self._find(name)
@@ -272,7 +286,7 @@ class GroupCoordinator:
             return SyncResponse(GroupProblem.UNKNOWN_MEMBER_ID)
         future: asyncio.Future[SyncResponse] = asyncio.get_running_loop().create_future()
         reply = _settle(future)
-        group.sync(member_id, instance_id, generation, assignments, self._now, reply)
+        group.sync(member_id, instance_id, generation, assignments, self._now, reply, protocol)
         self._changed(name, running)
         return await self._answer(name, running, group, reply, future)
 
@@ -306,13 +320,58 @@ class GroupCoordinator:
         running = self._find(name)
         problems = []
         for member_id, instance_id in members:
-            if running is None or not isinstance(running.group, ClassicGroup):
+            if running is not None and isinstance(running.group, ConsumerGroup):
+                problems.append(running.group.remove(member_id, instance_id, self._now))
+            elif running is None or not isinstance(running.group, ClassicGroup):
                 problems.append(GroupProblem.UNKNOWN_MEMBER_ID)
             else:
                 problems.append(running.group.leave(member_id, instance_id, self._now))
         if running is not None:
             self._changed(name, running)
         return problems
+
+    # --- Members that speak Kafka's consumer protocol --------------------------------------------
+
+    def subscription_of(self, name: str, member_id: str) -> Resolved:
+        """Return the last subscription of a member; an empty one if there is no such member.  Raises as `join` does."""
+        running = self._find(name)
+        group = None if running is None else running.group
+        member = group.consumers.get(member_id) if isinstance(group, ConsumerGroup) else None
+        return Resolved() if member is None else member.resolved
+
+    async def consumer_heartbeat(self, name: str, request: ConsumerHeartbeat) -> ConsumerResponse:
+        """Join a group, stay in it, or leave it.  Raises as `member_heartbeat` does, except for TopicNotFound."""
+        known = self.subscription_of(name, request.member_id)
+        if request.epoch == JOINING or (
+            request.resolved is not known and request.resolved.size > known.size
+        ):
+            self._reserve_memory(request.resolved.size)
+        found = self._running.get(name)
+        if request.epoch != JOINING and not (found and isinstance(found.group, ConsumerGroup)):
+            return ConsumerResponse(GroupProblem.UNKNOWN_MEMBER_ID)
+        running, group = self._enter(name, ConsumerGroup)
+        future: asyncio.Future[ConsumerResponse] = asyncio.get_running_loop().create_future()
+        reply = _settle(future)
+        group.consumer_heartbeat(request, self._now, reply)
+        self._changed(name, running)
+        try:
+            response = await future
+        finally:
+            group.gone(request.member_id, reply)
+        if response.epoch == LEAVING:
+            await self.until_left(name, request.member_id)
+        return response
+
+    @property
+    def topics_version(self) -> tuple[int, int]:
+        """A value that changes whenever topics are created, deleted or get more partitions.  Read it only on the leader."""
+        return self._known_state.partitions_seen
+
+    def targets(self, name: str) -> Mapping[str, Sequence[TopicPartition]]:
+        """Return the partitions that each member will have when all moves are complete.  Raises as `join` does."""
+        running = self._find(name)
+        group = None if running is None else running.group
+        return group.targets() if isinstance(group, ConsumerGroup) else {}
 
     # --- Members that speak distlog's protocol ---------------------------------------------------
 
@@ -328,11 +387,7 @@ class GroupCoordinator:
             member.topics
         ):
             self._reserve_memory(sum(map(len, request.topics)))
-        running = self._enter(name, ClassicGroup)
-        if running is None:
-            raise GroupProtocolMismatch(name, "Kafka's protocol")
-        group = running.group
-        assert isinstance(group, CooperativeGroup)
+        running, group = self._enter(name, CooperativeGroup)
         future: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
         reply = _settle(future)
         group.member_heartbeat(request, self._now, reply)
@@ -347,11 +402,8 @@ class GroupCoordinator:
 
     def leave_cooperative(self, name: str, member_id: str) -> None:
         """Remove a member from a group.  Raises GroupMemberUnknown, and as `member_heartbeat` does."""
-        running = self._enter(name, ClassicGroup)
-        if running is None:
-            raise GroupProtocolMismatch(name, "Kafka's protocol")
-        assert isinstance(running.group, CooperativeGroup)
-        refused = running.group.leave(member_id[:MEMBER_ID_LENGTH_MAX], self._now)
+        running, group = self._enter(name, CooperativeGroup)
+        refused = group.leave(member_id[:MEMBER_ID_LENGTH_MAX], self._now)
         self._changed(name, running)
         if refused is not None:
             raise refused
@@ -564,7 +616,7 @@ class GroupCoordinator:
         running = self._find(name)
         member_id = member_id[:MEMBER_ID_LENGTH_MAX]
         refused: DistlogError | None = GroupMemberUnknown(name[:NAME_SIZE_MAX], member_id)
-        if running is not None and isinstance(running.group, CooperativeGroup):
+        if running is not None and type(running.group) is CooperativeGroup:
             refused = running.group.check(member_id, generation, self._now)
         if refused is not None:
             raise refused
@@ -717,11 +769,13 @@ class GroupCoordinator:
         if stored is None and (running is None or running.group.is_idle):
             raise GroupNotFound(name[:NAME_SIZE_MAX])
         stored = stored or StoredGroup(name)
-        state = GroupState.STABLE if stored.members else GroupState.EMPTY
+        state: str = GroupState.STABLE if stored.members else GroupState.EMPTY
         if running is not None and isinstance(running.group, ClassicGroup):
             state = running.group.state
         elif running is not None and cast(CooperativeGroup, running.group).is_moving:
-            state = GroupState.PREPARING
+            state = (
+                RECONCILING if isinstance(running.group, ConsumerGroup) else GroupState.PREPARING
+            )
         return GroupView(
             name,
             str(state),
@@ -729,6 +783,7 @@ class GroupCoordinator:
             stored.protocol_type,
             stored.protocol,
             stored.members,
+            stored.has_epochs,
         )
 
     # --- Leading ---------------------------------------------------------------------------------
@@ -842,18 +897,20 @@ class GroupCoordinator:
         stored = self._known_state.groups.find(name)
         if stored is None or not stored.members:
             return None
-        is_cooperative = _is_cooperative(stored.protocol_type, stored.protocol)
-        return self._begin(stored, is_cooperative=is_cooperative)
+        if stored.has_epochs:
+            return self._begin(stored, ConsumerGroup)
+        is_own = (stored.protocol_type, stored.protocol) == (PROTOCOL_TYPE, PROTOCOL)
+        if is_own:
+            return self._begin(stored, CooperativeGroup)
+        return self._begin(stored, ClassicGroup)
 
-    def _enter(
-        self, name: str, other: type[ClassicGroup] | type[CooperativeGroup]
-    ) -> _Running | None:
-        """Return the group that a client wants to join, creating it if needed; None if its members use the other protocol."""
+    def _enter(self, name: str, kind: type[Group]) -> tuple[_Running, Group]:
+        """Return the group that a client wants to join, creating it if needed.  Raises GroupProtocolMismatch."""
         running = self._find(name)
         stored = self._known_state.groups.find(name)
-        if running is not None and isinstance(running.group, other):
+        if running is not None and type(running.group) is not kind:
             if running.group.members:
-                return None
+                raise GroupProtocolMismatch(name, SPOKEN[type(running.group)])
             # An empty group switches protocol.  Count one more generation for its empty state, which may not be stored yet.
             running.tell()
             stored, running = StoredGroup(name, running.group.generation + 1), None
@@ -862,8 +919,8 @@ class GroupCoordinator:
             if len(self._running) >= STORED.group_count_max:
                 self._drop_memberless()
             stored = stored or StoredGroup(name)
-            running = self._begin(stored, is_cooperative=other is ClassicGroup)
-        return running
+            running = self._begin(stored, kind)
+        return running, cast(Group, running.group)
 
     def _reserve_memory(self, subscription_size: int) -> None:
         """Count a subscription towards the memory of all members.  Raises Overloaded if it does not fit."""
@@ -890,20 +947,21 @@ class GroupCoordinator:
                 return
         raise Overloaded("consumer groups with members", STORED.group_count_max)
 
-    def _begin(self, stored: StoredGroup, *, is_cooperative: bool) -> _Running:
+    def _begin(self, stored: StoredGroup, kind: type[Group]) -> _Running:
         group: ClassicGroup | CooperativeGroup
         name = stored.name
-        if is_cooperative:
-            group = CooperativeGroup(name, self._partition_count, self._topic_id)
+        if issubclass(kind, CooperativeGroup):
+            group = kind(name, self._partition_count, self._topic_id)
         else:
-            group = ClassicGroup(name, self._new_member_id)
+            group = ClassicGroup(name, self.new_member_id)
         group.restore(stored, self._now)
         running = self._running[name] = _Running(group)
         if group.members:
             self._changed(name, running)
         return running
 
-    def _new_member_id(self, client_id: str) -> str:
+    def new_member_id(self, client_id: str) -> str:
+        """Return a random id for a member.  Call it only on the leader."""
         assert self._random is not None, "a node that leads has a state"
         return f"{client_id[:NAME_SIZE_MAX]}-{self._random.getrandbits(128):032x}"
 
@@ -960,22 +1018,19 @@ class GroupCoordinator:
         assert stored is not None, "something was to be stored"
         now = self._now
         running.waits_until_s = now + RETRY_DELAY_S
+        # Only distlog's own members report the error themselves.
+        if type(running.group) is not CooperativeGroup and now - self._logged_s >= LOG_INTERVAL_S:
+            self._logged_s = now
+            logger.warning(
+                "cannot store a consumer group, so its members will retry: fix the reported problem group=%r problem=%s",
+                name,
+                error,
+            )
         if isinstance(running.group, ClassicGroup):
-            if now - self._logged_s >= LOG_INTERVAL_S:
-                self._logged_s = now
-                logger.warning(
-                    "cannot store a consumer group, so its members will retry: fix the reported problem group=%r problem=%s",
-                    name,
-                    error,
-                )
             running.group.not_stored(stored, now)
         else:
             running.group.not_stored(error, now)
         self._changed(name, running)
-
-
-def _is_cooperative(protocol_type: str, protocol: str) -> bool:
-    return protocol_type == PROTOCOL_TYPE and protocol == PROTOCOL
 
 
 def _settle(future: asyncio.Future[Response]) -> Callable[[Response | DistlogError], None]:

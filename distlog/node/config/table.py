@@ -165,6 +165,13 @@ class ServeConfig:
     kafka_create_topics: bool = setting(
         SWITCH, True, "create a topic when a Kafka client first asks for it"
     )
+    kafka_session_timeout_s: float = setting(
+        SECONDS,
+        45.0,
+        "how long a Kafka consumer with group.protocol=consumer may be silent before its partitions move",
+        minimum=1,
+        maximum=1800,
+    )
     kafka_client_certificates: str = setting(
         one_of(REQUIRED, OPTIONAL),
         REQUIRED,

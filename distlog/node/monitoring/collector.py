@@ -39,6 +39,7 @@ from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.groups.classic import GroupState
+from distlog.state.groups.consumer import RECONCILING
 from distlog.state.machine import StateMachine
 from distlog.state.topics import Partition, Topic
 
@@ -503,7 +504,9 @@ class GroupTotals:
         self._found: tuple[Counter[str], int, list[tuple[int, str]]] | None = None
 
     def _begin(self) -> None:
-        self._states: Counter[str] = Counter({str(state): 0 for state in GroupState})
+        self._states: Counter[str] = Counter(
+            {str(state): 0 for state in (*GroupState, RECONCILING)}
+        )
         self._member_count = 0
         self._lags: list[tuple[int, str]] = []
 

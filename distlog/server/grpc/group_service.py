@@ -314,12 +314,15 @@ class GroupService:
         async with read_deadline(self._limits.read_timeout_s):
             await self._log.confirm()
         view = self._log.groups.describe(request.group)
+        owned = self._log.groups.assignments(view)
+        hidden = await _hidden_topics(access, (each.topic for found in owned for each in found))
+        shown = ([each for each in found if each.topic not in hidden] for found in owned)
         return log_pb2.DescribeGroupResponse(
             group=view.name,
             state=view.state,
             protocol=view.protocol,
             generation=view.generation,
-            members=map(_member_message, view.members, self._log.groups.assignments(view)),
+            members=map(_member_message, view.members, shown),
             partitions=[
                 log_pb2.GroupPartition(
                     topic=each.topic,

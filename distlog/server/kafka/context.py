@@ -21,7 +21,8 @@ from distlog.server.kafka.pacing import Turns
 logger = logging.getLogger("distlog.kafka.listen")
 
 INCIDENT_ID_SIZE = 6
-# Between two log lines about connections that the node has closed.
+CLIENT_ID_SIZE_LOGGED = 100
+# Between two log lines about connections that the node has closed, or about one missing feature.
 LOG_INTERVAL_S = 5.0
 
 
@@ -78,6 +79,8 @@ class KafkaContext:
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     is_stopping: bool = False
     _logged_at_s: float = float("-inf")
+    # When each missing feature was last logged.
+    _lack_logged_at_s: dict[str, float] = field(default_factory=dict)
 
     def role_changed(self) -> None:
         """Wake the Fetch requests if this node has lost leadership."""
@@ -98,6 +101,18 @@ class KafkaContext:
             self._logged_at_s = now_s
             address = "an unknown address" if caller is None else caller.address
             logger.warning("closed a Kafka connection address=%s problem=%s", address, problem)
+
+    def lacks(self, caller: Caller, client_id: bytes, problem: str) -> None:
+        """Log that a client wants a feature that distlog does not have.  problem: a constant."""
+        now_s = self.clock.monotonic()
+        if now_s - self._lack_logged_at_s.get(problem, float("-inf")) >= LOG_INTERVAL_S:
+            self._lack_logged_at_s[problem] = now_s
+            logger.warning(
+                "a Kafka client asked for a missing feature address=%s client_id=%r problem=%s",
+                caller.address,
+                client_id[:CLIENT_ID_SIZE_LOGGED].decode(errors="replace"),
+                problem,
+            )
 
     def failed(self, error: BaseException) -> None:
         """Log an internal error."""

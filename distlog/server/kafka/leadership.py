@@ -13,6 +13,8 @@ DOUBTFUL = (
     GroupProblem.UNKNOWN_MEMBER_ID,
     GroupProblem.ILLEGAL_GENERATION,
     GroupProblem.FENCED_INSTANCE_ID,
+    GroupProblem.FENCED_MEMBER_EPOCH,
+    GroupProblem.UNRELEASED_INSTANCE_ID,
 )
 
 

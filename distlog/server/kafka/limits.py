@@ -51,3 +51,5 @@ class KafkaLimits:
     leader_wait_max_s: float = 25.0
     # A read waits at most this long for the leader.
     read_timeout_s: float = 10.0
+    # A member with group.protocol=consumer may be silent for so long.  Its partitions then move.
+    group_session_s: float = 45.0

@@ -39,6 +39,9 @@ FILES = (
     "groups",
     "transactions",
     "txn_offset_commit",
+    "consumer_group_heartbeat",
+    "consumer_group_describe",
+    "missing_groups",
 )
 APIS: dict[int, Api[Any, Any]] = {
     api.key: api for name in FILES for api in import_module(f"{__package__}.apis.{name}").APIS

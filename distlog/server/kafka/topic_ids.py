@@ -24,7 +24,12 @@ REFUSED = "no topic has this id, or the client may not use it"
 
 def uuid_of(log: ReplicatedLog, name: str) -> bytes:
     """Return the UUID of a topic, as this node has applied it.  Raises TopicNotFound, and NoLeader while the node has no state."""
-    return _prefix(log.cluster_id) + log.topic_id(name).to_bytes(NUMBER_SIZE)
+    return uuid_of_number(log, log.topic_id(name))
+
+
+def uuid_of_number(log: ReplicatedLog, number: int) -> bytes:
+    """Return the UUID of the topic with this id of the cluster's own.  The topic may have been deleted."""
+    return _prefix(log.cluster_id) + number.to_bytes(NUMBER_SIZE)
 
 
 def name_of(log: ReplicatedLog, uuid: bytes) -> str | None:

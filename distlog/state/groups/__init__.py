@@ -1,10 +1,11 @@
 """Consumer groups: which member reads which partitions of a topic, and up to which offset.
 
     stored.py              replicated: the finished rebalances and the committed offsets of all groups
-    classic.py             a group whose members speak Kafka's protocol: one member assigns the partitions
+    classic.py             a group whose members speak Kafka's classic protocol: one member assigns the partitions
     cooperative.py         a group of distlog's own clients: the leader of the cluster assigns them
-    assignment.py          that assignment: balanced, and it moves as little as possible
-    consumer_protocol.py   the bytes in which both kinds of members say what they subscribe to and what they are assigned
+    consumer.py            such a group for Kafka's newer consumer protocol (KIP-848); epochs.py has the epochs that fence its members
+    assignment.py          that assignment: balanced and with few moves, or in ranges
+    consumer_protocol.py   the bytes in which all members say what they subscribe to and what they are assigned
 
 There is no clock, socket, disk or event loop here.  Each method receives the time, and responds through a callback that came with the
 request.  `cluster/replica/group_coordinator.py` runs the groups on the leader, and `cluster/replica/group_lifetime.py` expires them.

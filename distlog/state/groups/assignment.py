@@ -1,4 +1,4 @@
-"""Assigns partitions to members evenly, and moves as few partitions as possible."""
+"""Assigns partitions to members: evenly and with as few moves as possible, or in ranges."""
 
 from __future__ import annotations
 
@@ -54,6 +54,27 @@ def assign(
     order = sorted(by_topic)
     while sum(_balance(each, by_topic[each], loads, held, assigned) for each in order):
         pass
+    return assigned
+
+
+def assign_ranges(
+    partition_counts: Mapping[str, int], subscriptions: Mapping[str, Sequence[str]]
+) -> dict[TopicPartition, str]:
+    """Divide each topic into one range for each subscriber, in the order of `subscriptions`.
+
+    If topics have the same subscribers and partition count, one member gets the same partitions of all, and can join them by key.
+    """
+    by_topic: dict[str, list[str]] = {}
+    for member, topics in subscriptions.items():
+        for topic in topics:
+            by_topic.setdefault(topic, []).append(member)
+    assigned: dict[TopicPartition, str] = {}
+    for topic, members in sorted(by_topic.items()):
+        share, rest = divmod(partition_counts.get(topic, 0), len(members))
+        for place, member in enumerate(members):
+            first = place * share + min(place, rest)
+            for number in range(first, first + share + (place < rest)):
+                assigned[TopicPartition(topic, number)] = member
     return assigned
 
 

@@ -43,6 +43,8 @@ class GroupProblem(IntEnum):
     MEMBER_ID_REQUIRED = 79
     GROUP_MAX_SIZE_REACHED = 81
     FENCED_INSTANCE_ID = 82
+    FENCED_MEMBER_EPOCH = 110
+    UNRELEASED_INSTANCE_ID = 111
 
 
 class MemberRefused(Exception):
@@ -228,9 +230,16 @@ class ClassicGroup:
         assignments: Mapping[str, bytes],
         now_s: float,
         reply: SyncReply,
+        protocol: tuple[str | None, str | None] = (None, None),
     ) -> None:
-        """Return the assignment of a member.  The leader of the group sends the assignments of all."""
+        """Return the assignment of a member.  The leader of the group sends the assignments of all.
+
+        protocol: the type and the name that the member expects; None: any.
+        """
         problem = self.check(member_id, instance_id, generation)
+        own = self.protocol_type, self.protocol
+        if not problem and any(a not in (None, b) for a, b in zip(protocol, own, strict=True)):
+            problem = GroupProblem.INCONSISTENT_GROUP_PROTOCOL
         if not problem and self.state is GroupState.PREPARING:
             problem = GroupProblem.REBALANCE_IN_PROGRESS
         if problem:

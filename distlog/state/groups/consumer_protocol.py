@@ -25,11 +25,11 @@ NO_USER_DATA = INT32.pack(-1)
 ASSIGNED_COUNT_MAX = 40_000
 
 
-def encode_subscription(topics: Sequence[str]) -> bytes:
-    return b"".join((VERSION, INT32.pack(len(topics)), *map(_text, topics), NO_USER_DATA))
+def encode_subscription(topics: Sequence[str], user_data: bytes = b"") -> bytes:
+    return b"".join((VERSION, INT32.pack(len(topics)), *map(_text, topics), _data(user_data)))
 
 
-def encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
+def encode_assignment(partitions: Iterable[TopicPartition], user_data: bytes = b"") -> bytes:
     topics = [
         (topic, [partition.partition for partition in found])
         for topic, found in groupby(sorted(partitions), lambda partition: partition.topic)
@@ -37,20 +37,29 @@ def encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
     parts = [VERSION, INT32.pack(len(topics))]
     for topic, numbers in topics:
         parts += _text(topic), struct.pack(f">i{len(numbers)}i", len(numbers), *numbers)
-    return b"".join((*parts, NO_USER_DATA))
+    return b"".join((*parts, _data(user_data)))
 
 
 def decode_subscription(data: bytes) -> tuple[str, ...]:
     """Return the topics of a subscription; () if it has another format."""
+    return _split_subscription(data)[0]
+
+
+def subscription_user_data(data: bytes) -> bytes:
+    """Return the user data in a result of `encode_subscription`."""
+    return data[_split_subscription(data)[1] + INT32.size :]
+
+
+def _split_subscription(data: bytes) -> tuple[tuple[str, ...], int]:
     try:
         count, position = _int32(data, INT16.size)
         topics = []
         for _ in range(count):
             topic, position = _read_text(data, position)
             topics.append(topic)
-        return tuple(topics)
+        return tuple(topics), position
     except (struct.error, UnicodeDecodeError):
-        return ()
+        return (), len(data)
 
 
 def decode_assignment(data: bytes) -> tuple[TopicPartition, ...]:
@@ -93,6 +102,10 @@ def decode_assignments(assignments: Iterable[bytes]) -> list[tuple[TopicPartitio
 def _text(text: str) -> bytes:
     data = text.encode()
     return INT16.pack(len(data)) + data
+
+
+def _data(data: bytes) -> bytes:
+    return INT32.pack(len(data)) + data if data else NO_USER_DATA
 
 
 def _int32(data: bytes, position: int) -> tuple[int, int]:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from distlog.errors import (
     DistlogError,
@@ -84,8 +85,10 @@ class HeartbeatResponse:
 
 
 Reply = Callable[[HeartbeatResponse | DistlogError], None]
-# The topics and the owned partitions, by member id.
-Members = dict[str, tuple[tuple[str, ...], frozenset[TopicPartition]]]
+# The stored state of a member: its topics, its partitions, and whatever else its protocol needs.
+MemberState = tuple[tuple[str, ...], frozenset[TopicPartition], object]
+# By member id.
+Members = dict[str, MemberState]
 
 
 @dataclass(slots=True, eq=False)
@@ -105,7 +108,7 @@ class CooperativeMember:
     told: HeartbeatResponse | None = None
     number: int = 0
     # The callback of a waiting request, and the time of the latest answer.
-    reply: Reply | None = None
+    reply: Callable[[Any], None] | None = None
     parked_until_s: float = float("inf")
     # When the session ends.
     expires_s: float = 0.0
@@ -125,7 +128,7 @@ class EndRequest:
 
 @dataclass(slots=True, eq=False)
 class CooperativeGroup:
-    """A cooperative consumer group, on the leader of the cluster."""
+    """A cooperative consumer group, on the leader of the cluster.  `consumer.py` adapts it to Kafka's consumer protocol."""
 
     name: str
     # Returns the number of partitions of a topic; 0 if it does not exist.
@@ -156,23 +159,27 @@ class CooperativeGroup:
         """Continue after a change of the cluster's leader, with new sessions."""
         self.generation = stored.generation
         for each in stored.members:
-            owned = frozenset(decode_assignment(each.assignment))
-            self.members[each.member_id] = CooperativeMember(
-                each.member_id,
-                each.client_id,
-                each.client_host,
-                each.session_ms / 1000,
-                each.rebalance_ms / 1000,
-                decode_subscription(each.subscription),
-                owned,
-                owned,
-                expires_s=now_s + each.session_ms / 1000,
-            )
-        self._last = {
-            member.member_id: (member.topics, member.owned) for member in self.members.values()
-        }
+            member = self.members[each.member_id] = self._restored(each)
+            member.expires_s = now_s + member.session_s
+            self._last[each.member_id] = self._restored_state(member)
         self._is_changed = bool(self.members)
         self._find_deadline()
+
+    def _restored(self, stored: StoredMember) -> CooperativeMember:
+        owned = frozenset(decode_assignment(stored.assignment))
+        return CooperativeMember(
+            stored.member_id,
+            stored.client_id,
+            stored.client_host,
+            stored.session_ms / 1000,
+            stored.rebalance_ms / 1000,
+            decode_subscription(stored.subscription),
+            owned,
+            owned,
+        )
+
+    def _restored_state(self, member: CooperativeMember) -> MemberState:
+        return self._state_of(member, member.owned)
 
     # --- Requests ---
 
@@ -214,7 +221,7 @@ class CooperativeGroup:
         has_let_go = not self._release_ends_s.keys().isdisjoint(member.owned - member.held)
         if self._is_changed or has_let_go or is_awaited:
             self._review(now_s)
-        elif self._storing is None and member.told != self._news_of(member):
+        elif self._storing is None and self._has_news(member):
             self._answer(member)
 
     def _note_end(self, member: CooperativeMember, is_at_end: bool, now_s: float) -> bool:
@@ -256,7 +263,7 @@ class CooperativeGroup:
         self._review(now_s)
         return None
 
-    def gone(self, member_id: str, reply: Reply) -> None:
+    def gone(self, member_id: str, reply: Callable[[Any], None]) -> None:
         """Handle a caller that has stopped waiting for its response."""
         member = self.members.get(member_id)
         if member is not None and member.reply is reply:
@@ -360,7 +367,7 @@ class CooperativeGroup:
         self._last, self._storing = self._storing, None
         self.generation = group.generation
         for member in self.members.values():
-            _, member.owned = self._last.get(member.member_id, ((), frozenset()))
+            _, member.owned, _ = self._last.get(member.member_id, ((), frozenset(), None))
             member.held &= member.owned
         self._review(now_s)
 
@@ -390,6 +397,11 @@ class CooperativeGroup:
     def is_moving(self) -> bool:
         """Tell whether any partition is moving to another member."""
         return self._storing is not None or bool(self._release_ends_s)
+
+    @property
+    def protocol(self) -> str:
+        """The name of the protocol in the stored group."""
+        return PROTOCOL if self.members else ""
 
     # --- The next generation ---
 
@@ -445,22 +457,12 @@ class CooperativeGroup:
                 if self._wanted.get(partition) in self.members
             }
             topics = {topic for member in self.members.values() for topic in member.topics}
-            self._topics = {
-                topic: (
-                    self._topics[topic][0] if topic in self._topics else self.topic_id(topic),
-                    self.partition_count(topic),
-                )
-                for topic in topics
-            }
-            self._wanted = assign(
-                {topic: partition_count for topic, (_, partition_count) in self._topics.items()},
-                {member.member_id: member.topics for member in self.members.values()},
-                {**owners, **moving},
-            )
+            self._topics = {topic: self._topic_seen(topic) for topic in topics}
+            self._wanted = self._assign({**owners, **moving})
             self._pass_over_finished(owners)
         owned = self._next_owned(owners, now_s)
         following = {
-            member.member_id: (member.topics, frozenset(owned[member.member_id]))
+            member.member_id: self._state_of(member, frozenset(owned[member.member_id]))
             for member in self.members.values()
         }
         if following != self._last:
@@ -471,12 +473,28 @@ class CooperativeGroup:
             self._review(now_s)
             return
         for member in self.members.values():
-            if member.reply is not None and member.told != self._news_of(member):
+            if member.reply is not None and self._has_news(member):
                 self._answer(member)
+
+    def _topic_seen(self, topic: str) -> tuple[int, int]:
+        """Return the id and the partition count of a topic.  The id stays the old one until `topics_changed` has handled the new one."""
+        topic_id = self._topics[topic][0] if topic in self._topics else self.topic_id(topic)
+        return topic_id, self.partition_count(topic)
+
+    def _assign(self, owners: Mapping[TopicPartition, str]) -> dict[TopicPartition, str]:
+        return assign(
+            {topic: partition_count for topic, (_, partition_count) in self._topics.items()},
+            {member.member_id: member.topics for member in self.members.values()},
+            owners,
+        )
+
+    def _state_of(self, member: CooperativeMember, owned: frozenset[TopicPartition]) -> MemberState:
+        """Return the state to store for a member that will own these partitions."""
+        return member.topics, owned, None
 
     def _finish(self, now_s: float) -> bool:
         """Finish the members that may end now.  Return whether partitions were moving to any of them."""
-        receivers = {self._wanted[partition] for partition in self._release_ends_s}
+        receivers = {self._wanted.get(partition) for partition in self._release_ends_s}
         was_receiver = False
         for member_id, request in tuple(self._ending.items()):
             if member_id in receivers and now_s < request.waits_until_s:
@@ -528,21 +546,27 @@ class CooperativeGroup:
             self.name,
             self.generation + 1,
             PROTOCOL_TYPE,
-            PROTOCOL if following else "",
+            self.protocol,
             members=tuple(
-                StoredMember(
-                    member.member_id,
-                    "",
-                    member.client_id,
-                    member.client_host,
-                    round(member.session_s * 1000),
-                    round(member.release_s * 1000),
-                    encode_subscription(member.topics),
-                    encode_assignment(following[member.member_id][1]),
-                )
+                self._stored_member(member, following[member.member_id])
                 for member in self.members.values()
             ),
         )
+
+    def _stored_member(self, member: CooperativeMember, following: MemberState) -> StoredMember:
+        return StoredMember(
+            member.member_id,
+            "",
+            member.client_id,
+            member.client_host,
+            round(member.session_s * 1000),
+            round(member.release_s * 1000),
+            encode_subscription(member.topics),
+            encode_assignment(following[1]),
+        )
+
+    def _has_news(self, member: CooperativeMember) -> bool:
+        return member.told != self._news_of(member)
 
     def _news_of(self, member: CooperativeMember) -> HeartbeatResponse:
         if member.member_id not in self._last:

@@ -51,6 +51,13 @@ class SessionLimits:
     members_size_max: int = 128 << 20
     member_overhead_size: int = 1 << 10
     usual_subscription_size: int = 16 << 10
+    # The regular expression of a subscription: its bytes, the instructions of its program, and the memory for matching it.
+    pattern_size_max: int = 4 << 10
+    pattern_instruction_count_max: int = 5000
+    pattern_memory_size_max: int = 256 << 10
+    # The time between two heartbeats of Kafka's consumer protocol, and the same while partitions move to the member.
+    heartbeat_s: float = 1.0
+    receiving_heartbeat_s: float = 0.1
     # The longest wait for a response, as a part of the session.
     parked_part: float = 1 / 3
 

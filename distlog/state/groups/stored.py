@@ -28,6 +28,7 @@ from distlog.errors import (
     InvalidRequest,
     Overloaded,
 )
+from distlog.state.groups.epochs import PROTOCOLS, allows_commit, epoch_in
 from distlog.state.groups.limits import STORED, StoredLimits
 
 # Control characters, which names of groups must not contain.  The list is fixed, because the Python versions of the nodes may have
@@ -83,6 +84,11 @@ class StoredGroup:
     @property
     def member_ids(self) -> frozenset[str]:
         return frozenset(member.member_id for member in self.members)
+
+    @property
+    def has_epochs(self) -> bool:
+        """Whether it is a group of Kafka's consumer protocol.  A classic group that has a protocol also has a leader."""
+        return self.protocol in PROTOCOLS and not self.leader_id
 
 
 class CommittedOffset(NamedTuple):
@@ -365,6 +371,10 @@ class GroupTable:
                 return GroupNotEmpty(name, len(found.member_ids))
         elif found is None or member_id not in found.member_ids:
             return GroupMemberUnknown(name, member_id)
+        elif found.stored.has_epochs:
+            own = next(each for each in found.stored.members if each.member_id == member_id)
+            if not allows_commit(own.assignment, generation, (each[:2] for each in offsets)):
+                return GroupGenerationOld(name, generation, max(epoch_in(own.assignment), 0))
         elif generation != found.stored.generation:
             return GroupGenerationOld(name, generation, found.stored.generation)
         if found is None and (refused := self._check_new(name)):

@@ -49,6 +49,8 @@ ARBITRARY = {
     *("member_id", "leader", "client_host", "producer_id"),
     *("log_end_offset", "last_fetch_timestamp", "last_caught_up_timestamp"),
 }
+# Brokers count these differently.  All positive values are the same.
+EPOCHS = {"member_epoch", "group_epoch", "assignment_epoch"}
 UNSET = (None, "", -1, bytes(16))
 
 
@@ -158,12 +160,16 @@ class Conversation:
     def _plain(self, field: str, value: Any) -> Any:
         if field in ARBITRARY:
             return "unset" if value in UNSET else "set"
+        if field in EPOCHS:
+            return min(value, 1)
         if field == "session_id":
             return "set" if value else "unset"
         if field == "records":
             return " ".join(_records(value or b""))
         if isinstance(value, dict):
             return {name: self._plain(name, each) for name, each in value.items()}
+        if isinstance(value, list) and any(isinstance(each, dict) for each in value):
+            return sorted((self._plain(field, each) for each in value), key=str)
         if isinstance(value, list):
             return sorted(value)
         if isinstance(value, bytes):

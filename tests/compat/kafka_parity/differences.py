@@ -92,6 +92,29 @@ INTENDED = (
         {"config_values": r"(=LogAppendTime|min.insync.replicas=2) .*: 0 -> 40$"},
     ),
     Difference(
+        "ConsumerGroupHeartbeat sets an interval of 1 s, not 5 s, and of 0.1 s while the member awaits a partition",
+        "a partition pauses until its new owner's next heartbeat",
+        {"ConsumerGroupHeartbeat": r"heartbeat_interval_ms: 5000 -> 1000?$"},
+    ),
+    Difference(
+        "ConsumerGroupHeartbeat to a group that is gone gets `UNKNOWN_MEMBER_ID`",
+        "the member joins again. After Kafka's `GROUP_ID_NOT_FOUND` it would stop",
+        {"ConsumerGroupHeartbeat": r"unknown group .*: 69 -> 25$"},
+    ),
+    Difference(
+        "ConsumerGroupHeartbeat to a group with members of another protocol gets `INCONSISTENT_GROUP_PROTOCOL`",
+        "librdkafka reports Kafka's `GROUP_ID_NOT_FOUND` as a group that does not exist",
+        {"ConsumerGroupHeartbeat": r"classic group .*: 69 -> 23$"},
+    ),
+    Difference(
+        "Members of share groups and streams groups get `UNSUPPORTED_VERSION`",
+        "distlog [lacks these groups](#what-does-not-work)",
+        {
+            "ShareGroupHeartbeat StreamsGroupHeartbeat": r"error_code: 69 -> 35$",
+            "ApiVersions": r"\.StreamsGroupHeartbeat: 1 -> 0$",
+        },
+    ),
+    Difference(
         "ACLs that deny, or name a host, get `INVALID_REQUEST`",
         "[rules](../operate/security.md#kafkas-acls) only allow, and hold for all hosts",
         {"CreateAcls": r"(deny|one host) .*: 0 -> 42$"},
@@ -121,16 +144,6 @@ OPEN = (
             "ApiVersions": r"\.(AddPartitionsToTxn: 5 -> 3|EndTxn: 5 -> 4|TxnOffsetCommit: 6 -> 4)$",
             "TxnOffsetCommit": r"before the transaction .*: 120 -> 48$",
         },
-    ),
-    Difference(
-        "A member's commit to an unknown group gets `UNKNOWN_MEMBER_ID`",
-        "Kafka sends `ILLEGAL_GENERATION` or `GROUP_ID_NOT_FOUND`; the commit fails in both",
-        {"OffsetCommit": r"unknown group .*: (22|69) -> 25$"},
-    ),
-    Difference(
-        "SyncGroup does not check the protocol that the member names",
-        "only a faulty client names another one than JoinGroup gave it",
-        {"SyncGroup": r"other protocol .*: 23 -> 0$"},
     ),
 )
 

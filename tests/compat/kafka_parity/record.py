@@ -46,6 +46,10 @@ SETTINGS = {
     "transaction.state.log.min.isr": 1,
     "transaction.state.log.num.partitions": 1,
     "group.initial.rebalance.delay.ms": 0,
+    # As distlog: members of one group use one protocol, and an assignment follows each change at once.
+    "group.consumer.migration.policy": "disabled",
+    "group.consumer.assignment.interval.ms": 0,
+    "group.consumer.assignor.offload.enable": "false",
     # The records of the scenarios are from 1970.
     "log.initial.task.delay.ms": 86_400_000,
     "log.cleaner.enable": "false",

@@ -9,6 +9,7 @@ import struct
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
+from uuid import UUID
 
 from distlog.server.common.topic_configs import CONFIGS
 from distlog.server.kafka.limits import KafkaLimits
@@ -247,6 +248,38 @@ def leave_group(draw: Draw) -> Fields:
     return _sender(draw) | {"members": draw.each(member)}
 
 
+def consumer_group_heartbeat(draw: Draw) -> Fields:
+    is_joining = draw.flag()
+    owned = [
+        {"topic_id": UUID(int=number + 1), "partitions": list(numbers)}
+        for number, (_, numbers) in enumerate(draw.topics())
+    ]
+    patterns = (None, ".*", "(.*a){100}", "((a{999}){999}){999}", "(" * 4000, draw.text("a", 4096))
+    return {
+        "group_id": draw.new_name(0, GROUP_NAME_SIZE_MAX),
+        "member_id": draw.text("member", 2 * GROUP_NAME_SIZE_MAX),
+        "member_epoch": 0 if is_joining else draw.signed(draw.choice(1, -1, -2)),
+        "instance_id": draw.choice(None, draw.text("instance", 2 * GROUP_NAME_SIZE_MAX)),
+        "rebalance_timeout": _duration(draw, 1000),
+        "subscribed_topic_names": [name for name, _ in draw.topics()],
+        "subscribed_topic_regex": draw.choice(*patterns),
+        "server_assignor": draw.choice(None, draw.text("range")),
+        "topic_partitions": [] if is_joining else owned,
+    }
+
+
+def missing_group_heartbeat(draw: Draw) -> Fields:
+    names = {"subscribed_topic_names": [name for name, _ in draw.topics()]}
+    tasks = ("active_tasks", "standby_tasks", "warmup_tasks", "task_offsets", "task_end_offsets")
+    absent = dict.fromkeys((*tasks, "client_tags"))
+    return (
+        _sender(draw)
+        | names
+        | absent
+        | {"member_epoch": draw.signed(0), "endpoint_information_epoch": 0}
+    )
+
+
 def offset_commit(draw: Draw) -> Fields:
     def partition(number: int) -> Fields:
         return {
@@ -382,6 +415,13 @@ KAFKA: dict[str, Callable[[Draw], Fields]] = {
     "SyncGroup": sync_group,
     "Heartbeat": _sender,
     "LeaveGroup": leave_group,
+    "ConsumerGroupHeartbeat": consumer_group_heartbeat,
+    "ConsumerGroupDescribe": lambda draw: {
+        "group_ids": draw.each(draw.group),
+        "include_authorized_operations": draw.flag(),
+    },
+    "ShareGroupHeartbeat": missing_group_heartbeat,
+    "StreamsGroupHeartbeat": missing_group_heartbeat,
     "OffsetCommit": offset_commit,
     "OffsetFetch": offset_fetch,
     "AddPartitionsToTxn": lambda draw: (

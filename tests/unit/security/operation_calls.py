@@ -47,6 +47,12 @@ NAMING = {
 CHANGING: dict[int, dict[str, Any]] = {
     Key.CREATE_ACLS: {"creations": [creation(AclOperation.ALL)]},
     Key.DELETE_ACLS: {"filters": [wanted(principal_filter="User:root")]},
+    Key.CONSUMER_GROUP_HEARTBEAT: {
+        **sample(load_request_schema(Key.CONSUMER_GROUP_HEARTBEAT, 1)),
+        "member_id": "m",
+        "server_assignor": None,
+        "topic_partitions": (),
+    },
     Key.OFFSET_COMMIT: {
         **sample(load_request_schema(Key.OFFSET_COMMIT, 9)),
         "generation_id_or_member_epoch": -1,

@@ -95,7 +95,9 @@ async def sync_group(
     try:
         access = check_group(request, body.group_id)
         check_group_name(body.group_id)
-        synced = await _wait(context, access, context.log.groups.sync(*_member(body), assignments))
+        protocol = body.protocol_type, body.protocol_name
+        syncing = context.log.groups.sync(*_member(body), assignments, protocol)
+        synced = await _wait(context, access, syncing)
         code = await member_code(context, body.group_id, synced.problem)
     except DistlogError as error:
         code, synced = group_code_of(error), SyncResponse(GroupProblem.NONE)

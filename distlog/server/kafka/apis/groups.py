@@ -37,8 +37,8 @@ from distlog.server.kafka.pacing import paced, together
 from distlog.server.kafka.permission import check_group
 from distlog.server.kafka.request import Api, Request
 
-# Groups of distlog's own clients use the same states and encoding.
-GROUP_TYPE = "classic"
+# The type of a group, by whether its members have epochs.  Groups of distlog's own clients look like classic ones.
+GROUP_TYPES = {False: "classic", True: "consumer"}
 # The state of a group that does not exist.
 DEAD = "Dead"
 
@@ -57,18 +57,17 @@ async def list_groups(
         return ListGroupsResponse()
     except DistlogError:
         return ListGroupsResponse(error_code=request.note(Code.COORDINATOR_NOT_AVAILABLE))
-    if body.types_filter and GROUP_TYPE not in {kind.lower() for kind in body.types_filter}:
-        return ListGroupsResponse()
+    types = {kind.lower() for kind in body.types_filter or GROUP_TYPES.values()}
     states = {state.lower() for state in body.states_filter}
     listed = [
         ListedGroup(
             group_id=each.name,
             protocol_type=each.protocol_type,
             group_state=each.state,
-            group_type=GROUP_TYPE,
+            group_type=GROUP_TYPES[each.has_epochs],
         )
         for each in groups
-        if not states or each.state.lower() in states
+        if GROUP_TYPES[each.has_epochs] in types and (not states or each.state.lower() in states)
     ]
     return ListGroupsResponse(groups=listed)
 
@@ -97,6 +96,9 @@ def _describe(context: KafkaContext, request: Request, name: str) -> DescribedGr
     try:
         check_group(request, name)
         group = context.log.groups.describe(name)
+        if group.has_epochs:
+            # As in Kafka, only ConsumerGroupDescribe knows it.
+            raise GroupNotFound(name)
     except GroupNotFound:
         return _absent(
             request, name, Code.GROUP_ID_NOT_FOUND if request.version >= 6 else Code.NONE

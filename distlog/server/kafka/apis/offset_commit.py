@@ -6,7 +6,14 @@ import asyncio
 from collections.abc import Sequence
 
 from distlog.cluster.replica.group_coordinator import NewOffset
-from distlog.errors import DistlogError, GroupNotEmpty, OutcomeUnknown
+from distlog.errors import (
+    DistlogError,
+    GroupGenerationOld,
+    GroupMemberUnknown,
+    GroupNotEmpty,
+    GroupNotFound,
+    OutcomeUnknown,
+)
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirmed_refusal
 from distlog.server.common.gate import Access
@@ -124,11 +131,26 @@ class PendingCommit:
             self.respond(await member_code(context, self.body.group_id, error.problem))
         elif isinstance(error, DistlogError):
             found = await confirmed_refusal(context.log, error, context.limits.read_timeout_s)
-            # Kafka's clients know a commit from outside the group as one of an unknown member.
-            is_outside = isinstance(found, GroupNotEmpty)
-            self.respond(Code.UNKNOWN_MEMBER_ID if is_outside else group_code_of(found))
+            self.respond(self._code_of_refusal(found))
         else:
             raise error
+
+    def _code_of_refusal(self, error: DistlogError) -> Code:
+        if isinstance(error, GroupNotEmpty):
+            # Kafka's clients know a commit from outside the group as one of an unknown member.
+            return Code.UNKNOWN_MEMBER_ID
+        if isinstance(error, GroupMemberUnknown | GroupGenerationOld):
+            # Version 9 came with the consumer protocol, and has two more codes.
+            is_newer = self._request.version >= 9
+            try:
+                has_epochs = self._context.log.groups.describe(self.body.group_id).has_epochs
+            except GroupNotFound:
+                return Code.GROUP_ID_NOT_FOUND if is_newer else Code.ILLEGAL_GENERATION
+            except DistlogError as other:
+                return group_code_of(other)
+            if is_newer and has_epochs and isinstance(error, GroupGenerationOld):
+                return Code.STALE_MEMBER_EPOCH
+        return group_code_of(error)
 
     def respond(self, code: int) -> None:
         """Send the response.  code: the error for all partitions; 0: each has its own, or none."""

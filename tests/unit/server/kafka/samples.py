@@ -22,6 +22,8 @@ SAMPLES: dict[str, Any] = {
     "key_type": 0,
     "acks": -1,
     "cursor": None,
+    "topology": None,
+    "user_endpoint": None,
     "resource_type": 2,
     "principal": "User:x",
     "host": "*",

@@ -30,11 +30,13 @@ RULES = (Permission("root", "*", "*"), Permission("alice", "*", "*"))
 TABLE = """
 everybody  FindCoordinator ApiVersions DescribeCluster SaslHandshake SaslAuthenticate ListPartitionReassignments
 everybody  DescribeClientQuotas ListTransactions
+everybody  ShareGroupHeartbeat StreamsGroupHeartbeat
 silent     ListGroups ListConfigResources
 denied     Produce Fetch ListOffsets Metadata InitProducerId OffsetForLeaderEpoch
 denied     CreateTopics DeleteTopics CreatePartitions DeleteRecords DescribeLogDirs DescribeTopicPartitions
 denied     DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeAcls CreateAcls DeleteAcls
 denied     DescribeQuorum DescribeUserScramCredentials AlterUserScramCredentials
+denied     ConsumerGroupHeartbeat ConsumerGroupDescribe
 denied     JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups DeleteGroups
 denied     AddPartitionsToTxn AddOffsetsToTxn TxnOffsetCommit EndTxn
 """

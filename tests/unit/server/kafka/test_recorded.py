@@ -13,6 +13,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from kio.index import load_request_schema
 
 from distlog.security.passwords import Mechanism, salted
 from distlog.security.policy import Permission
@@ -29,6 +30,7 @@ from tests.support.kafka_protocol import (
     request,
 )
 from tests.support.kafka_recorder import DENIED, FOLLOWER, LEADER, Recorder, recorded
+from tests.unit.server.kafka.samples import sample
 
 RECORDINGS = Path(__file__).with_name("responses")
 SECOND = timedelta(seconds=1)
@@ -384,6 +386,35 @@ async def named_groups(r: Recorder) -> None:
     await r.prepare(Key.OFFSET_COMMIT, 8, **commit_values("g"))
     names = ("g", (await with_member(r))["group_id"], "h", "")
     await r.record_all(groups=names, groups_names=names, include_authorized_operations=True)
+
+
+def consumer_values(r: Recorder, **values: Any) -> dict[str, Any]:
+    """Return the fields with which a member joins.  Its topic does not exist, because the ids of topics depend on Raft's entries."""
+    own = {"group_id": f"c{r.version}", "member_id": "a", "member_epoch": 0}
+    wishes = {"rebalance_timeout": SECOND, "subscribed_topic_names": ("no",)}
+    return own | wishes | {"topic_partitions": ()} | values
+
+
+@scenario("ConsumerGroupHeartbeat")
+async def consumer_group_heartbeat(r: Recorder) -> None:
+    await r.record_all(**consumer_values(r))
+    await r.record(**consumer_values(r, server_assignor="x"))
+    await r.record(**consumer_values(r, member_id="", subscribed_topic_regex="("))
+    for epoch in (9, -1, 1):
+        await r.record(**consumer_values(r, member_epoch=epoch))
+
+
+@scenario("ConsumerGroupDescribe")
+async def consumer_group_describe(r: Recorder) -> None:
+    values = consumer_values(r, subscribed_topic_regex="x.*", instance_id="one", rack_id="r")
+    await r.prepare(Key.CONSUMER_GROUP_HEARTBEAT, 1, **values)
+    names = (values["group_id"], (await with_member(r))["group_id"], "h", "")
+    await r.record_all(group_ids=names, include_authorized_operations=False)
+
+
+@scenario("ShareGroupHeartbeat", "StreamsGroupHeartbeat")
+async def missing_groups(r: Recorder) -> None:
+    await r.record_all(**sample(load_request_schema(r.key, r.version)))
 
 
 # --- Logins, users and access control lists ---

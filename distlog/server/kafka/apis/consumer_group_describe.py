@@ -1,0 +1,133 @@
+"""ConsumerGroupDescribe: the members of groups that use Kafka's consumer protocol.
+
+Any other group gets GROUP_ID_NOT_FOUND, after which admin clients send DescribeGroups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from itertools import groupby
+
+from distlog.errors import DistlogError, GroupNotFound
+from distlog.records.partitions import TopicPartition
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirm_leadership
+from distlog.server.kafka.authorized_operations import OMITTED, group_operations
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, group_code_of
+from distlog.server.kafka.messages.consumer_group_describe import (
+    CONSUMER_GROUP_DESCRIBE,
+    Assignment,
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupDescribeResponse,
+    DescribedGroup,
+    Member,
+    TopicPartitions,
+)
+from distlog.server.kafka.pacing import paced
+from distlog.server.kafka.permission import check_group
+from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.topic_ids import uuid_of
+from distlog.state.groups.consumer import Subscription
+from distlog.state.groups.epochs import PROTOCOL_PREFIX, epoch_in
+from distlog.state.groups.stored import check_group_name
+
+# Kafka's number for a member of the consumer protocol.
+CONSUMER_MEMBER = 1
+
+
+async def consumer_group_describe(
+    context: KafkaContext, request: Request, body: ConsumerGroupDescribeRequest
+) -> ConsumerGroupDescribeResponse:
+    refusal = None
+    try:
+        await confirm_leadership(context.log, context.limits.read_timeout_s)
+    except DistlogError as error:
+        refusal = error
+    groups = []
+    async for name in paced(dict.fromkeys(body.group_ids)):
+        try:
+            groups.append(
+                _absent(request, name, refusal)
+                if refusal
+                else await _group(context, request, body, name)
+            )
+        except DistlogError as error:
+            groups.append(_absent(request, name, error))
+    return ConsumerGroupDescribeResponse(groups=groups)
+
+
+async def _group(
+    context: KafkaContext, request: Request, body: ConsumerGroupDescribeRequest, name: str
+) -> DescribedGroup:
+    """Describe a group, without the topics that the caller may not describe."""
+    access, groups = check_group(request, name), context.log.groups
+    check_group_name(name)
+    view = groups.describe(name)
+    if not view.has_epochs:
+        raise GroupNotFound(name)
+    owned, targets = groups.assignments(view), groups.targets(name)
+    wishes = [Subscription.decode(each.subscription) async for each in paced(view.members)]
+    topics = {each.topic for partitions in (*owned, *targets.values()) for each in partitions}
+    topics.update(*(each.names for each in wishes))
+    shown = {each async for each in paced(topics) if access is None or access.allows(each)}
+    existing = shown & context.log.partition_counts().keys() if shown else shown
+    members = [
+        Member(
+            member_id=member.member_id,
+            instance_id=member.instance_id or None,
+            rack_id=wish.rack or None,
+            member_epoch=epoch_in(member.assignment),
+            client_id=member.client_id,
+            client_host=member.client_host,
+            subscribed_topic_names=[each for each in wish.names if each in shown],
+            subscribed_topic_regex=wish.pattern,
+            assignment=_assignment(context, partitions, existing),
+            target_assignment=_assignment(context, targets.get(member.member_id, ()), existing),
+            member_type=CONSUMER_MEMBER,
+        )
+        for member, wish, partitions in zip(view.members, wishes, owned, strict=True)
+    ]
+    return DescribedGroup(
+        group_id=name,
+        group_state=view.state,
+        group_epoch=view.generation,
+        assignment_epoch=view.generation,
+        assignor_name=view.protocol.removeprefix(PROTOCOL_PREFIX),
+        members=members,
+        authorized_operations=group_operations(context, request, name)
+        if body.include_authorized_operations
+        else OMITTED,
+    )
+
+
+def _assignment(
+    context: KafkaContext, partitions: Iterable[TopicPartition], shown: Container[str]
+) -> Assignment:
+    topics = [
+        TopicPartitions(
+            topic_id=uuid_of(context.log, topic),
+            topic_name=topic,
+            partitions=[each.partition for each in found],
+        )
+        for topic, found in groupby(sorted(partitions), lambda each: each.topic)
+        if topic in shown
+    ]
+    return Assignment(topic_partitions=topics)
+
+
+def _absent(request: Request, name: str, error: DistlogError) -> DescribedGroup:
+    code = group_code_of(error)
+    is_other = code == Code.GROUP_ID_NOT_FOUND
+    return DescribedGroup(
+        error_code=request.note(code),
+        error_message="there is no such group with group.protocol=consumer" if is_other else None,
+        group_id=name,
+        group_state="",
+        group_epoch=0,
+        assignment_epoch=0,
+        assignor_name="",
+    )
+
+
+APIS = (Api(CONSUMER_GROUP_DESCRIBE, 0, 1, Operation.DESCRIBE_GROUP, consumer_group_describe),)
