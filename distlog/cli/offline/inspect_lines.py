@@ -32,7 +32,7 @@ from distlog.state.checkpoint import (
     PartitionImage,
     Role,
 )
-from distlog.state.kafka_producers import is_kafka_row
+from distlog.state.kafka_producers import ORPHAN_BIT, is_kafka_row
 from distlog.state.settings import NO_SETTINGS, decode_settings_rows
 from distlog.state.tombstones import decode_tombstones
 from distlog.storage.survey import SegmentSurvey
@@ -285,5 +285,7 @@ def producer_lines(directory_survey: DirectorySurvey) -> Iterator[str]:
         yield f"{kind} {producer.producer_id}, epoch {producer.epoch}, last used {time_text(producer.last_used_ms)}"
         for window in producer.windows:
             known = ", ".join(f"{each} at {offset}" for each, offset in window.offsets.items())
-            name = names.get(window.topic_id, f"topic with id {window.topic_id}")
+            is_orphan = window.topic_id & ORPHAN_BIT
+            unknown = "a deleted partition" if is_orphan else f"topic with id {window.topic_id}"
+            name = names.get(window.topic_id, unknown)
             yield f"  {name}: next sequence {window.next_sequence}; sequences {known or '-'}"

@@ -18,6 +18,10 @@ from distlog.server.kafka.schema import ZERO_UUID
 
 PREFIX_SIZE = NUMBER_SIZE = 8
 UUID_SIZE = PREFIX_SIZE + NUMBER_SIZE
+# The first version of each API that names topics only by UUID.
+PRODUCE_BY_ID, FETCH_BY_ID, OFFSETS_BY_ID = 13, 13, 10
+# Releases that know only lower cluster levels give every topic the zero UUID.
+TOPIC_IDS_LEVEL = 4
 # Anybody can guess a UUID, so no refusal of a request by UUID may tell the topic's name.
 REFUSED = "no topic has this id, or the client may not use it"
 

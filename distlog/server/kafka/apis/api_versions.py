@@ -17,7 +17,24 @@ from distlog.server.kafka.messages.api_versions import (
     ApiVersionsRequest,
     ApiVersionsResponse,
 )
+from distlog.server.kafka.messages.fetch import FETCH
+from distlog.server.kafka.messages.offset_commit import OFFSET_COMMIT
+from distlog.server.kafka.messages.offset_fetch import OFFSET_FETCH
+from distlog.server.kafka.messages.produce import PRODUCE
 from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.topic_ids import (
+    FETCH_BY_ID,
+    OFFSETS_BY_ID,
+    PRODUCE_BY_ID,
+    TOPIC_IDS_LEVEL,
+)
+
+LAST_BY_NAME = {
+    PRODUCE.key: PRODUCE_BY_ID - 1,
+    FETCH.key: FETCH_BY_ID - 1,
+    OFFSET_COMMIT.key: OFFSETS_BY_ID - 1,
+    OFFSET_FETCH.key: OFFSETS_BY_ID - 1,
+}
 
 
 async def api_versions(
@@ -26,11 +43,20 @@ async def api_versions(
     if refusal := _check_destination(context, body):
         return ApiVersionsResponse(error_code=request.note(refusal))
     code = Code.NONE if request.is_supported else Code.UNSUPPORTED_VERSION
+    # Java's producer would take the zero UUID from an older node's Metadata, send it here, and hang.
+    lowered = {} if _all_have_topic_ids(context) else LAST_BY_NAME
     apis = [
-        ApiVersion(api_key=key, min_version=first, max_version=last)
+        ApiVersion(api_key=key, min_version=first, max_version=lowered.get(key, last))
         for key, (first, last) in context.api_versions.items()
     ]
     return ApiVersionsResponse(error_code=request.note(code), api_keys=apis)
+
+
+def _all_have_topic_ids(context: KafkaContext) -> bool:
+    try:
+        return not context.log.lacking(TOPIC_IDS_LEVEL)
+    except NoLeader:
+        return False
 
 
 def _check_destination(context: KafkaContext, body: ApiVersionsRequest) -> Code:

@@ -33,7 +33,7 @@ from distlog.server.kafka.error_codes import Code, code_of
 from distlog.server.kafka.messages.fetch import FETCH, FetchPartition, FetchRequest
 from distlog.server.kafka.pacing import merged, paced
 from distlog.server.kafka.request import Api, Parts, Request
-from distlog.server.kafka.topic_ids import resolve
+from distlog.server.kafka.topic_ids import FETCH_BY_ID, resolve
 from distlog.storage.stored_batch import StoredBatch
 
 # partition i32, error i16, high watermark i64, last stable offset i64
@@ -47,7 +47,6 @@ SESSION = struct.Struct(">hi")
 FULL_FETCH_EPOCHS = (-1, 0)
 READ_COMMITTED = 1
 THROTTLE_TIME_MS = bytes(4)
-TOPIC_ID_VERSION = 13
 ANY_REPLICA = b"\xff\xff\xff\xff"
 # Records of gRPC clients up to this size are converted on the event loop.
 CONVERTED_SIZE_MAX = 64 << 10
@@ -99,7 +98,7 @@ async def fetch(context: KafkaContext, request: Request, body: FetchRequest) -> 
     if body.session_epoch not in FULL_FETCH_EPOCHS:
         return _encode(request, (), request.note(Code.FETCH_SESSION_ID_NOT_FOUND))
     access = request.access()
-    by_id = request.version >= TOPIC_ID_VERSION
+    by_id = request.version >= FETCH_BY_ID
     topics = await _reads_of(context, body, access, by_id=by_id)
     wanted = [each for _, partitions in topics for each in partitions]
     deadline_s = request.began_at_s + min(body.max_wait_ms / 1000, context.limits.fetch_wait_max_s)

@@ -31,11 +31,10 @@ from distlog.server.kafka.messages.offset_commit import (
 from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, paced
 from distlog.server.kafka.permission import check_group
 from distlog.server.kafka.request import Api, Request, Rest
-from distlog.server.kafka.topic_ids import resolve
+from distlog.server.kafka.topic_ids import OFFSETS_BY_ID, resolve
 from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.limits import SESSIONS
 
-TOPIC_ID_VERSION = 10
 UNCONFIRMED = OutcomeUnknown(cause="no majority confirmed it in time")
 
 
@@ -74,7 +73,7 @@ class PendingCommit:
 
     def resolve(self, topic: OffsetCommitRequestTopic, access: Access | None) -> tuple[str, int]:
         """Return the name of a topic, and its error."""
-        by_id = self._request.version >= TOPIC_ID_VERSION
+        by_id = self._request.version >= OFFSETS_BY_ID
         return resolve(self._context.log, topic.topic_id if by_id else topic.name, access)
 
     def propose(self, access: Access | None, topics: Sequence[tuple[str, int]]) -> Rest:

@@ -30,13 +30,12 @@ from distlog.server.kafka.messages.offset_fetch import (
 from distlog.server.kafka.pacing import merged, paced, together
 from distlog.server.kafka.permission import check_group
 from distlog.server.kafka.request import Api, Request
-from distlog.server.kafka.topic_ids import find_uuid, resolve
+from distlog.server.kafka.topic_ids import OFFSETS_BY_ID, find_uuid, resolve
 from distlog.state.groups.stored import CommittedOffset
 
 Topic = TypeVar("Topic")
 # None: all topics for which the group has committed offsets.
 RequestedTopics = Sequence[OffsetFetchRequestTopic | OffsetFetchRequestTopics] | None
-TOPIC_ID_VERSION = 10
 NO_OFFSET = CommittedOffset(0, 0, -1)
 
 
@@ -82,7 +81,7 @@ async def _committed(
     context: KafkaContext, request: Request, group: str, wanted: RequestedTopics, *, is_stable: bool
 ) -> GroupOffsets:
     """Return the committed offsets of a group, for topics that the client may describe."""
-    access, by_id = request.access(), request.version >= TOPIC_ID_VERSION
+    access, by_id = request.access(), request.version >= OFFSETS_BY_ID
     named = merged((_key(each, by_id), each.partition_indexes) for each in wanted or ())
     topics = [
         (key, *resolve(context.log, key, access), list(dict.fromkeys(numbers or ())))

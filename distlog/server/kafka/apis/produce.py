@@ -41,7 +41,7 @@ from distlog.server.kafka.messages.produce import PRODUCE
 from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, paced
 from distlog.server.kafka.permission import TOPIC_NAME, KafkaRefusal, refusal_of
 from distlog.server.kafka.request import Api, Request, Rest
-from distlog.server.kafka.topic_ids import REFUSED, UUID_SIZE, resolve
+from distlog.server.kafka.topic_ids import PRODUCE_BY_ID, REFUSED, UUID_SIZE, resolve
 from distlog.state.commands import ProducerStamp
 from distlog.state.configs import LONG_MAX
 from distlog.state.results import AppendResult
@@ -51,7 +51,6 @@ from distlog.state.transaction_commands import TransactionalProducer
 ACKS = (-1, 0, 1)
 # Earlier versions have no transactional id, and batches in formats that distlog does not store.
 FIRST_VERSION = 3
-TOPIC_ID_VERSION = 13
 NO_PARTITION = TopicPartition("", -1)
 RECORDS = attrgetter("records")
 # The functions that read the size of an array or of bytes, and that of a string.
@@ -446,7 +445,7 @@ def _read_topic(
     read_count, read_size = FLEXIBLE if is_flexible else CLASSIC
     start = position
     name: str | bytes
-    if request.version >= TOPIC_ID_VERSION:
+    if request.version >= PRODUCE_BY_ID:
         size, name = UUID_SIZE, bytes(frame[position : position + UUID_SIZE])
     else:
         size, position = read_size(frame, position)

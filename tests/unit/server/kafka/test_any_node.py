@@ -276,3 +276,12 @@ def test_follower_describes_the_quorum_as_the_leader_sees_it() -> None:
         }
 
     at_follower(story)
+
+
+def test_follower_announces_requests_by_topic_id_at_any_level() -> None:
+    async def story(node: Follower) -> None:
+        announced = (await node.call(Key.API_VERSIONS, 0)).api_keys
+        assert node.log.status().level < 4
+        assert {each.api_key: each.max_version for each in announced}[Key.PRODUCE] == 13
+
+    at_follower(story)

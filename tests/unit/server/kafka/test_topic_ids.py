@@ -18,7 +18,7 @@ from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.topic_ids import name_of, uuid_of
 from tests.support.fake_replicated_log import FakeReplicatedLog, FakeTopic
 from tests.support.kafka_batches import kafka_batch
-from tests.support.kafka_protocol import Key, fetch_values, produce_values
+from tests.support.kafka_protocol import TOPIC_ID_VERSIONS, Key, fetch_values, produce_values
 from tests.support.kafka_server import Serving, serve
 from tests.unit.server.kafka.samples import codes_in
 
@@ -79,6 +79,19 @@ def test_follower_sends_an_unknown_id_to_the_leader() -> None:
         values = produce_values({"missing": {0: kafka_batch([b"a"])}})
         response = await client.call(Key.PRODUCE, 13, values)
         assert set(codes_in(response)) == {Code.NOT_LEADER_OR_FOLLOWER}
+
+    serve(body)
+
+
+def test_requests_by_id_are_not_announced_beside_an_older_node() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        server.fake.lacking = lambda _level: "n2 (older version)"
+        last = {
+            each.api_key: each.max_version
+            for each in (await client.call(Key.API_VERSIONS, 0, {})).api_keys
+        }
+        assert {key: last[key] + 1 for key in TOPIC_ID_VERSIONS} == TOPIC_ID_VERSIONS
 
     serve(body)
 
