@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import Any
@@ -224,7 +223,7 @@ def test_node_without_majority_is_the_controller_and_waits_until_the_timeout() -
         for machine in node.cluster.machines.values():
             if machine.log is not node.log:
                 machine.crash()
-        await asyncio.sleep(5)
+        assert await node.cluster.wait_until(lambda: not node.log.has_leader, "no leader")
         own = node.log.status().node_id
         node.log.kafka_address_of = lambda node_id: f"{own}:9092" if node_id == own else ""
         described = await node.call(
@@ -254,11 +253,14 @@ def test_leader_of_an_older_release_gets_only_the_commands_that_it_runs() -> Non
 
 def test_follower_describes_the_quorum_as_the_leader_sees_it() -> None:
     async def story(node: Follower) -> None:
+        def lags() -> list[int]:
+            return sorted(each.lag for each in node.leader.status().members)
+
         absent = followers(node.cluster)[1]
-        await asyncio.sleep(1)
+        assert await node.cluster.wait_until(lambda: lags() == [0, 0, 0], "all have caught up")
         absent.crash()
         await node.leader.create_topic("u", SegmentLimits())
-        await asyncio.sleep(5)
+        assert await node.cluster.wait_until(lambda: lags() == [0, 0, 1], "one lags")
         topics = [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]
         (quorum,) = (await node.call(Key.DESCRIBE_QUORUM, 2, topics=topics)).topics[0].partitions
         status = node.leader.status()
