@@ -62,6 +62,7 @@ CODES: dict[type[DistlogError], grpc.StatusCode] = {
     errors.GroupGenerationOld: grpc.StatusCode.FAILED_PRECONDITION,
     errors.PartitionNotAssigned: grpc.StatusCode.FAILED_PRECONDITION,
     errors.GroupRebalancing: grpc.StatusCode.FAILED_PRECONDITION,
+    errors.OffsetsPending: grpc.StatusCode.FAILED_PRECONDITION,
     errors.TransactionNotFound: grpc.StatusCode.NOT_FOUND,
     errors.TransactionStateInvalid: grpc.StatusCode.FAILED_PRECONDITION,
     errors.MemberNotFound: grpc.StatusCode.NOT_FOUND,

@@ -396,6 +396,15 @@ class TransactionStateInvalid(DistlogError):
     problem: str
 
 
+@dataclass(eq=False)
+class OffsetsPending(DistlogError):
+    """An open Kafka transaction may still change the group's offsets. Ask again; a group consumer does so by itself."""
+
+    reason = "OFFSETS_PENDING"
+    text = "an open transaction may still change the offsets of consumer group {group!r}: try again, or see `distlog transaction list`"
+    group: str
+
+
 # --- Members of the cluster -----------------------------------------------------------------------
 
 

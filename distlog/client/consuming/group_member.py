@@ -248,7 +248,7 @@ class GroupMembership:
         """Return the committed offsets of these partitions.
 
         begin_at_end: if the group has no committed offset in a topic, it starts at the current end of the topic.
-        Raises GroupGenerationOld, GroupMemberUnknown.
+        Raises GroupGenerationOld, GroupMemberUnknown, OffsetsPending.
         """
         request = log_pb2.FetchOffsetsRequest(
             group=self._group,

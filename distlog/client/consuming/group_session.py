@@ -40,6 +40,7 @@ from distlog.errors import (
     DistlogError,
     InvalidRequest,
     OffsetOutOfRange,
+    OffsetsPending,
     PartitionNotAssigned,
     Unreachable,
 )
@@ -620,6 +621,12 @@ class GroupSession:
                 offsets = await member.fetch(new, begin_at_end=self._start == LATEST)
             except OUTDATED:
                 # The partitions were reassigned, and the new assignment is about to arrive.
+                return
+            except OffsetsPending:
+                logger.warning(
+                    "the offsets of new partitions wait for an open transaction: see `distlog transaction list` group=%r",
+                    self.group,
+                )
                 return
             except RETRIED as error:
                 if not self._joined.is_set():

@@ -33,6 +33,7 @@ from distlog.errors import (
     InvalidRequest,
     NoLeader,
     OffsetOutOfRange,
+    OffsetsPending,
     Overloaded,
     PartitionNotFound,
     TopicNotFound,
@@ -119,8 +120,8 @@ LOADED_AT_ONCE_COUNT = 500
 # The delay before a retry after a refusal, and the interval between checks for changed topics.
 RETRY_DELAY_S = 1.0
 TOPICS_INTERVAL_S = 1.0
-# The interval between checks while a consumer waits for the offsets of an open transaction.
-UNSTABLE_INTERVAL_S = 0.02
+# How long a request waits for the offsets of an open transaction, and the interval between its checks.
+UNSTABLE_WAIT_S, UNSTABLE_INTERVAL_S = 2.0, 0.05
 # Minimum interval between warnings about groups that cannot be stored.
 LOG_INTERVAL_S = 5.0
 
@@ -567,18 +568,15 @@ class GroupCoordinator:
     async def stable(
         self, name: str, partitions: Sequence[TopicPartition] | None = None
     ) -> dict[TopicPartition, CommittedOffset]:
-        """As `committed`, but wait while an open transaction may change one of the offsets.  The caller must set a timeout."""
-        found = await self.committed(name, partitions)
-        while self._is_unstable(name, partitions):
-            while self._is_unstable(name, partitions):
-                await asyncio.sleep(UNSTABLE_INTERVAL_S)
-                self._lead()
-            found = await self.committed(name, partitions)
-        return found
-
-    def _is_unstable(self, name: str, partitions: Sequence[TopicPartition] | None) -> bool:
-        unstable = self.unstable(name)
-        return bool(unstable) if partitions is None else not unstable.isdisjoint(partitions)
+        """As `committed`, but wait while an open transaction may change one of the offsets.  Raises OffsetsPending after a while."""
+        deadline_s = self._now + UNSTABLE_WAIT_S
+        while True:
+            found, unstable = await self.committed(name, partitions), self.unstable(name)
+            if unstable.isdisjoint(unstable if partitions is None else partitions):
+                return found
+            if self._now >= deadline_s:
+                raise OffsetsPending(name)
+            await asyncio.sleep(UNSTABLE_INTERVAL_S)
 
     async def begin_at_end(
         self, name: str, topics: Iterable[str], *, member_id: str, generation: int

@@ -173,6 +173,7 @@ CODES: dict[type[DistlogError], ErrorRow] = {
     errors.GroupGenerationOld: ErrorRow(Code.ILLEGAL_GENERATION),
     errors.PartitionNotAssigned: ErrorRow(Code.ILLEGAL_GENERATION),
     errors.GroupRebalancing: ErrorRow(Code.REBALANCE_IN_PROGRESS),
+    errors.OffsetsPending: ErrorRow(Code.UNSTABLE_OFFSET_COMMIT),
     errors.TransactionNotFound: ErrorRow(Code.INVALID_PRODUCER_ID_MAPPING),
     errors.TransactionStateInvalid: ErrorRow(Code.INVALID_TXN_STATE),
     errors.MemberNotFound: NEVER,

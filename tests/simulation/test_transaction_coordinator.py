@@ -1,0 +1,211 @@
+"""Kafka's transactions on a simulated cluster: timeouts, changes of the leader, full disks, and readers that wait."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.transaction_coordinator import ConnectionOutdated
+from distlog.errors import (
+    OffsetOutOfRange,
+    ProducerFenced,
+    StorageFull,
+    TransactionStateInvalid,
+    UpgradeNeeded,
+)
+from distlog.records.block import Block
+from distlog.security.authorizer import Authorizer
+from distlog.security.enforcer import PolicyEnforcer
+from distlog.security.policy import Permission, Policy
+from distlog.server.kafka.error_codes import Code
+from distlog.state.commands import CommitOffsets, ProducerStamp
+from distlog.state.groups.stored import CommittedOffset
+from distlog.state.transaction_commands import TransactionalProducer
+from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_protocol import Key, produce_values, read_response, request
+from tests.support.kafka_recorder import Port
+from tests.support.partitions import DEFAULT
+from tests.support.simulated_client import client_of
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import block, followers, led, log_of, simulated
+
+
+async def written(
+    log: ReplicatedLog, name: str = "a", timeout_ms: int = 60_000
+) -> TransactionalProducer:
+    """Return a producer whose open transaction has written its name to the default topic."""
+    connection = log.transactions.connected()
+    opened = await log.transactions.open_producer(
+        TransactionalProducer(name), timeout_ms, connection
+    )
+    producer = TransactionalProducer(name, opened.producer_id, opened.epoch)
+    await log.transactions.begin(producer, connection)
+    header = opened.producer_id, opened.epoch, 0
+    batch = Block.from_kafka(kafka_batch([name.encode()], producer=header, is_transactional=True))
+    await log.propose_append(DEFAULT, batch, ProducerStamp(*header, True, True))
+    return producer
+
+
+async def end(log: ReplicatedLog, producer: TransactionalProducer, *, commit: bool = True) -> None:
+    await log.transactions.end(producer, log.transactions.connected(), commit=commit)
+
+
+def test_follower_holds_readers_back_until_the_commit() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        producer = await written(log)
+        await log.propose_append(DEFAULT, block(b"plain"))
+        follower = log_of(followers(cluster)[0])
+        with pytest.raises(OffsetOutOfRange):
+            await follower.read(DEFAULT, 1, size_max=1)
+        waiting = asyncio.ensure_future(follower.wait_for(DEFAULT, 0))
+        await log.propose_append(DEFAULT, block(b"more"))
+        await asyncio.sleep(1.0)
+        assert not waiting.done()
+        await end(log, producer)
+        await asyncio.wait_for(waiting, 1.0)
+        assert follower.extent(DEFAULT).stable_offset == 3
+
+    simulated(story)
+
+
+def test_group_consumer_waits_for_staged_offsets() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        await log.propose_append(DEFAULT, block(b"done", b"next"))
+        producer = await written(log)
+        commit = CommitOffsets("g", "", -1, (CommittedOffset(1, 0, 1),))
+        await log.transactions.stage(producer, commit, log.transactions.connected())
+
+        async def first_value() -> bytes | None:
+            async with client_of(cluster) as client, client.consume(group="g") as consumer:
+                return (await anext(aiter(consumer))).value
+
+        first = asyncio.ensure_future(first_value())
+        # This is longer than the client's timeout.
+        await asyncio.sleep(40.0)
+        assert not first.done()
+        await end(log, producer)
+        assert await first == b"next"
+
+    simulated(story, ("n1",))
+
+
+def test_timeout_ignores_the_wall_clock_and_restarts_with_the_leader() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        producer = await written(log, timeout_ms=5000)
+        for machine in cluster.machines.values():
+            machine.clock.wall_start_ms += 3_600_000
+        await asyncio.sleep(3.0)
+        await log.transfer_leadership()
+        log = await led(cluster)
+        await asyncio.sleep(4.5)
+        assert log.extent(DEFAULT).stable_offset == 0
+        await asyncio.sleep(1.5)
+        assert (log.extent(DEFAULT).stable_offset, log.transactions.timed_out_count) == (1, 1)
+        with pytest.raises(ProducerFenced):
+            await end(log, producer)
+
+    simulated(story)
+
+
+def test_connection_from_an_earlier_term_is_refused() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        producer, old = await written(log), log.transactions.connected()
+        await log.transfer_leadership()
+        successor = await led(cluster)
+        await end(successor, producer)
+        await successor.transactions.begin(producer, successor.transactions.connected())
+        await successor.transfer_leadership(log.status().node_id)
+        assert await led(cluster) is log
+        with pytest.raises(ConnectionOutdated):
+            await log.transactions.end(producer, old, commit=True)
+        assert log.transactions.table.open_count == 1
+
+    simulated(story)
+
+
+def test_deposed_leader_reports_no_outcome() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        leader, others = cluster.leader(), [each.name for each in followers(cluster)]
+        assert leader is not None
+        port = Port(leader, Authorizer.open_to_all())
+        await port.start()
+        producer = await written(log)
+        cluster.network.partition([leader.name], others)
+
+        async def ask(name: str, epoch: int) -> int:
+            values = {"producer_id": producer.producer_id, "producer_epoch": epoch}
+            data = request(Key.END_TXN, 3, {"transactional_id": name, "committed": True, **values})
+            response = await (await port.connect()).call(data)
+            return int(read_response(Key.END_TXN, 3, response).error_code)
+
+        # Its successor may know this epoch, and this id.
+        codes = await asyncio.gather(ask("a", 0), ask("a", 1), ask("b", 0))
+        assert codes == [Code.NOT_COORDINATOR] * 3
+        await port.listener.stop(0)
+
+    simulated(story)
+
+
+def test_transactions_end_on_full_disks() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        producer = await written(log)
+        await written(log, "stuck")
+        await written(log, "crashed", timeout_ms=5000)
+        for machine in cluster.machines.values():
+            machine.fill_disk(0)
+        with pytest.raises(StorageFull):  # noqa: PT012
+            for _ in range(1000):
+                await log.propose_append(DEFAULT, block(bytes(20_000)))
+        await end(log, producer)
+        await log.transactions.abort("stuck")
+        await asyncio.sleep(6.0)
+        assert log.transactions.table.ended_counts == {"committed": 1, "forced": 2}
+        with pytest.raises(TransactionStateInvalid):
+            await log.transactions.abort("stuck")
+
+    simulated(story)
+
+
+def test_producer_id_works_only_with_its_permitted_id() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        victim, own = await written(log, "victim"), await written(log, "own")
+        rules = Permission("*", "default", "produce"), Permission("*", "transaction:own", "produce")
+        port = Port(cluster.machines["n1"], Authorizer(PolicyEnforcer(Policy(rules))))
+        await port.start()
+
+        async def produce(name: str | None, producer: TransactionalProducer, flag: bool) -> int:
+            batch = kafka_batch(
+                [b"x"], producer=(producer.producer_id, 0, 1), is_transactional=flag
+            )
+            values = produce_values({"default": {0: batch}}, transactional_id=name)
+            response = await (await port.connect()).call(request(Key.PRODUCE, 9, values))
+            (topic,) = read_response(Key.PRODUCE, 9, response).responses
+            return int(topic.partition_responses[0].error_code)
+
+        assert await produce("victim", victim, True) == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        assert await produce(None, victim, True) == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        assert await produce("own", victim, True) == Code.INVALID_PRODUCER_ID_MAPPING
+        assert await produce("own", victim, False) == Code.INVALID_TXN_STATE
+        assert await produce("own", own, True) == Code.NONE
+        await port.listener.stop(0)
+
+    simulated(story, ("n1",))
+
+
+def test_released_member_blocks_transactions() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await (await led(cluster)).transfer_leadership("n1")
+        await cluster.wait_until(lambda: cluster.leader() is cluster.machines["n1"], "n1 leads")
+        with pytest.raises(UpgradeNeeded, match="n3"):
+            await written(await led(cluster))
+
+    simulated(story, released=("n3",), version="0.2.0")
