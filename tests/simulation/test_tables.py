@@ -3,23 +3,38 @@
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import pytest
 
-from distlog import Table
-from distlog.errors import KeyChanged
+from distlog import Client, Table
+from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.errors import KeyChanged, OffsetInGap, Unreachable
+from distlog.records.block import Block
+from distlog.records.kafka.header import HEADER_SIZE, TRANSACTIONAL
+from distlog.records.partitions import TopicPartition
+from distlog.state.commands import ProducerStamp
+from distlog.state.transactions.commands import TransactionalProducer
+from tests.support.gaps import sparse_batch
+from tests.support.record_batches import sealed
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.virtual_loop import VirtualLoop
+
+SETTINGS = ReplicatedLogSettings(retention_interval_s=0.5)
+EAGER = {
+    "cleanup_policy": "compact",
+    "configs": {"max.compaction.lag.ms": 100, "delete.retention.ms": 8_000},
+}
 
 
 def simulated(story: Callable[[SimulatedCluster], Awaitable[None]], seed: int = 1) -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
-        cluster = SimulatedCluster(loop, seed)
+        cluster = SimulatedCluster(loop, seed, replicated_log=SETTINGS)
         await cluster.start()
         await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
         await story(cluster)
@@ -53,7 +68,7 @@ def test_counters_survive_dying_leaders(seed: int) -> None:
                     done[key] += 1
 
         async with client_of(cluster) as client:
-            await client.create_topic("counters", partition_count=2)
+            await client.create_topic("counters", partition_count=2, **EAGER)
             watcher = await client.table("counters")
             async with asyncio.TaskGroup() as tasks:
                 for _ in range(3):
@@ -88,3 +103,131 @@ def test_table_leaves_a_node_that_is_cut_off() -> None:
                 await asyncio.sleep(2)
 
     simulated(story)
+
+
+async def stored_keys(client: Client, topic: str) -> list[bytes | None]:
+    return [record.key async for record in client.consume(topic, end="latest")]
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_readers_agree_with_a_dict_while_the_cleaner_runs(seed: int) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        random, model = cluster.random, {}
+        async with client_of(cluster) as client:
+            await client.create_topic("t", partition_count=2, **EAGER)
+            table = await client.table("t")
+            changes = table.changes()
+            for number in range(100):
+                key, value = (
+                    b"%d" % random.randrange(10),
+                    random.choice((None, b"", b"%d" % number)),
+                )
+                await client.produce("t", value, key=key)
+                model[key] = value
+                await asyncio.sleep(0.1)
+                if number % 20 == 19:
+                    live = {key: value for key, value in model.items() if value is not None}
+                    await table.latest(key)
+                    async with client.table("t") as fresh:
+                        assert table == fresh == live
+            await asyncio.sleep(2)
+            group = client.consume("t", group="g", end="latest")
+            records = [record async for record in group]
+            assert len(records) == len({each.key for each in records}), "it was not compacted"
+            assert {each.key: each.value for each in records if not each.is_null} == live
+            assert {each.lag for each in (await client.describe_group("g")).partitions} == {0}
+            first = next(each for each in records if each.partition == 0)
+            with pytest.raises(OffsetInGap) as raised:
+                await client.read(0, topic="t")
+            assert raised.value.next_offset == first.offset
+        last = {key: value async for key, value in changes}
+        assert {key: value for key, value in last.items() if value is not None} == live
+
+    simulated(story, seed)
+
+
+def test_table_that_missed_a_tombstone_loads_again() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        is_offline = False
+        async with client_of(cluster) as writer, client_of(cluster, lambda: is_offline) as reader:
+            await writer.create_topic("t", **EAGER)
+            table = await reader.table("t")
+            await table.put(b"kept", b"1")
+            await table.put(b"deleted", b"1")
+            changes, is_offline = table.changes(), True
+            await writer.produce("t", None, key=b"deleted")
+            await writer.produce("t", b"2", key=b"new")
+            await asyncio.sleep(15)
+            assert await stored_keys(writer, "t") == [b"kept", b"new"]
+            assert table == {b"kept": b"1", b"deleted": b"1"}
+            is_offline = False
+            assert await table.latest(b"deleted") is None
+            assert table == {b"kept": b"1", b"new": b"2"}
+        assert {change async for change in changes} == {(b"deleted", None), (b"new", b"2")}
+
+    simulated(story)
+
+
+def test_table_notices_a_topic_that_was_replaced_while_it_was_away() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        is_offline = False
+        async with client_of(cluster) as writer, client_of(cluster, lambda: is_offline) as reader:
+            await writer.create_topic("t")
+            table = await reader.table("t")
+            await table.put(b"old", b"1")
+            is_offline = True
+            await writer.produce("t", b"1", key=b"ends the stream")
+            await writer.delete_topic("t")
+            await writer.create_topic("t")
+            new = dict.fromkeys((b"a", b"b", b"c"), b"2")
+            for key, value in new.items():
+                await writer.produce("t", value, key=key)
+            is_offline = False
+            await cluster.wait_until(lambda: table != {b"old": b"1"}, "a change")
+            assert table == new
+
+    simulated(story)
+
+
+@pytest.mark.parametrize("commit", [False, True])
+def test_table_sees_a_transaction_only_if_it_commits(commit: bool) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async with client_of(cluster, timeout_s=3) as client:
+            await client.create_topic("t", **EAGER)
+            await client.produce("t", b"before", key=b"k")
+            log = cluster.leader().log
+            connection = log.transactions.connected()
+            opened = await log.transactions.open_producer(
+                TransactionalProducer("id"), 60_000, connection
+            )
+            producer = TransactionalProducer("id", opened.producer_id, opened.epoch)
+            await log.transactions.begin(producer, connection)
+
+            async def write(sequence: int) -> None:
+                stamp = ProducerStamp(
+                    opened.producer_id, opened.epoch, sequence, is_kafka=True, is_transactional=True
+                )
+                block = Block.from_kafka(transactional_batch(b"k", b"inside", stamp))
+                await log.propose_append(TopicPartition("t", 0), block, stamp)
+
+            await write(0)
+            await client.produce("t", b"behind", key=b"plain")
+            await write(1)
+            table = await client.table("t")
+            assert table == {b"k": b"before"}
+            with pytest.raises(Unreachable, match="a transaction is open"):
+                await table.latest(b"plain")
+            await log.transactions.end(producer, connection, commit=commit)
+            record = await table.latest(b"k")
+            assert table == {b"k": b"inside" if commit else b"before", b"plain": b"behind"}
+            assert await table.put(b"k", b"after", if_offset=record.offset) == 4
+
+    simulated(story)
+
+
+def transactional_batch(key: bytes, value: bytes, stamp: ProducerStamp) -> bytes:
+    batch = bytearray(sparse_batch({0: (key, value)}, 1, TRANSACTIONAL))
+    struct.pack_into(
+        ">qhi", batch, HEADER_SIZE - 18, stamp.producer_id, stamp.epoch, stamp.sequence
+    )
+    return sealed(bytes(batch))

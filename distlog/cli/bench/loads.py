@@ -134,7 +134,7 @@ async def consume(client: Client, load: Load, samples: LoadSamples) -> None:
     """Read the topic from its start to its present end, again and again, as fast as the client can."""
     topic = await client.describe_topic(load.topic)
     starts = {each.partition: each.start_offset for each in topic.partitions}
-    ends = {each.partition: each.high_watermark for each in topic.partitions}
+    ends = {each.partition: each.stable_offset for each in topic.partitions}
     if load.start is not None:
         if topic.others:
             problem = (
@@ -174,7 +174,7 @@ async def _read_records(consumer: Consumer, end: int, samples: LoadSamples) -> b
 
 
 async def _read_lists(consumer: Consumer, _end: int, samples: LoadSamples) -> bool:
-    began_at = samples.now()
+    began_at, count = samples.now(), 0
     async for batch in consumer.batches():
         count = len(batch.offsets())
         if not samples.take(count):
@@ -184,11 +184,11 @@ async def _read_lists(consumer: Consumer, _end: int, samples: LoadSamples) -> bo
             size += len(record.value)
         samples.add(began_at, count, size)
         began_at = samples.now()
-    return True
+    return count > 0
 
 
 async def _read_batches(consumer: Consumer, _end: int, samples: LoadSamples) -> bool:
-    began_at = samples.now()
+    began_at, count = samples.now(), 0
     async for batch in consumer.batches():
         count = len(batch.offsets())
         if not samples.take(count):
@@ -198,7 +198,7 @@ async def _read_batches(consumer: Consumer, _end: int, samples: LoadSamples) -> 
             size -= PREFIX_SIZE * batch.record_count
         samples.add(began_at, count, size * len(batch.wanted) // batch.record_count)
         began_at = samples.now()
-    return True
+    return count > 0
 
 
 # --- latency ----------------------------------------------------------------------------------------

@@ -65,7 +65,7 @@ class TopicLoad:
         Raises the error of a reader, and Unreachable if no record arrives for the client's timeout.
         """
         self._adopt(topic)
-        ends = {each.partition: each.high_watermark for each in topic.partitions}
+        ends = {each.partition: each.stable_offset for each in topic.partitions}
         for partition, end in ends.items():
             self._readers[partition].expect(end)
         while not self.has_reached(ends) and not self.is_ended:

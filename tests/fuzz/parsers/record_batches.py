@@ -7,8 +7,11 @@ from random import Random
 
 from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, check_batch, records_of
+from distlog.records.kafka.header import HEADER_SIZE
+from distlog.records.kafka.reading import has_gaps, is_gap
 from tests.fuzz.parsers.parser import Parser, changed_bytes
 from tests.support.batch_readers import READERS, seen, stored
+from tests.support.gaps import control_batch, sparse_batch
 from tests.support.record_batches import ENCODERS, InputRecord, encoded, sealed
 
 FEW = [
@@ -25,7 +28,20 @@ def record_batch_parsers() -> list[Parser[bytes]]:
     batches = [
         encoded(ENCODERS["aiokafka"], given, codec) for given in (FEW, MANY) for codec in CODECS
     ]
-    return [Parser("Kafka record batch", batches, read_batch, (BatchRefused,), batch_field, 3)]
+    sparse = [
+        sparse_batch(dict.fromkeys(range(1, count, 3), (b"k", b"v")), count)
+        for count in (1, 9, 100)
+    ]
+    return [
+        Parser("Kafka record batch", batches, read_batch, (BatchRefused,), batch_field, 3),
+        Parser(
+            "Kafka batch with gaps",
+            [*sparse, control_batch(5)],
+            read_sparse,
+            (BatchRefused,),
+            batch_field,
+        ),
+    ]
 
 
 def read_batch(data: bytes) -> object:
@@ -40,6 +56,19 @@ def read_batch(data: bytes) -> object:
         found = [(*rest, -1 if ms is None else ms) for *rest, ms in seen(reader, fetched)]
         assert found == records, name
     return records
+
+
+def read_sparse(data: bytes) -> object:
+    """Read a batch as a client does.  Its records must be in order, and inside its offsets."""
+    if len(data) < HEADER_SIZE:
+        return None
+    batch = stored(Block.from_kafka(data))
+    offsets = [record.offset for record in records_of(batch)]
+    assert offsets == sorted(set(offsets))
+    assert all(batch.base_offset <= offset < batch.next_offset for offset in offsets)
+    assert has_gaps(batch) == (len(offsets) < batch.record_count)
+    assert is_gap(batch, range(batch.base_offset, batch.next_offset)) == (not offsets)
+    return offsets
 
 
 def batch_field(data: bytes, source: Random) -> bytes:
