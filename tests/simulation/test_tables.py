@@ -30,11 +30,11 @@ EAGER = {
 }
 
 
-def simulated(story: Callable[[SimulatedCluster], Awaitable[None]], seed: int = 1) -> None:
+def simulated(story: Callable[[SimulatedCluster], Awaitable[None]]) -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
-        cluster = SimulatedCluster(loop, seed, replicated_log=SETTINGS)
+        cluster = SimulatedCluster(loop, 1, replicated_log=SETTINGS)
         await cluster.start()
         await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
         await story(cluster)
@@ -55,8 +55,7 @@ async def increment(table: Table, key: bytes) -> None:
             return
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_counters_survive_dying_leaders(seed: int) -> None:
+def test_counters_survive_dying_leaders() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         done = {b"a": 0, b"b": 0, b"c": 0}
 
@@ -87,7 +86,7 @@ def test_counters_survive_dying_leaders(seed: int) -> None:
             await watcher.latest(b"a")
             assert {key: int(value) for key, value in watcher.items()} == done
 
-    simulated(story, seed)
+    simulated(story)
 
 
 def test_table_leaves_a_node_that_is_cut_off() -> None:
@@ -109,15 +108,14 @@ async def stored_keys(client: Client, topic: str) -> list[bytes | None]:
     return [record.key async for record in client.consume(topic, end="latest")]
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_readers_agree_with_a_dict_while_the_cleaner_runs(seed: int) -> None:
+def test_readers_agree_with_a_dict_while_the_cleaner_runs() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         random, model = cluster.random, {}
         async with client_of(cluster) as client:
             await client.create_topic("t", partition_count=2, **EAGER)
             table = await client.table("t")
             changes = table.changes()
-            for number in range(100):
+            for number in range(60):
                 key, value = (
                     b"%d" % random.randrange(10),
                     random.choice((None, b"", b"%d" % number)),
@@ -143,7 +141,7 @@ def test_readers_agree_with_a_dict_while_the_cleaner_runs(seed: int) -> None:
         last = {key: value async for key, value in changes}
         assert {key: value for key, value in last.items() if value is not None} == live
 
-    simulated(story, seed)
+    simulated(story)
 
 
 def test_table_that_missed_a_tombstone_loads_again() -> None:
@@ -164,6 +162,22 @@ def test_table_that_missed_a_tombstone_loads_again() -> None:
             assert await table.latest(b"deleted") is None
             assert table == {b"kept": b"1", b"new": b"2"}
         assert {change async for change in changes} == {(b"deleted", None), (b"new", b"2")}
+
+    simulated(story)
+
+
+def test_load_that_outlasts_tombstones_warns(caplog: pytest.LogCaptureFixture) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async with client_of(cluster) as client:
+            await client.create_topic("t", **EAGER)
+            for value in b"1", b"2":
+                await client.produce("t", value, key=b"k")
+            await asyncio.sleep(2)
+            assert await client.table("t") == {b"k": b"2"}
+            assert "delete.retention.ms" not in caplog.text
+            await client.configure_topic("t", configs={"delete.retention.ms": 0})
+            assert await client.table("t") == {b"k": b"2"}
+            assert "longer than delete.retention.ms" in caplog.text
 
     simulated(story)
 

@@ -14,7 +14,7 @@ import pytest
 
 import distlog as package
 from distlog import NewRecord, SyncClient
-from distlog.errors import InvalidRequest, KeyChanged, TopicNotFound
+from distlog.errors import InvalidRequest, KeyChanged, NotAuthorized, TopicNotFound
 from distlog.testing import Cluster
 from tests.support.commands import distlog as command
 from tests.support.running import run
@@ -161,6 +161,24 @@ def test_compacted_topic_refuses_record_without_key(log: SyncClient) -> None:
         with log.producer("keys", compression=compression) as producer:
             producer.produce_batch([keyed, keyed])
     assert log.describe_topic("keys").high_watermark == 4
+
+
+def test_lookups_fail_while_reading_is_denied(
+    log: SyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def deny(topic: str) -> None:
+        raise NotAuthorized("alice", "describe", topic, "1")
+
+    log.create_topic("denied")
+    with log.table("denied") as table:
+        table.put(b"k", b"v")
+        changes = table.changes()
+        with monkeypatch.context() as patch:
+            patch.setattr(table._follower, "_describe", deny)
+            for read in (lambda: table.latest(b"k"), lambda: table[b"k"], lambda: next(changes)):
+                with pytest.raises(NotAuthorized):
+                    read()
+        assert table.latest(b"k").value == table[b"k"] == b"v"
 
 
 def test_async_table_ends_with_its_client(tmp_path: Path) -> None:
