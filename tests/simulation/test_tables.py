@@ -16,7 +16,7 @@ from distlog.records.block import Block
 from distlog.records.kafka.header import HEADER_SIZE, TRANSACTIONAL
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ProducerStamp
-from distlog.state.transactions.commands import TransactionalProducer
+from distlog.state.transaction_commands import TransactionalProducer
 from tests.support.gaps import sparse_batch
 from tests.support.record_batches import sealed
 from tests.support.simulated_client import client_of

@@ -156,7 +156,7 @@ exec(PROGRAMS["Tests with real nodes"])
 
 
 def test_type_checkers_accept_every_program(tmp_path: Path) -> None:
-    assert len(PROGRAMS) == 10
+    assert len(PROGRAMS) == 11
     for number, program in enumerate(PROGRAMS.values()):
         (tmp_path / f"recipe_{number}.py").write_text(program)
     command = [
