@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from distlog.cluster.replica import group_coordinator
+from distlog.cluster.replica import group_commits
 from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.errors import DistlogError, GroupMemberUnknown, GroupNotEmpty, NoLeader, NotLeader
 from distlog.records.partitions import TopicPartition
@@ -136,7 +136,7 @@ def test_concurrent_commits_share_entries() -> None:
 def test_batched_commit_fails_fast_on_leader_change(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(group_coordinator, "GATHER_COMMITS_S", 30.0)
+    monkeypatch.setattr(group_commits, "GATHER_COMMITS_S", 30.0)
 
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)

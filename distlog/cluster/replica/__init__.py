@@ -12,6 +12,8 @@
       tails             readers that wait at the end of a log
       retention         trims old records, on the leader
       group_coordinator consumer groups, on the leader
+        group_commits   batches their offset commits
+        group_progress  their offsets and lag
         group_lifetime  expires idle groups, and logs their deletion
       access            the replicated access policy and users
       status            the status and readiness of a node

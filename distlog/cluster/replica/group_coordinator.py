@@ -4,9 +4,6 @@
 
 The leader keeps the members in memory, and stores every completed rebalance in the replicated state.  So a new leader resumes each group,
 and only the members' session timeouts restart.
-
-Offset commits are batched: the first is proposed at once, and those that arrive within the next 20 ms share an entry.  Each stays a
-command of its own, so it succeeds or fails as it would alone.
 """
 
 from __future__ import annotations
@@ -18,13 +15,14 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from random import Random
 from typing import Any, NamedTuple, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from distlog.base.runtime import Clock
+from distlog.cluster.replica.group_commits import CommitQueue
 from distlog.cluster.replica.group_lifetime import GroupLifetime
+from distlog.cluster.replica.group_progress import PartitionProgress, progress_of
 from distlog.errors import (
     DistlogError,
     GroupMemberUnknown,
@@ -97,16 +95,6 @@ SPOKEN = {
     ConsumerGroup: "Kafka's protocol (group.protocol=consumer)",
     CooperativeGroup: "distlog's protocol",
 }
-# An offset commit, its weight in offsets, and the future that resolves when it is stored.
-Commit = tuple[CommitOffsets, int, asyncio.Future[None]]
-# Commits that arrive within this time after the last batch share an entry.
-GATHER_COMMITS_S = 0.02
-# Limits on the commits that wait for an entry, and on their offsets.
-COMMITS_WAITING_MAX, OFFSETS_WAITING_MAX = 10_000, 500_000
-# A batch ends after this many offsets, because proposing and applying each takes microseconds of the event loop.
-OFFSETS_PER_BATCH = 10_000
-# For both limits, this many characters of metadata weigh as much as an offset.
-METADATA_PER_OFFSET = 256
 # Limit on the characters of metadata in one commit.  At four bytes each they still fit an entry.
 METADATA_TOGETHER_MAX = 1 << 20
 # No member id is this long.  Longer ones are cut, because errors repeat them.
@@ -214,6 +202,7 @@ class GroupCoordinator:
         self._leading_term = leading_term
         self._learn = learn
         self.lifetime = GroupLifetime(clock, propose, settled)
+        self.commits = CommitQueue(clock, propose, self._lead)
         self._state: StateMachine | None = None
         self._random: Random | None = None
         # The term that `_running` belongs to; 0 if this node is not the leader.
@@ -231,14 +220,10 @@ class GroupCoordinator:
         self._logged_s = float("-inf")
         self._ticked_s = 0.0
         self._stall_s = STALL_S
-        # Commits that wait for an entry, their total weight, and the earliest time to propose the next batch.
-        self._commits: deque[Commit] = deque()
-        self._waiting_offset_count = 0
-        self._commits_leave_s = 0.0
         # Group name -> the lock of `begin_at_end`, while a call uses it.
         self._beginnings: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        # Totals since the node started.
-        self.commit_count = self.rebalance_count = 0
+        # Since the node started.
+        self.rebalance_count = 0
 
     def attach(self, state: StateMachine, random: Random, tick_interval_s: float = 0.0) -> None:
         """Use `state` from now on.  Call it when the cluster has formed, or this node has replaced its state machine.
@@ -478,7 +463,7 @@ class GroupCoordinator:
         )
         if command is not None and only_forward and self._known_state.level >= TRANSACTIONS_LEVEL:
             command = replace(command, only_forward=True)
-        return refusals, None if command is None else self._gather(command)
+        return refusals, None if command is None else self.commits.add(command)
 
     def check_offsets(
         self,
@@ -605,7 +590,7 @@ class GroupCoordinator:
             if ends:
                 try:
                     self._check_cooperative(name, member_id, generation)
-                    await self._gather(CommitOffsets(name, member_id, generation, tuple(ends)))
+                    await self.commits.add(CommitOffsets(name, member_id, generation, tuple(ends)))
                 except DistlogError as error:
                     raise await self._confirmed_refusal(error) from None
 
@@ -675,63 +660,6 @@ class GroupCoordinator:
             return InvalidRequest("metadata", problem)
         epoch = max(new.leader_epoch, -1)
         return CommittedOffset(topic.topic_id, new.partition, new.offset, epoch, new.metadata)
-
-    def _gather(self, command: CommitOffsets) -> asyncio.Future[None]:
-        """Propose a commit, together with others that come at about the same time."""
-        if len(self._commits) >= COMMITS_WAITING_MAX:
-            raise Overloaded("commits of consumer groups waiting", COMMITS_WAITING_MAX)
-        if self._waiting_offset_count >= OFFSETS_WAITING_MAX:
-            raise Overloaded("offsets of consumer groups waiting", OFFSETS_WAITING_MAX)
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[None] = loop.create_future()
-        metadata_length = sum(len(offset.metadata) for offset in command.offsets)
-        weight = len(command.offsets) + metadata_length // METADATA_PER_OFFSET
-        self._commits.append((command, weight, future))
-        self._waiting_offset_count += weight
-        if len(self._commits) == 1:
-            loop.call_later(max(0.0, self._commits_leave_s - self._now), self._propose_commits)
-        return future
-
-    def _propose_commits(self) -> None:
-        """Propose the next batch of the waiting commits, in the order of their arrival."""
-        self._commits_leave_s = self._now + GATHER_COMMITS_S
-        try:
-            self._lead()
-        except DistlogError as error:
-            # Only a leader can propose them, and they would be stale by the time this node leads again.
-            self._refuse_commits(error)
-            return
-        room = OFFSETS_PER_BATCH
-        while self._commits and room > 0:
-            command, weight, future = self._commits.popleft()
-            self._waiting_offset_count -= weight
-            if future.cancelled():
-                continue
-            room -= weight
-            try:
-                self._propose(command).add_done_callback(partial(self._commit_settled, future))
-            except DistlogError as error:
-                future.set_exception(error)
-        if self._commits:
-            asyncio.get_running_loop().call_later(GATHER_COMMITS_S, self._propose_commits)
-
-    def _commit_settled(self, future: asyncio.Future[None], proposed: asyncio.Future[Any]) -> None:
-        """Report the outcome of a commit, if its caller still waits."""
-        error = proposed.exception()
-        self.commit_count += error is None
-        if future.done():
-            return
-        if error is None:
-            future.set_result(None)
-        else:
-            future.set_exception(error)
-
-    def _refuse_commits(self, refusal: DistlogError) -> None:
-        """Fail all commits that wait for an entry."""
-        commits, self._commits, self._waiting_offset_count = self._commits, deque(), 0
-        for _, _, future in commits:
-            if not future.done():
-                future.set_exception(refusal)
 
     # --- Listing and describing groups -----------------------------------------------------------
 
@@ -812,7 +740,7 @@ class GroupCoordinator:
         self._unloaded.clear()
         for each in running.values():
             each.abandon(refusal)
-        self._refuse_commits(refusal)
+        self.commits.refuse_all(refusal)
 
     def tick(self) -> None:
         """Load stored groups, handle expired deadlines and groups, and check for changed topics.  Call it often while this node leads."""
@@ -1043,49 +971,3 @@ def _settle(future: asyncio.Future[Response]) -> Callable[[Response | DistlogErr
             future.set_result(response)
 
     return reply
-
-
-# --- Progress and lag -----------------------------------------------------------------------------
-#
-# A consumer group's committed offset in each partition, next to the readable range.  Used for descriptions and metrics.
-
-
-class PartitionProgress(NamedTuple):
-    """A group's progress in one partition."""
-
-    topic: str
-    partition: int
-    # The next offset to read; None: nothing was committed.
-    offset: int | None
-    start_offset: int
-    high_watermark: int
-    metadata: str = ""
-
-    @property
-    def lag(self) -> int:
-        """The number of retained records at or after the committed offset."""
-        return max(0, self.high_watermark - max(self.offset or 0, self.start_offset))
-
-
-def progress_of(
-    state: StateMachine, group: str, owned: Iterable[TopicPartition] = ()
-) -> list[PartitionProgress]:
-    """Return a group's progress in each partition that has a committed offset or is in `owned`, sorted by topic and number."""
-    found: dict[TopicPartition, PartitionProgress] = {}
-    for committed in state.groups.offsets_of(group):
-        topic = state.topic_by_id(committed.topic_id)
-        if topic is not None and (read := topic.partition_at(committed.partition)):
-            log = read.log
-            found[TopicPartition(topic.name, committed.partition)] = PartitionProgress(
-                topic.name,
-                committed.partition,
-                committed.resume_offset(read.start_offset, log.next_offset),
-                read.start_offset,
-                log.next_offset,
-                committed.metadata,
-            )
-    for partition in owned:
-        if partition not in found and (read := state.partition_by_name(partition)):
-            ends = read.start_offset, read.log.next_offset
-            found[partition] = PartitionProgress(*partition, None, *ends)
-    return [found[partition] for partition in sorted(found)]

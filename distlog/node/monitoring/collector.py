@@ -512,7 +512,7 @@ class GroupTotals:
 
     def put(self, samples: MetricSamples, groups: GroupCoordinator) -> None:
         """Read some groups, and add the known values of all."""
-        samples.put("group_commits_total", groups.commit_count)
+        samples.put("group_commits_total", groups.commits.stored_count)
         samples.put("group_rebalances_total", groups.rebalance_count)
         for cause, count in groups.lifetime.deleted_counts.items():
             samples.put("group_deletions_total", count, str(cause))

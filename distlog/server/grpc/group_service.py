@@ -9,7 +9,8 @@ from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.status import message_of
-from distlog.cluster.replica.group_coordinator import GroupView, NewOffset, PartitionProgress
+from distlog.cluster.replica.group_coordinator import GroupView, NewOffset
+from distlog.cluster.replica.group_progress import PartitionProgress
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import (

@@ -246,11 +246,11 @@ def test_commits_that_together_exceed_an_entry(run: Run, seed: int) -> None:
         clients = [Client(leader) for _ in range(count)]
         await asyncio.gather(*(each.connect() for each in clients))
         prepared = await clients[0].prepare(name, draw)
-        before = leader.log.groups.commit_count
+        before = leader.log.groups.commits.stored_count
         # The leader proposes the first commit at once, and gathers those that follow.
         await flood.send(name, flood.draw(1, Names.KNOWN))
         await flood.wave(name, *(each.send(prepared) for each in clients))
-        assert leader.log.groups.commit_count - before == count + 1
+        assert leader.log.groups.commits.stored_count - before == count + 1
 
     run(body, seed)
 

@@ -6,8 +6,10 @@ from random import Random
 
 from kio.index import load_request_schema
 
+from distlog.records.partitions import TopicPartition
 from distlog.server.kafka.codec import MalformedRequest
 from distlog.server.kafka.table import APIS
+from distlog.state.groups.epochs import Grant, allows_commit, decode_grants, encode_grants, epoch_in
 from tests.fuzz.parsers.parser import NUMBERS, Parser
 from tests.support.kafka_messages import bytes_of, random_message, read_request
 from tests.support.kafka_protocol import HEADER, kio_versions
@@ -37,9 +39,19 @@ def number_field(data: bytes, source: Random) -> bytes:
     return data[:position] + number.to_bytes(size, "big") + data[position + size :]
 
 
+def read_assignment(data: bytes) -> None:
+    """Read a stored assignment as applying a commit does, and as a new leader does."""
+    allows_commit(data, max(epoch_in(data) - 1, 1), [(7, 0)])
+    decode_grants(data)
+
+
 def kafka_parsers() -> list[Parser[bytes]]:
+    grants = {TopicPartition("jobs", number): Grant(7, number, number + 1) for number in range(3)}
     return [
         Parser(
+            "assignments with epochs", [encode_grants(5, grants)], read_assignment, (), number_field
+        ),
+        Parser(
             "requests of Kafka clients", examples(), read_request, (MalformedRequest,), number_field
-        )
+        ),
     ]

@@ -1,0 +1,108 @@
+"""Batches the offset commits of consumer groups on the leader.
+
+The first commit is proposed at once, and those that arrive within the next 20 ms share an entry.  Each stays a command of its own, so it
+succeeds or fails as it would alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from distlog.base.runtime import Clock
+from distlog.errors import DistlogError, Overloaded
+from distlog.state.commands import Command, CommitOffsets
+
+# An offset commit, its weight in offsets, and the future that resolves when it is stored.
+Commit = tuple[CommitOffsets, int, asyncio.Future[None]]
+# Commits that arrive within this time after the last batch share an entry.
+GATHER_COMMITS_S = 0.02
+# Limits on the commits that wait for an entry, and on their offsets.
+COMMITS_WAITING_MAX, OFFSETS_WAITING_MAX = 10_000, 500_000
+# A batch ends after this many offsets, because proposing and applying each takes microseconds of the event loop.
+OFFSETS_PER_BATCH = 10_000
+# For both limits, this many characters of metadata weigh as much as an offset.
+METADATA_PER_OFFSET = 256
+
+
+class CommitQueue:
+    """The commits that wait for an entry."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        propose: Callable[[Command], asyncio.Future[Any]],
+        lead: Callable[[], None],
+    ) -> None:
+        """propose: as for `GroupCoordinator`.  lead(): raises if this node is not the leader."""
+        self._clock = clock
+        self._propose = propose
+        self._lead = lead
+        # Commits that wait for an entry, their total weight, and the earliest time to propose the next batch.
+        self._commits: deque[Commit] = deque()
+        self._waiting_offset_count = 0
+        self._commits_leave_s = 0.0
+        # The commits that were stored since the node started.
+        self.stored_count = 0
+
+    def add(self, command: CommitOffsets) -> asyncio.Future[None]:
+        """Propose a commit, together with others that come at about the same time.  Raises Overloaded."""
+        if len(self._commits) >= COMMITS_WAITING_MAX:
+            raise Overloaded("commits of consumer groups waiting", COMMITS_WAITING_MAX)
+        if self._waiting_offset_count >= OFFSETS_WAITING_MAX:
+            raise Overloaded("offsets of consumer groups waiting", OFFSETS_WAITING_MAX)
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[None] = loop.create_future()
+        metadata_length = sum(len(offset.metadata) for offset in command.offsets)
+        weight = len(command.offsets) + metadata_length // METADATA_PER_OFFSET
+        self._commits.append((command, weight, future))
+        self._waiting_offset_count += weight
+        if len(self._commits) == 1:
+            loop.call_later(
+                max(0.0, self._commits_leave_s - self._clock.monotonic()), self._propose_commits
+            )
+        return future
+
+    def _propose_commits(self) -> None:
+        """Propose the next batch of the waiting commits, in the order of their arrival."""
+        self._commits_leave_s = self._clock.monotonic() + GATHER_COMMITS_S
+        try:
+            self._lead()
+        except DistlogError as error:
+            # Only a leader can propose them, and they would be stale by the time this node leads again.
+            self.refuse_all(error)
+            return
+        room = OFFSETS_PER_BATCH
+        while self._commits and room > 0:
+            command, weight, future = self._commits.popleft()
+            self._waiting_offset_count -= weight
+            if future.cancelled():
+                continue
+            room -= weight
+            try:
+                self._propose(command).add_done_callback(partial(self._commit_settled, future))
+            except DistlogError as error:
+                future.set_exception(error)
+        if self._commits:
+            asyncio.get_running_loop().call_later(GATHER_COMMITS_S, self._propose_commits)
+
+    def _commit_settled(self, future: asyncio.Future[None], proposed: asyncio.Future[Any]) -> None:
+        """Report the outcome of a commit, if its caller still waits."""
+        error = proposed.exception()
+        self.stored_count += error is None
+        if future.done():
+            return
+        if error is None:
+            future.set_result(None)
+        else:
+            future.set_exception(error)
+
+    def refuse_all(self, refusal: DistlogError) -> None:
+        """Fail all commits that wait for an entry."""
+        commits, self._commits, self._waiting_offset_count = self._commits, deque(), 0
+        for _, _, future in commits:
+            if not future.done():
+                future.set_exception(refusal)
