@@ -119,7 +119,9 @@ def _answer(here: Connection) -> float:
 class KafkaTopicRecords:
     """A topic of a cluster that speaks Kafka's protocol, with the client confluent-kafka."""
 
-    def __init__(self, addresses: str, topic: str, *, is_synced: bool = False) -> None:
+    def __init__(
+        self, addresses: str, topic: str, *, is_synced: bool = False, partition_count: int = 1
+    ) -> None:
         """Create the topic.  is_synced: Kafka is to sync each write before it acknowledges it."""
         from confluent_kafka.admin import AdminClient
         from confluent_kafka.cimpl import NewTopic
@@ -128,7 +130,7 @@ class KafkaTopicRecords:
         self._topic = topic
         config = {"flush.messages": "1"} if is_synced else {}
         admin = AdminClient({"bootstrap.servers": addresses, "log_level": 0})
-        new = NewTopic(topic, num_partitions=1, replication_factor=3, config=config)
+        new = NewTopic(topic, num_partitions=partition_count, replication_factor=3, config=config)
         admin.create_topics([new], operation_timeout=TIMEOUT_S)[topic].result(TIMEOUT_S)
 
     def sender(self) -> Callable[[bytes], None]:
@@ -149,11 +151,15 @@ class KafkaTopicRecords:
 
         return send
 
-    def _consumer(self) -> Any:
+    def _consumer(self, isolation_level: str = "read_committed") -> Any:
         from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
         # By default librdkafka pauses for up to a second when it has queued 100,000 records.
-        settings = {"queued.min.messages": 1_000_000, "fetch.queue.backoff.ms": 5}
+        settings = {
+            "queued.min.messages": 1_000_000,
+            "fetch.queue.backoff.ms": 5,
+            "isolation.level": isolation_level,
+        }
         consumer = Consumer(
             {"bootstrap.servers": self._addresses, "group.id": "benchmark", **settings}
         )
@@ -170,10 +176,10 @@ class KafkaTopicRecords:
     def produce(self, size: int, seconds: float) -> float:
         return kafka_rate(self._addresses, self._topic, size, seconds)
 
-    def consume(self) -> float:
+    def consume(self, isolation_level: str = "read_committed") -> float:
         from confluent_kafka import TopicPartition
 
-        consumer = self._consumer()
+        consumer = self._consumer(isolation_level)
         _, end = consumer.get_watermark_offsets(TopicPartition(self._topic, 0), TIMEOUT_S)
         # The clock starts when the client is connected.
         count, began_at = len(consumer.consume(1, TIMEOUT_S)), time.perf_counter()

@@ -19,6 +19,7 @@ from benchmarks import (
     scrape,
     speed,
     storage,
+    transactions,
     where_time_goes,
 )
 from benchmarks.program import Bench, Section
@@ -62,6 +63,12 @@ def test_speed_leaves_out_missing_peers(
     assert "etcd is not installed: install etcd-server" in capsys.readouterr().err
     assert len(figures) == 2 * len(speed.UNITS)
     assert all(figure.median > 0 for figure in figures)
+
+
+def test_transactions_run_without_kafka(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transactions, "missing_peers", lambda: {"Kafka": "run `make kafka-broker`"})
+    monkeypatch.setattr(transactions, "PARTITION_COUNTS", (2,))
+    assert [figure.median > 0 for figure in transactions.commits(bench)] == [True, True]
 
 
 def test_request_growth_prints_each_request(capsys: pytest.CaptureFixture[str]) -> None:
