@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import Counter
 from collections.abc import Callable
 from random import Random
@@ -12,6 +13,7 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
+from distlog.client import Client, GroupConsumer
 from distlog.client.producing.atomic_writes import AtomicWrites, Attempt, Write
 from distlog.client.values import NewRecord
 from distlog.errors import (
@@ -21,6 +23,7 @@ from distlog.errors import (
     StorageFull,
     UpgradeNeeded,
 )
+from distlog.records.partitions import TopicPartition
 from distlog.state.machine import StateMachine
 from distlog.state.producers import ProducerTable
 from distlog.storage.segment_files import SegmentLimits
@@ -28,6 +31,7 @@ from tests.simulation.faults import Faults
 from tests.simulation.schedule import HEAL_S, file_differences, settled
 from tests.support.partitions import DEFAULT
 from tests.support.simulated_calls import SimulatedRouting
+from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import block, led, log_of, records_of, simulated
 
@@ -172,6 +176,94 @@ def test_missing_rule_is_detected(
 ) -> None:
     plant(monkeypatch)
     assert any(violated in failure for seed in range(30) for failure in violations(seed))
+
+
+# --- Workers with the whole client ----------------------------------------------------------------
+
+
+class Worker:
+    """Copies inputs to results.  It stalls, loses its network, fails in its handler, and skips every fifth input."""
+
+    def __init__(self, cluster: SimulatedCluster, style: str) -> None:
+        self._cluster, self._style = cluster, style
+        self._random = Random(cluster.random.getrandbits(64))
+        self._offline_until = 0.0
+        self.task = asyncio.ensure_future(self._run())
+
+    async def _run(self) -> None:
+        options = {"session_timeout_s": 1.0, "release_timeout_s": 0.5, "commit_interval_s": 0.05}
+        options["auto_commit"] = self._style != "manual"
+        async with client_of(self._cluster, self._is_offline, timeout_s=1.0) as client:
+            while True:
+                with contextlib.suppress(DistlogError):
+                    async with client.consume("in", group="g", **options) as inputs:
+                        await self._work(client, inputs)
+                await asyncio.sleep(0.1)
+
+    def _is_offline(self) -> bool:
+        return self._cluster.loop.time() < self._offline_until
+
+    async def _work(self, client: Client, inputs: GroupConsumer) -> None:
+        while True:
+            records = [await anext(inputs)]
+            if self._style == "single" and is_skipped(records[0].value):
+                continue
+            with contextlib.suppress(DistlogError, KeyError):
+                async with client.transaction(inputs) as t:
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(0.1):
+                            while self._style != "single" and len(records) < 3:
+                                records.append(await anext(inputs))
+                    for record in records:
+                        if not is_skipped(record.value):
+                            t.produce("out", record.value)
+                    await self._have_trouble()
+
+    async def _have_trouble(self) -> None:
+        chance = self._random.random()
+        if chance < 0.05:
+            self._offline_until = self._cluster.loop.time() + 2 * self._random.random()
+        await asyncio.sleep(2.5 * self._random.random() if chance < 0.1 else 0.03)
+        if chance > 0.95:
+            raise KeyError
+
+
+def is_skipped(value: bytes) -> bool:
+    return int(value) % 5 == 0
+
+
+@pytest.mark.seeds(8)
+@pytest.mark.timeout(600)
+def test_workers_give_each_input_one_result(seed: int) -> None:
+    values = [b"%d" % number for number in range(1, 100)]
+    wanted = Counter(value for value in values if not is_skipped(value))
+
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.loop.set_exception_handler(lambda _loop, _context: None)
+        log = await led(cluster)
+        await log.create_topic("in", SegmentLimits(), partition_count=3)
+        await log.create_topic("out", SegmentLimits())
+        for number in range(3):
+            await log.propose_append(TopicPartition("in", number), block(*values[number::3]))
+        workers = [Worker(cluster, style) for style in ("single", "several", "manual")]
+        faults = Faults(cluster)
+        await asyncio.sleep(0.5)
+        await faults.run(cluster.loop.time() + FAULTS_S)
+        await faults.heal()
+        for _ in range(round(2 * HEAL_S)):
+            await asyncio.sleep(0.5)
+            results = Counter(await records_of(await led(cluster), "out"))
+            if results.keys() == wanted.keys():
+                break
+        for worker in workers:
+            assert worker.task.cancel(), worker.task.exception()
+        await asyncio.wait([worker.task for worker in workers])
+        assert Counter(await records_of(await led(cluster), "out")) == wanted
+
+    simulated(story, seed=seed)
+
+
+# --- Refusals -------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("released", [("n3",), ("n1", "n2", "n3")])
