@@ -53,6 +53,9 @@ if TYPE_CHECKING:
         TopicPartition,
         TopicRange,
         Transaction,
+        TransactionDescription,
+        TransactionPartition,
+        TransactionSummary,
         User,
         partition_of,
     )
@@ -107,6 +110,9 @@ __all__ = [
     "TopicPartition",
     "TopicRange",
     "Transaction",
+    "TransactionDescription",
+    "TransactionPartition",
+    "TransactionSummary",
     "User",
     "partition_of",
 ]

@@ -273,6 +273,25 @@ tests:
             exp_annotations:
               summary: "the clock of n1 is off by 1d 0h 0m 0s"
               runbook: docs/operate/alerts.md#distlogclockwrong
+  - name: TransactionOld
+    interval: 1m
+    input_series:
+      - {series: 'distlog_transaction_oldest_age_seconds{job="distlog", instance="n1"}', values: '0+60x15'}
+      - {series: 'distlog_raft_is_leader{job="distlog", instance="n1"}', values: '1x15'}
+      - {series: 'distlog_transaction_oldest_age_seconds{job="distlog", instance="n2"}', values: '9000x15'}
+      - {series: 'distlog_raft_is_leader{job="distlog", instance="n2"}', values: '0x15'}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: DistlogTransactionOld
+      - eval_time: 11m
+        alertname: DistlogTransactionOld
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: distlog
+            exp_annotations:
+              summary: "a transaction has held readers back for 11m 0s"
+              runbook: docs/operate/alerts.md#distlogtransactionold
   - name: InternalErrors
     interval: 1m
     input_series:
@@ -551,6 +570,8 @@ tests:
         alertname: DistlogLoopStalls
       - eval_time: 30m
         alertname: DistlogClockWrong
+      - eval_time: 30m
+        alertname: DistlogTransactionOld
       - eval_time: 30m
         alertname: DistlogInternalErrors
       - eval_time: 30m

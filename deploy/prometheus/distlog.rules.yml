@@ -130,6 +130,15 @@ groups:
         annotations:
           summary: "the clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
           runbook: docs/operate/alerts.md#distlogclockwrong
+      - alert: DistlogTransactionOld
+        expr: >-
+          max by (job, namespace, release) (distlog_transaction_oldest_age_seconds and distlog_raft_is_leader == 1) > 600
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a transaction has held readers back for {{ $value | humanizeDuration }}"
+          runbook: docs/operate/alerts.md#distlogtransactionold
       - alert: DistlogInternalErrors
         expr: >-
           sum by (job, namespace, release, instance, method) (increase(distlog_calls_total{code=~"INTERNAL|DATA_LOSS"}[10m])) > 0

@@ -55,6 +55,11 @@ COMMANDS = (
         "distlog.cli.admin.group",
         "list, describe, reset and delete consumer groups",
     ),
+    Command(
+        "transaction",
+        "distlog.cli.admin.transaction",
+        "list, describe and abort the open transactions of Kafka producers",
+    ),
     Command("acl", "distlog.cli.admin.acl", "add, remove and list rules: who may do what"),
     Command("user", "distlog.cli.admin.user", "add, remove and list users with passwords"),
     Command("certs", "distlog.cli.admin.certs", "make certificates for testing"),
@@ -210,7 +215,7 @@ def find(name: str) -> Command:
 
 def overview() -> str:
     """Return the help of `distlog` itself."""
-    rows = [f"  {command.name:<10} {command.summary}" for command in COMMANDS]
+    rows = [f"  {command.name:<11} {command.summary}" for command in COMMANDS]
     return "\n".join(
         [
             "usage: distlog COMMAND ...",

@@ -63,6 +63,11 @@ from distlog.client.sync.sync_table import SyncTable
 from distlog.client.tables.changes import Change
 from distlog.client.tables.table import Table
 from distlog.client.transaction import SyncTransaction, Transaction
+from distlog.client.transaction_admin import (
+    TransactionDescription,
+    TransactionPartition,
+    TransactionSummary,
+)
 from distlog.client.values import (
     NULL,
     Headers,
@@ -120,6 +125,9 @@ __all__ = [
     "TopicPartition",
     "TopicRange",
     "Transaction",
+    "TransactionDescription",
+    "TransactionPartition",
+    "TransactionSummary",
     "User",
     "partition_of",
 ]

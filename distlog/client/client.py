@@ -10,7 +10,6 @@ from functools import partial
 from random import Random
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
-from weakref import WeakKeyDictionary
 
 import grpc.aio
 
@@ -29,12 +28,7 @@ from distlog.client.arguments import (
     whole_number,
 )
 from distlog.client.consuming.consumer import LATEST, Consumer, Offsets, consumer_of
-from distlog.client.consuming.group_consumer import (
-    GroupConsumer,
-    run_in_session,
-    session_of,
-    topics_of,
-)
+from distlog.client.consuming.group_consumer import GroupConsumer, topics_of
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.group_thread import GroupThread
 from distlog.client.consuming.groups import Groups, reset_request
@@ -81,7 +75,12 @@ from distlog.client.responses import (
 from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.table import Table
 from distlog.client.traced import tracer_of
-from distlog.client.transaction import Transaction, not_own_consumer
+from distlog.client.transaction import Transaction
+from distlog.client.transaction_admin import (
+    TransactionAdmin,
+    TransactionDescription,
+    TransactionSummary,
+)
 from distlog.client.transport.attempts import (
     PAUSE_FIRST_S,
     Deadline,
@@ -192,11 +191,10 @@ class Client:
         self._tracer = tracer_of(tracer_provider)
         self._single = SingleRecords(self._routing, self._tracer)
         self._groups = Groups(self._routing)
+        self._transactions = TransactionAdmin(self._routing)
         self._timeout_s = TIMEOUT_S if timeout_s is None else seconds("timeout_s", timeout_s)
         self._follower_timeout_s = math.inf if timeout_s is None else timeout_s
         self._atomic = AtomicWrites(self._routing, self.describe_topic, self._timeout_s)
-        # The sender of each group member's transactions.  It runs in the event loop of the session.
-        self._member_senders = WeakKeyDictionary[GroupSession, AtomicWrites]()
         # Producers and consumers of this client that may still be open: their tasks and streams must not outlive the connections.
         self._open: list[Producer | Consumer | GroupSession | TableFollower] = []
         # Whether group sessions run in their own thread, and that thread from the first session on.
@@ -390,12 +388,7 @@ class Client:
         An exception in the block discards the records.  The end of the block raises OutcomeUnknown if the cluster may have all of the
         transaction; after any other error it has none of it.  PartitionNotAssigned means that another member processes the input.
         """
-        if consumer is None:
-            return Transaction(self._atomic, None, lambda work: work)
-        if not isinstance(consumer, GroupConsumer):
-            raise not_own_consumer()
-        session = session_of(consumer)
-        return Transaction(sender_of(self, session), session, partial(run_in_session, consumer))
+        return Transaction(self._atomic, consumer)
 
     # --- Reading ---
 
@@ -515,10 +508,9 @@ class Client:
             start=start,
             end=LATEST if has_end else None,
             describe=partial(self._describe, routing),
+            owner=self._atomic,
         )
         (self._keep if thread is None else thread.add)(session)
-        describe = partial(self._describe, routing)
-        self._member_senders[session] = AtomicWrites(routing, describe, self._timeout_s)
         return GroupConsumer(session, thread)
 
     def table(self, topic: str = "", *, prefix: bytes = b"") -> Table:
@@ -794,6 +786,20 @@ class Client:
         """Set how long a group without members keeps its offsets, also for existing groups; 0: for ever.  Raises UpgradeNeeded."""
         await self._groups.set_lifetime(lifetime_ms, self._deadline())
 
+    # --- Transactions of Kafka producers ---
+
+    async def list_transactions(self, topic: str = "") -> Sequence[TransactionSummary]:
+        """Return the open transactions, which hold readers back, the oldest first.  topic: only those that have written to it."""
+        return await self._transactions.list(topic, self._deadline())
+
+    async def describe_transaction(self, transactional_id: str) -> TransactionDescription:
+        """Return the latest transaction of an id, and what it holds back.  Raises TransactionNotFound."""
+        return await self._transactions.describe(transactional_id, self._deadline())
+
+    async def abort_transaction(self, transactional_id: str) -> None:
+        """Abort the open transaction of an id, and fence its producer.  Raises TransactionNotFound, TransactionStateInvalid."""
+        await self._transactions.abort(transactional_id, self._deadline())
+
     # --- Who may do what ---
 
     async def policy(self) -> Sequence[Rule]:
@@ -975,14 +981,6 @@ class Client:
             if not (each.has_left if isinstance(each, GroupSession) else each.is_closed)
         ]
         self._open.append(opened)
-
-
-def sender_of(client: Client, session: GroupSession | None) -> AtomicWrites:
-    """Return the sender for the transactions of a client, or of one of its group members.  Raises InvalidRequest."""
-    sender = client._atomic if session is None else client._member_senders.get(session)
-    if sender is None:
-        raise not_own_consumer()
-    return sender
 
 
 def _tell_of_failure(producer: Producer) -> None:

@@ -22,6 +22,7 @@ from distlog.client.arguments import (
     topic_name,
     whole_number,
 )
+from distlog.client.consuming.group_consumer import GroupConsumer, run_in_session, session_of
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.producing.atomic_writes import AtomicWrites, Attempt, Write
 from distlog.client.records import checked
@@ -39,7 +40,10 @@ class TransactionContents:
     """The part of a transaction that is the same with and without `async`.  Its methods only collect, and never wait."""
 
     def __init__(self, sender: AtomicWrites, session: GroupSession | None) -> None:
-        self._sender = sender
+        """sender: that of the client.  Raises InvalidRequest if the session belongs to another one."""
+        if session is not None and session.owner is not sender:
+            raise not_own_consumer()
+        self._sender = sender if session is None else session.sender
         self._session = session
         self._writes: list[Write] = []
         self._size = 0
@@ -175,15 +179,11 @@ class TransactionContents:
 class Transaction(TransactionContents):
     """Returned by `Client.transaction`.  An async context manager that commits when its block ends without an exception."""
 
-    def __init__(
-        self,
-        sender: AtomicWrites,
-        session: GroupSession | None,
-        run: Callable[[Ending], Awaitable[None]],
-    ) -> None:
-        """run(work): runs a coroutine in the event loop of `sender` and `session`."""
-        super().__init__(sender, session)
-        self._run = run
+    def __init__(self, sender: AtomicWrites, consumer: GroupConsumer | None) -> None:
+        if not isinstance(consumer, GroupConsumer | None):
+            raise not_own_consumer()
+        super().__init__(sender, None if consumer is None else session_of(consumer))
+        self._consumer = consumer
 
     async def __aenter__(self) -> Self:
         self._begin()
@@ -196,7 +196,8 @@ class Transaction(TransactionContents):
         trace: TracebackType | None,
     ) -> None:
         try:
-            await self._run(self._end(commits=kind is None))
+            work = self._end(commits=kind is None)
+            await (work if self._consumer is None else run_in_session(self._consumer, work))
         except InvalidRequest:
             # The error of a closed client must not replace the program's own.
             if kind is None:
@@ -207,10 +208,10 @@ class SyncTransaction(TransactionContents):
     """Returned by `SyncClient.transaction`.  A context manager that commits when its block ends without an exception."""
 
     def __init__(
-        self, sender: AtomicWrites, session: GroupSession | None, run: Callable[[Ending], None]
+        self, unused: Transaction, session: GroupSession | None, run: Callable[[Ending], None]
     ) -> None:
-        """The parameters are those of `Transaction`."""
-        super().__init__(sender, session)
+        """unused: a transaction of the async client, without a consumer.  run(work): runs a coroutine in that client's event loop."""
+        super().__init__(unused._sender, session)
         self._run = run
 
     def __enter__(self) -> Self:

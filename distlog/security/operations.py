@@ -64,6 +64,15 @@ class Operation(Enum):
         "commit offsets in a transaction",
         {On.TRANSACTION: PRODUCE, On.GROUP: CONSUME, On.TOPIC: CONSUME},
     )
+    LIST_TRANSACTIONS = (
+        "list transactions",
+        {On.LISTED_TRANSACTION: DESCRIBE, On.LISTED_TOPIC: DESCRIBE},
+    )
+    DESCRIBE_TRANSACTION = (
+        "describe a transaction",
+        {On.TRANSACTION: DESCRIBE, On.LISTED_TOPIC: DESCRIBE, On.LISTED_GROUP: DESCRIBE},
+    )
+    ABORT_TRANSACTION = ("abort any transaction", {On.CLUSTER: ADMINISTER})
 
     DESCRIBE_CLUSTER = ("describe the nodes, and the size of all topics", {On.CLUSTER: DESCRIBE})
     CHANGE_MEMBERS = ("change the leader or the members", {On.CLUSTER: ADMINISTER})

@@ -22,7 +22,8 @@ from aiokafka.record.memory_records import MemoryRecords
 from distlog.security.authorizer import Authorizer
 from distlog.server.kafka.error_codes import Code
 from tests.compat.kafka_parity.conversation import SCHEMAS
-from tests.compat.kafka_parity.scenarios import adding, fetching, instance, nested, producing
+from tests.compat.kafka_parity.scenarios import fetching, instance, nested, producing
+from tests.compat.kafka_parity.transaction_scenarios import adding
 from tests.compat.kafka_parity.wire import Values, decoded, encoded
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_recorder import Connection, Port

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from random import Random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
@@ -20,8 +21,10 @@ from distlog.state.commands import (
     StoreGroup,
 )
 from distlog.state.groups.stored import GroupTable
+from distlog.state.kafka_producers import KafkaProducerTable
 from distlog.state.transaction_commands import ProducerCommand
 from distlog.state.transactions.table import TransactionTable
+from tests.support.partitions import partition_named
 
 if TYPE_CHECKING:
     from tests.support.fake_replicated_log import FakeTopic
@@ -65,6 +68,7 @@ class FakeState:
         self.groups.is_legacy = False
         self.level = HIGHEST_LEVEL
         self.transactions = TransactionTable(self.groups, range(1 << 63))
+        self.kafka_producers = KafkaProducerTable()
 
     @property
     def partitions_seen(self) -> tuple[int, int]:
@@ -82,6 +86,10 @@ class FakeState:
     def partition_by_name(self, name: TopicPartition) -> KnownTopic | None:
         topic = self.topic_by_name(name.topic)
         return None if topic is None else topic.partition_at(name.partition)
+
+    def partition_by_id(self, partition_id: int) -> Any:
+        found = self.topic_by_id(partition_id)
+        return found and SimpleNamespace(name=partition_named(found.name), log=found)
 
     def topic_by_id(self, topic_id: int) -> KnownTopic | None:
         for topic in self._topics().values():

@@ -63,6 +63,7 @@ from distlog.state.commands import (
     SetUser,
     TrimTopic,
 )
+from distlog.state.groups.stored import CommittedOffset
 from distlog.state.machine import check_change
 from distlog.state.results import (
     AppendResult,
@@ -75,6 +76,12 @@ from distlog.state.results import (
     TopicTrimmed,
 )
 from distlog.state.settings import TopicDefaults
+from distlog.state.transaction_commands import (
+    BeginTransaction,
+    OpenTransactionalProducer,
+    TransactionalProducer,
+)
+from distlog.state.transactions.table import TransactionTable
 from distlog.storage.stored_batch import StoredBatch
 from tests.support.fake_groups import FakeGroups
 from tests.support.fake_users import FakeUsers
@@ -232,6 +239,19 @@ class FakeReplicatedLog:
     @property
     def transactions(self) -> TransactionCoordinator:
         return self.stored_groups.transactions
+
+    def open_transaction(self, transactional_id: str, topic: str) -> None:
+        """Replace all transactions by an open one.  If the topic exists, it has its first record, and an offset of a group.
+
+        It began in the future, so its age stays 0.
+        """
+        state = self.stored_groups.state
+        table = state.transactions = TransactionTable(state.groups, range(1 << 63))
+        table.apply(OpenTransactionalProducer(TransactionalProducer(transactional_id), 1000, 7), 1)
+        table.apply(BeginTransaction(TransactionalProducer(transactional_id, 7, 0)), 1 << 42)
+        if found := self.topics.get(topic):
+            table.partitions.appended(found.topic_id, 7, 0, 1)
+            table.staged.stage(transactional_id, "stagers", [CommittedOffset(found.topic_id, 1, 0)])
 
     def add_group(self, name: str) -> None:
         """Create an empty consumer group, unless it exists."""

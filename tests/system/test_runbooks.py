@@ -15,9 +15,10 @@ from tests.system.runbooks import FOLLOWED, Steps, books, filled, follows, node_
 from tests.system.short_journals import JOURNAL, check_equal, copies, flip, load
 
 ALONE = "Most voters are lost"
-# Sections that need a failing disk, and the tests that cover them.
+# Sections that need a failing disk or a Kafka client, and the tests that cover them.
 ELSEWHERE = {
     "The disk is full": "test_full_disks.py",
+    "A transaction stays open": "test_transaction_tools.py",
     "An fsync failed": "test_failing_disks.py",
     "The file system is read-only": "test_failing_disks.py",
 }

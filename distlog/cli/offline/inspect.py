@@ -11,6 +11,7 @@ import argparse
 import json
 import sys
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from typing import Any
 
 from distlog.base.disk import Disk, RealDisk
@@ -26,7 +27,8 @@ from distlog.cli.offline.inspect_lines import (
 )
 from distlog.cli.offline.journal_survey import operation_json, operation_line, operations_of
 from distlog.cli.offline.stopped_node import DirectorySurvey, PartitionSurvey, survey_directory
-from distlog.cli.offline.stored_records import batches_of, record_of
+from distlog.cli.offline.stored_records import ShownBatch, ShownRecord, batches_of, record_of
+from distlog.cli.offline.transaction_outcomes import TransactionOutcomes
 from distlog.errors import (
     ConfigurationInvalid,
     DataDirectoryUnusable,
@@ -111,12 +113,16 @@ def asked_json(
             named = (
                 {"partition": each.name.partition} if each.name and each.partition_count > 1 else {}
             )
-            found = batches_of(disk, each.log, *offsets(namespace.offsets))
+            found = _batches(disk, directory_survey, each, *offsets(namespace.offsets))
             batches += [batch_json(batch) | named for batch in found]
         return {"batches": batches}
     if namespace.record is not None:
         partition = with_record(directory_survey, namespace)
-        return {"record": record_json(partition, record_of(disk, partition.log, namespace.record))}
+        return {
+            "record": record_json(
+                partition, _record(disk, directory_survey, partition, namespace.record)
+            )
+        }
     if namespace.journal:
         path = journal_path(directory_survey)
         return {"operations": [operation_json(path, each) for each in operations_of(disk, path)]}
@@ -135,10 +141,10 @@ def asked_lines(
     """Return the result of a flag as text; long lists come line by line."""
     if namespace.batches:
         partitions = chosen(directory_survey, namespace.topic, namespace.partition)
-        return _batches_lines(disk, partitions, *offsets(namespace.offsets))
+        return _batches_lines(disk, directory_survey, partitions, *offsets(namespace.offsets))
     if namespace.record is not None:
         partition = with_record(directory_survey, namespace)
-        return record_lines(partition, record_of(disk, partition.log, namespace.record))
+        return record_lines(partition, _record(disk, directory_survey, partition, namespace.record))
     if namespace.journal:
         return map(operation_line, operations_of(disk, journal_path(directory_survey)))
     if namespace.checkpoint:
@@ -149,7 +155,11 @@ def asked_lines(
 
 
 def _batches_lines(
-    disk: Disk, partitions: list[PartitionSurvey], first: int, end: int
+    disk: Disk,
+    directory_survey: DirectorySurvey,
+    partitions: list[PartitionSurvey],
+    first: int,
+    end: int,
 ) -> Iterator[str]:
     for partition in partitions:
         if partition.log.is_seed:
@@ -157,8 +167,23 @@ def _batches_lines(
             continue
         if partition.partition_count > 1 or len(partitions) > 1:
             yield f"{title(partition)}:"
-        for batch in batches_of(disk, partition.log, first, end):
+        for batch in _batches(disk, directory_survey, partition, first, end):
             yield from batch_lines(batch)
+
+
+def _batches(
+    disk: Disk, directory_survey: DirectorySurvey, partition: PartitionSurvey, first: int, end: int
+) -> Iterator[ShownBatch]:
+    outcomes = TransactionOutcomes(disk, directory_survey, partition)
+    return map(outcomes.added_to, batches_of(disk, partition.log, first, end))
+
+
+def _record(
+    disk: Disk, directory_survey: DirectorySurvey, partition: PartitionSurvey, offset: int
+) -> ShownRecord:
+    record = record_of(disk, partition.log, offset)
+    outcomes = TransactionOutcomes(disk, directory_survey, partition)
+    return replace(record, batch=outcomes.added_to(record.batch))
 
 
 def chosen(

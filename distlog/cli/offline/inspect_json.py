@@ -177,6 +177,7 @@ def record_json(partition: PartitionSurvey, record: ShownRecord) -> dict[str, An
         "size": record.size,
         "timestamp_ms": record.timestamp_ms,
         "is_whole": record.is_intact,
+        "transaction": record.transaction,
         "batch": batch_json(record.batch),
     }
     if record.key is not None:

@@ -25,8 +25,10 @@ from distlog.records.block import ATTRIBUTE_STRUCTURED
 from distlog.state.checkpoint import (
     COMMITTED_OFFSETS,
     GROUPS,
+    OPEN_RANGES,
     TOMBSTONES,
     TOPIC_SETTINGS,
+    TRANSACTIONS,
     USERS,
     CheckpointImage,
     PartitionImage,
@@ -174,6 +176,8 @@ def record_lines(partition: PartitionSurvey, record: ShownRecord) -> list[str]:
     if record.is_intact is not None:
         said = "right" if record.is_intact else "WRONG: this record or a neighbour is damaged"
         lines.append(f"  checksum of the batch: {said}")
+    if record.transaction is not None:
+        lines.append(f"  transaction: {record.transaction}")
     if record.key is not None:
         lines.append(f"  key: {bytes_text(record.key)}")
     lines += [f"  header {name}: {bytes_text(content)}" for name, content in record.headers]
@@ -237,6 +241,9 @@ def _section_lines(image: CheckpointImage) -> list[str]:
     if GROUPS in counts:
         offsets = count_text(counts.get(COMMITTED_OFFSETS, 0), "committed offset")
         lines.append(f"{count_text(counts[GROUPS], 'consumer group')} with {offsets}")
+    if TRANSACTIONS in counts:
+        ranges = count_text(counts.get(OPEN_RANGES, 0), "open range")
+        lines.append(f"{count_text(counts[TRANSACTIONS], 'transactional id')} with {ranges}")
     if USERS in counts:
         lines.append(count_text(counts[USERS], "user"))
     if TOPIC_SETTINGS in counts:

@@ -16,7 +16,7 @@ from distlog.cli.console.units import count_text, size_text, time_text
 from distlog.errors import CorruptBatch, OffsetInGap, OffsetOutOfRange
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, PREFIX, PREFIX_SIZE, crc32c
 from distlog.records.kafka import BatchRefused, records_of
-from distlog.records.kafka.header import CODEC_MASK, CONTROL, HEADER, HEADER_SIZE
+from distlog.records.kafka.header import CODEC_MASK, CONTROL, HEADER, HEADER_SIZE, TRANSACTIONAL
 from distlog.records.kafka.records import Headers
 from distlog.records.kafka.unpacking import CODEC_NAMES
 from distlog.state.kafka_producers import BATCH, ROW_START, is_kafka_row
@@ -26,6 +26,8 @@ from distlog.storage.segment_files import STORE, TABLE, list_segments, segment_p
 from distlog.storage.segment_scan import Run, TableScan
 from distlog.storage.stored_batch import StoredBatch
 from distlog.storage.survey import LogSurvey
+
+UNKNOWN_OUTCOME = "unknown"
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +77,12 @@ class ShownRecord:
     headers: Headers
     # None if a Kafka client has written null.
     value: bytes | None
+
+    @property
+    def transaction(self) -> str | None:
+        """The outcome of its transaction; None if it belongs to none."""
+        batches = self.batch.kafka_batches
+        return next((each.transaction for each in batches if each.position == self.position), None)
 
 
 def batches_of(disk: Disk, log: LogSurvey, first: int, end: int) -> Iterator[ShownBatch]:
@@ -290,6 +298,8 @@ class ShownKafkaBatch:
     base_sequence: int | None
     # The offsets among `record_count` that have no record.
     gap_count: int = 0
+    # The outcome of its transaction, from `TransactionOutcomes`; None if it belongs to none.
+    transaction: str | None = None
 
     @property
     def next_offset(self) -> int:
@@ -326,6 +336,9 @@ def kafka_batches_in(
             producer_epoch=epoch if is_idempotent else None,
             base_sequence=sequence if is_idempotent else None,
             gap_count=last_offset_delta + 1 - (0 if attributes & CONTROL else count),
+            transaction=UNKNOWN_OUTCOME
+            if attributes & (TRANSACTIONAL | CONTROL) == TRANSACTIONAL
+            else None,
         )
         yield batch
         base_offset, position = batch.next_offset, position + batch.size
@@ -350,6 +363,8 @@ def kafka_batch_line(batch: ShownKafkaBatch) -> str:
         parts.append(
             f"producer {batch.producer_id} epoch {batch.producer_epoch} sequence {batch.base_sequence}"
         )
+    if batch.transaction is not None:
+        parts.append(f"transaction {batch.transaction}")
     return f"  Kafka batch, {offsets}: {', '.join(parts)}"
 
 

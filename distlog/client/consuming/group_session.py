@@ -32,7 +32,7 @@ from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, Gro
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.forks import FORKS
 from distlog.client.group_values import IS_CALLED_BACK, GroupSettings, OnChange, TopicPartition
-from distlog.client.producing.atomic_writes import WithCommit
+from distlog.client.producing.atomic_writes import AtomicWrites, WithCommit
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Record, TopicRange
@@ -114,10 +114,14 @@ class GroupSession:
         start: str,
         end: str | None,
         describe: Callable[[str], Awaitable[TopicRange]],
+        owner: object,
     ) -> None:
-        """start: EARLIEST or LATEST, for topics without a committed offset.  end: LATEST, or None: no end."""
+        """start: EARLIEST or LATEST, for topics without a committed offset.  end: LATEST, or None: no end.  owner: marks the client."""
         self.group = group
         self.topics = topics
+        self.owner = owner
+        # Sends the transactions of this member, in the session's event loop.
+        self.sender = AtomicWrites(routing, describe, read_settings.timeout_s)
         self._routing = routing
         self._settings = settings
         self._read_settings = read_settings

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 from weakref import WeakSet, finalize
 
-from distlog.client.client import Client, sender_of
+from distlog.client.client import Client
 from distlog.client.consuming.consumer import Consumer, Offsets
 from distlog.client.consuming.group_consumer import GroupConsumer, session_of
 from distlog.client.group_values import GroupOptions
@@ -138,7 +138,7 @@ class SyncClient:
             raise not_own_consumer()
         session = None if consumer is None else sync_session_of(consumer)
         # The function keeps this client open while the transaction is in use.
-        return SyncTransaction(sender_of(self._client, session), session, self._run)
+        return SyncTransaction(self._client.transaction(), session, self._run)
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
         self._thread.run(work)
@@ -209,6 +209,10 @@ class SyncClient:
     configure_topic = _waiting(Client.configure_topic)
     trim_topic = _waiting(Client.trim_topic)
     delete_topic = _waiting(Client.delete_topic)
+
+    list_transactions = _waiting(Client.list_transactions)
+    describe_transaction = _waiting(Client.describe_transaction)
+    abort_transaction = _waiting(Client.abort_transaction)
 
     policy = _waiting(Client.policy)
     change_policy = _waiting(Client.change_policy)

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, TypeVar
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
 from distlog.cluster.raft.read_index import no_leader
+from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX
 from distlog.cluster.replica.access import ReplicatedPolicy, ReplicatedUsers
 from distlog.cluster.replica.compaction import CompactionInterfaces, Compactor
 from distlog.cluster.replica.delegation import DELEGATED
@@ -102,6 +103,8 @@ from distlog.storage.segment_files import SegmentLimits
 Response = TypeVar("Response")
 # A stopping node has exited or restarted after about this long.  Other nodes can answer at once.
 STOP_RETRY_DELAY_S = 1.0
+# The appends of an atomic command must fit one entry.
+ATOMIC_APPEND_COUNT_MAX = ENTRY_TOPIC_COUNT_MAX
 
 
 class NewAppend(NamedTuple):

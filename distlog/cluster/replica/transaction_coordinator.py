@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from distlog.base.runtime import Clock
 from distlog.errors import DistlogError, TransactionNotFound, TransactionStateInvalid
@@ -46,6 +46,15 @@ CONNECTION_COUNT_MAX = 200_000
 
 class ConnectionOutdated(Exception):
     """A request may be the late copy of one that its client has repeated.  Nothing was written.  Close the connection."""
+
+
+class HeldBack(NamedTuple):
+    """A partition that an open transaction has written to.  Readers of committed records stop at `first_offset`."""
+
+    topic: str
+    partition: int
+    first_offset: int
+    high_watermark: int
 
 
 class TransactionCoordinator:
@@ -157,6 +166,26 @@ class TransactionCoordinator:
         self._connections, self._outdated = {}, self._connection_count
 
     # --- Operators -------------------------------------------------------------------------------
+
+    def age_ms(self, row: Transaction) -> int:
+        """Return how long a transaction has been open by this node's clock; 0 if it is not open."""
+        is_open = row.state is TransactionState.OPEN
+        return max(0, self._clock.wall_ms() - row.began_ms) if is_open else 0
+
+    def held_by(self, row: Transaction) -> list[HeldBack]:
+        """Return the partitions of an open transaction, sorted by topic and number."""
+        state = self._state()
+        return sorted(
+            HeldBack(*partition.name, first, partition.log.next_offset)
+            for partition_id, (first, _) in self.table.partitions.written_by(
+                row.producer_id
+            ).items()
+            if (partition := state.partition_by_id(partition_id))
+        )
+
+    def windows(self) -> list[bytes]:
+        """Return the rows of `KafkaProducerTable` as they are now."""
+        return self._state().kafka_producers.capture()
 
     async def abort(self, transactional_id: str) -> None:
         """Abort the open transaction of an id, and fence its producer.

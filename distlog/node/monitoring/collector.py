@@ -27,6 +27,7 @@ from distlog.cluster.discovery.view import Liveness
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.status import STATES
+from distlog.cluster.replica.transaction_coordinator import TransactionCoordinator
 from distlog.errors import DistlogError, GroupNotFound
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring import metrics
@@ -203,6 +204,7 @@ class NodeCollector(Collector):
             _records(samples, self._sources.node, replica.state_machine)
             self._topics.put(samples, list(replica.state_machine.topics()))
             self._groups.put(samples, self._sources.node.replicated_log.groups)
+            _transactions(samples, self._sources.node.replicated_log.transactions)
             _on_their_way(samples, self._sources.node, replica)
             _consensus(samples, self._sources.node, replica)
             _journal(samples, self._sources.node, replica)
@@ -312,6 +314,22 @@ def _records(samples: MetricSamples, node: Node, state_machine: StateMachine) ->
     samples.put("producers_max", state_machine.producers.count_max)
     samples.put("kafka_producer_windows", len(state_machine.kafka_producers))
     samples.put("kafka_producer_windows_max", state_machine.kafka_producers.count_max)
+
+
+def _transactions(samples: MetricSamples, transactions: TransactionCoordinator) -> None:
+    table = transactions.table
+    oldest = next(iter(table.open_rows()), None)
+    samples.put("transactions_open", table.open_count)
+    samples.put("transactions_open_max", table.limits.open_count_max)
+    samples.put(
+        "transaction_oldest_age_seconds", transactions.age_ms(oldest) / 1000 if oldest else 0
+    )
+    for outcome in ("committed", "aborted", "forced"):
+        samples.put("transactions_ended_total", table.ended_counts[outcome], outcome)
+    samples.put("transaction_timeouts_total", transactions.timed_out_count)
+    samples.put("transactional_ids", len(table))
+    samples.put("transactional_ids_max", table.limits.id_count_max)
+    samples.put("aborted_ranges", table.partitions.aborted_count)
 
 
 class TopicTotals:

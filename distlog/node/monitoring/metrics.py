@@ -287,6 +287,32 @@ CHAPTERS = (
         ),
     ),
     MetricGroup(
+        "Transactions of Kafka producers",
+        (
+            _gauge("transactions_open", "Open transactions. They hold readers back."),
+            _gauge("transactions_open_max", "The limit of transactions_open."),
+            _gauge(
+                "transaction_oldest_age_seconds",
+                "How long the oldest open transaction has been open; 0 if there is none.",
+            ),
+            _counter(
+                "transactions_ended",
+                "Ended transactions: `committed`, `aborted` by a producer, or `forced` to abort by their timeout or an operator.",
+                "outcome",
+            ),
+            _counter(
+                "transaction_timeouts",
+                "Transactions that this node has aborted after their timeout, as the leader.",
+            ),
+            _gauge(
+                "transactional_ids",
+                "Known transactional ids. At the limit, a new one evicts the longest unused one.",
+            ),
+            _gauge("transactional_ids_max", "The limit of transactional_ids."),
+            _gauge("aborted_ranges", "Ranges of aborted records that this node keeps in memory."),
+        ),
+    ),
+    MetricGroup(
         "Writes in progress",
         (
             _gauge("proposals_waiting", "Commands that wait for the next entry, on the leader."),

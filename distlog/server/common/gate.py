@@ -347,6 +347,17 @@ class Access:
         resource = transaction_resource(transactional_id)
         return self._gate.authorizer.is_allowed(self.subject, action, resource)
 
+    @staticmethod
+    async def allowed(allows: Callable[[str], bool], names: Iterable[str]) -> set[str]:
+        """Return the names that pass one of the `allows` methods, in several steps of the event loop."""
+        found = set()
+        for count, name in enumerate(dict.fromkeys(names), 1):
+            if allows(name):
+                found.add(name)
+            if count % QUESTIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+        return found
+
     def is_node(self, node_id: str) -> bool:
         """Tell whether the caller is this node."""
         return self.certificate != b"" and self._gate.is_node(self.certificate, node_id)

@@ -40,7 +40,7 @@ from distlog.security.operations import On, Operation
 from distlog.server.common.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S, expire_now
 from distlog.server.common.gate import CANCELLED, DONE, Access, Gate
 from distlog.server.grpc.login import admit
-from distlog.server.grpc.requests import check_count, check_topic, parse
+from distlog.server.grpc.requests import check_count, check_topic, check_transactional_id, parse
 from distlog.server.grpc.rpc_operations import (
     GROUP_TOPICS,
     LEAVE,
@@ -292,6 +292,9 @@ async def _checked(access: Access, handler: Handler, request: Any, context: Any)
         access.check_group(request.group)
         if On.TOPIC in rights:
             await access.check_each(_named_topics(GROUP_TOPICS[method](request)))
+    elif On.TRANSACTION in rights:
+        check_transactional_id(request.transactional_id)
+        access.check_transaction(request.transactional_id)
     elif On.TOPIC in rights:
         check_topic(request.topic)
         access.check(request.topic)

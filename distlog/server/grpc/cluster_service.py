@@ -25,6 +25,7 @@ from distlog.server.common.topic_configs import facts_of, further_configs, with_
 from distlog.server.grpc.about import NOTHING_KNOWN, About
 from distlog.server.grpc.access_calls import PolicyCalls, UserCalls
 from distlog.server.grpc.requests import check_topic, partition_of
+from distlog.server.grpc.transaction_calls import TransactionCalls
 from distlog.state.settings import NO_CHANGE, SettingsChange, TopicConfiguration
 
 # Topics that are described in one step of the event loop.
@@ -54,6 +55,9 @@ class ClusterService:
         self._policy = policy
         users = UserCalls(log, limits)
         self.set_user, self.remove_user, self.list_users = users.set, users.remove, users.list
+        transactions = TransactionCalls(log, limits)
+        self.list_transactions, self.abort_transaction = transactions.list, transactions.abort
+        self.describe_transaction = transactions.describe
         self._itself = itself
         self._view = view
         self._about = about

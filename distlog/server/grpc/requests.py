@@ -20,6 +20,7 @@ from distlog.errors import (
 from distlog.records.partitions import SEPARATOR, TopicPartition
 from distlog.server.common.gate import DEFAULT_TOPIC
 from distlog.state.groups.limits import SESSIONS
+from distlog.state.transactions.limits import LIMITS
 
 TOPIC_NAME_LENGTH_MAX = 249
 # A field takes two bytes or more.  The largest message could have six million, which would hold up the event loop for many seconds.
@@ -93,6 +94,12 @@ def check_topic(name: str) -> None:
         raise InvalidRequest(field="topic", problem=problem)
     if SEPARATOR in name:
         raise InvalidRequest(field="topic", problem=f"no name has a {SEPARATOR!r} in it: {name!r}")
+
+
+def check_transactional_id(name: str) -> None:
+    """Raise InvalidRequest for an id that is too long to exist, or for an error message."""
+    if len(name) > LIMITS.id_size_max:
+        raise InvalidRequest("transactional_id", f"has at most {LIMITS.id_size_max} bytes")
 
 
 def check_count(field: str, named: Sequence[Any]) -> None:

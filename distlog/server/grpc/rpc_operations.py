@@ -42,6 +42,9 @@ OPERATIONS: dict[str, Operation] = {
     "log.v1.Cluster.SetUser": Operation.MANAGE_ACCESS,
     "log.v1.Cluster.RemoveUser": Operation.MANAGE_ACCESS,
     "log.v1.Cluster.ListUsers": Operation.MANAGE_ACCESS,
+    "log.v1.Cluster.ListTransactions": Operation.LIST_TRANSACTIONS,
+    "log.v1.Cluster.DescribeTransaction": Operation.DESCRIBE_TRANSACTION,
+    "log.v1.Cluster.AbortTransaction": Operation.ABORT_TRANSACTION,
     "log.v1.Groups.AttendGroup": Operation.SUBSCRIBE,
     "log.v1.Groups.LeaveGroup": Operation.BE_MEMBER,
     "log.v1.Groups.CommitOffsets": Operation.COMMIT_OFFSETS,
@@ -71,6 +74,8 @@ WITH_ACCESS = frozenset(
     (
         "log.v1.Log.OpenProducer",
         "log.v1.Cluster.ChangePolicy",
+        "log.v1.Cluster.ListTransactions",
+        "log.v1.Cluster.DescribeTransaction",
         FETCH_OFFSETS,
         "log.v1.Groups.ListGroups",
         "log.v1.Groups.DescribeGroup",

@@ -7,9 +7,8 @@ from dataclasses import replace
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX
 from distlog.cluster.replica.group_coordinator import NewOffset
-from distlog.cluster.replica.replicated_log import NewAppend
+from distlog.cluster.replica.replicated_log import ATOMIC_APPEND_COUNT_MAX, NewAppend
 from distlog.errors import GroupProtocolMismatch, InvalidRequest
 from distlog.server.common.deadlines import write_deadline
 from distlog.server.common.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP
@@ -85,8 +84,8 @@ def _check_counts(request: log_pb2.TransactRequest) -> None:
     appends, offsets = request.appends, request.commit.offsets
     if not appends and not offsets:
         raise InvalidRequest("request", "has neither records nor offsets")
-    if len(appends) > ENTRY_TOPIC_COUNT_MAX:
-        problem = f"a transaction writes to at most {ENTRY_TOPIC_COUNT_MAX} partitions, not {len(appends)}: split it"
+    if len(appends) > ATOMIC_APPEND_COUNT_MAX:
+        problem = f"a transaction writes to at most {ATOMIC_APPEND_COUNT_MAX} partitions, not {len(appends)}: split it"
         raise InvalidRequest("appends", problem)
     if sum(len(each.records) for each in appends) > RECORD_COUNT_MAX:
         raise InvalidRequest("records", f"there are more than {RECORD_COUNT_MAX}: send blocks")

@@ -30,6 +30,8 @@ FILES = (
     "acls",
     "users",
     "empty_lists",
+    "describe_transactions",
+    "describe_producers",
     "list_config_resources",
     "find_coordinator",
     "group_members",

@@ -103,6 +103,10 @@ class Aborted:
             return False
         if attributes & CONTROL:
             return True
+        return self.covers(producer_id, offset)
+
+    def covers(self, producer_id: int, offset: int) -> bool:
+        """Tell whether the transactional batch of this producer at `offset` is aborted."""
         return any(part.covers(producer_id, offset) for part in self._parts)
 
 

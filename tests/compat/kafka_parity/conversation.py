@@ -47,6 +47,7 @@ IGNORED = {
 ARBITRARY = {
     *("host", "port", "cluster_id", "log_dir", "topic_id"),
     *("member_id", "leader", "client_host", "producer_id"),
+    *("transaction_start_time_ms", "last_timestamp"),
     *("log_end_offset", "last_fetch_timestamp", "last_caught_up_timestamp"),
 }
 # Brokers count these differently.  All positive values are the same.

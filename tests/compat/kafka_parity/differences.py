@@ -125,6 +125,14 @@ INTENDED = (
         {"EndTxn": r"ended, .*offset: 4 -> 2$"},
     ),
     Difference(
+        "DescribeTransactions lists only the partitions with records, and DescribeProducers has no coordinator epoch",
+        "a partition joins a transaction with its first record, and there are no markers",
+        {
+            "DescribeTransactions": r"partition without records .*: \[0, 1\] -> \[1\]$",
+            "DescribeProducers": r"coordinator_epoch: 0 -> -1$",
+        },
+    ),
+    Difference(
         "A transaction's timeout may be one hour, not 15 minutes",
         "that is Flink's default",
         {"InitProducerId": r"timeout 3600000 .*: 50 -> 0$"},

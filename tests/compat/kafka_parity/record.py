@@ -24,7 +24,10 @@ from benchmarks.peer_clusters import (
     until_listening,
 )
 from distlog.server.kafka.table import APIS
-from tests.compat.kafka_parity import consumer_scenarios  # noqa: F401 (adds its scenarios)
+from tests.compat.kafka_parity import (  # noqa: F401 (they add their scenarios)
+    consumer_scenarios,
+    transaction_scenarios,
+)
 from tests.compat.kafka_parity.conversation import Conversation, Rows, save
 from tests.compat.kafka_parity.scenarios import SCENARIOS, TIMEOUT, converse, new_topic, versions_of
 from tests.support.kafka_protocol import kio_versions

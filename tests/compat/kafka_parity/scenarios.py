@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
 from typing import Any
 
@@ -98,6 +98,34 @@ async def with_topic(c: Conversation) -> None:
     configs = [{"name": "retention.ms", "value": "86400000"}]
     await c.call("CreateTopics", 4, topics=[new_topic("$t", configs=configs)], **TIMEOUT)
     await c.call("Produce", 8, **producing({"$t": [0]}))
+
+
+def instance(opened: Values) -> Values:
+    return {name: opened[name] for name in ("producer_id", "producer_epoch")}
+
+
+# --- Transactional producers ---
+
+# Kafka ends a transaction in the background, and answers CONCURRENT_TRANSACTIONS meanwhile.
+BUSY = re.compile(r"error_code': 51\b")
+ATTEMPT_COUNT_MAX = 10_000
+
+
+async def patiently(c: Conversation, api: str, version: int, /, **values: Any) -> Values:
+    """As `call`, but repeat the request while the broker is busy, as clients do."""
+    for _ in range(ATTEMPT_COUNT_MAX):
+        answer = await c.call(api, version, **values)
+        if not BUSY.search(str(answer)):
+            break
+    return answer
+
+
+async def with_producer(c: Conversation) -> Values:
+    """Begin a new epoch of the transactional id $x; return the fields that name its producer."""
+    opened = await patiently(
+        c, "InitProducerId", 1, transactional_id="$x", transaction_timeout_ms=60_000
+    )
+    return {"transactional_id": "$x", **instance(opened)}
 
 
 # --- Records ---
@@ -375,7 +403,7 @@ async def describe_quorum(c: Conversation) -> None:
         c.compare(case, answer)
 
 
-@scenario("ListPartitionReassignments", "DescribeClientQuotas", "ListTransactions")
+@scenario("ListPartitionReassignments", "DescribeClientQuotas")
 async def empty_list(c: Conversation) -> None:
     await c.ask("all")
 
@@ -740,135 +768,6 @@ async def find_acls(c: Conversation) -> None:
         await c.ask(
             case, **acl_filter(name) if c.api == "DescribeAcls" else {"filters": [acl_filter(name)]}
         )
-
-
-# --- Transactions ---
-
-# Kafka ends a transaction in the background, and answers CONCURRENT_TRANSACTIONS meanwhile.
-BUSY = re.compile(r"error_code': 51\b")
-ATTEMPT_COUNT_MAX = 10_000
-
-
-def instance(opened: Values) -> Values:
-    return {name: opened[name] for name in ("producer_id", "producer_epoch")}
-
-
-async def patiently(c: Conversation, api: str, version: int, /, **values: Any) -> Values:
-    """As `call`, but repeat the request while the broker is busy, as clients do."""
-    for _ in range(ATTEMPT_COUNT_MAX):
-        answer = await c.call(api, version, **values)
-        if not BUSY.search(str(answer)):
-            break
-    return answer
-
-
-async def with_producer(c: Conversation) -> Values:
-    """Begin a new epoch of the transactional id $x; return the fields that name its producer."""
-    opened = await patiently(
-        c, "InitProducerId", 1, transactional_id="$x", transaction_timeout_ms=60_000
-    )
-    return {"transactional_id": "$x", **instance(opened)}
-
-
-def adding(producer: Values, topics: Partitions) -> Values:
-    wanted = [{"name": name, "partitions": numbers} for name, numbers in topics.items()]
-    return {f"v3_and_below_{name}": each for name, each in {**producer, "topics": wanted}.items()}
-
-
-def strangers(producer: Values) -> Iterator[tuple[str, Values]]:
-    yield "old epoch", producer | {"producer_epoch": producer["producer_epoch"] - 1}
-    yield "other producer", producer | {"producer_id": producer["producer_id"] + 1}
-    yield "unknown id", producer | {"transactional_id": "$no"}
-
-
-async def write(c: Conversation, producer: Values, sequence: int, value: bytes) -> Values:
-    """Send one record of a transaction to partition 1 of $t, and return its result."""
-    stamp = producer["producer_id"], producer["producer_epoch"], sequence
-    batch = kafka_batch([value], producer=stamp, is_transactional=True)
-    values = producing({"$t": [1]}, batch) | {"transactional_id": producer["transactional_id"]}
-    answer = await patiently(c, "Produce", 8, **values)
-    return answer["responses"][0]["partition_responses"][0]
-
-
-@scenario("AddPartitionsToTxn")
-async def add_partitions_to_txn(c: Conversation) -> None:
-    await with_topic(c)
-    await with_producer(c)
-    producer = await with_producer(c)
-    c.compare("write before", {"error_code": (await write(c, producer, 0, b"a"))["error_code"]})
-    await c.ask("missing partitions", **adding(producer, {"$t": (1, 7), "$no": (0,)}))
-    await c.ask("usual", **adding(producer, {"$t": (0, 1)}))
-    await c.ask("again", **adding(producer, {"$t": (1,)}))
-    c.compare("write", await write(c, producer, 0, b"a"))
-    for case, stranger in strangers(producer):
-        await c.ask(case, **adding(stranger, {"$t": (1,)}))
-        c.compare(f"write of {case}", await write(c, stranger, 0, b"b"))
-
-
-@scenario("AddOffsetsToTxn")
-async def add_offsets_to_txn(c: Conversation) -> None:
-    await with_producer(c)
-    producer = await with_producer(c)
-    for case, each in (("usual", producer), ("again", producer), *strangers(producer)):
-        await c.ask(case, **each, group_id="$g")
-
-
-@scenario("TxnOffsetCommit")
-async def txn_offset_commit(c: Conversation) -> None:
-    async def compare_offsets(case: str, *, require_stable: bool) -> None:
-        values = reading_offsets({"$t": [0, 1]}) | {"require_stable": require_stable}
-        c.compare(case, await c.call("OffsetFetch", 7, **values))
-
-    await with_topic(c)
-    await with_producer(c)
-    producer, member = await with_producer(c), await with_member(c)
-    await c.ask("before the transaction", **producer, **committing({"$t": [0]}))
-    await c.call("AddOffsetsToTxn", 1, **producer, group_id="$g")
-    await c.ask("without a member", **producer, **committing({"$t": [0, 7], "$no": [0]}))
-    await c.ask("large metadata", **producer, **committing({"$t": [1]}, metadata="x" * 5000))
-    for case, stranger in strangers(producer):
-        await c.ask(case, **stranger, **committing({"$t": [0]}))
-    if c.version >= 3:
-        values = producer | committing({"$t": [0]}, 2) | member
-        await c.ask("member", **values)
-        await c.ask("other generation", **values | {"generation_id": 9})
-        await c.ask("unknown member", **values | {"member_id": "no"})
-    await compare_offsets("staged", require_stable=False)
-    await compare_offsets("unstable", require_stable=True)
-    await c.call("EndTxn", 1, **producer, committed=True)
-    await patiently(c, "EndTxn", 1, **producer, committed=True)
-    await compare_offsets("committed", require_stable=True)
-
-
-@scenario("EndTxn")
-async def end_txn(c: Conversation) -> None:
-    async def ask(case: str, producer: Values, *, committed: bool) -> None:
-        c.compare(case, await patiently(c, c.api, c.version, **producer, committed=committed))
-
-    async def compare_ends(case: str) -> None:
-        for level in (0, 1):
-            values = listing({"$t": [1]}) | {"isolation_level": level}
-            c.compare(f"{case}, level {level}", await c.call("ListOffsets", 2, **values))
-
-    await with_topic(c)
-    await with_producer(c)
-    producer = await with_producer(c)
-    for committed in (True, False):
-        await ask(f"{committed} before any transaction", producer, committed=committed)
-    for sequence, committed in enumerate((True, False)):
-        await c.call("AddPartitionsToTxn", 1, **adding(producer, {"$t": [1]}))
-        await write(c, producer, sequence, b"a")
-        if committed:
-            await compare_ends("open")
-            values = fetching({"$t": [1]}) | {"isolation_level": 1}
-            c.compare("read while open", await c.call("Fetch", 4, **values))
-        for case, stranger in strangers(producer):
-            await ask(f"{committed} by {case}", stranger, committed=committed)
-        await ask(f"{committed}", producer, committed=committed)
-        await ask(f"{committed} again", producer, committed=committed)
-        await ask(f"opposite of {committed}", producer, committed=not committed)
-    await compare_ends("ended")
-    c.compare("write after the end", await write(c, producer, 2, b"a"))
 
 
 # --- Seeded sequences ---

@@ -9,7 +9,10 @@ import pytest
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Permission
 from distlog.state.configuration import Addresses
-from tests.compat.kafka_parity import consumer_scenarios  # noqa: F401 (adds its scenarios)
+from tests.compat.kafka_parity import (  # noqa: F401 (they add their scenarios)
+    consumer_scenarios,
+    transaction_scenarios,
+)
 from tests.compat.kafka_parity.conversation import Rows, differences, load
 from tests.compat.kafka_parity.differences import INTENDED, OPEN, table
 from tests.compat.kafka_parity.scenarios import SCENARIOS, VERSIONS, converse, versions_of

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Sequence
+from datetime import timedelta
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -53,6 +54,10 @@ WAITING = ("Consume", "ConsumeStream", "ConsumeBatch", "Watch", "AttendGroup")
 # A client joins a group before these requests.
 OF_MEMBERS = ("SyncGroup", "Heartbeat", "LeaveGroup", "log.v1.Groups.LeaveGroup")
 OF_MEMBERS_OR_OTHERS = ("OffsetCommit", "log.v1.Groups.CommitOffsets", "log.v1.Groups.FetchOffsets")
+OF_TRANSACTIONS = (
+    *("AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn", "DescribeTransactions"),
+    *("log.v1.Cluster.DescribeTransaction", "log.v1.Cluster.AbortTransaction"),
+)
 
 
 class ServedNode:
@@ -175,6 +180,8 @@ class Client:
                 else self.member_heartbeat(group)
             )
             draw.member = await join or draw.member
+        if self._user == ADMIN and name in OF_TRANSACTIONS:
+            draw.producer = await self.begin(f"open-{draw.random.getrandbits(32):x}")
         if name not in KAFKA:
             return Prepared(name, 0, grpc_messages(name, draw))
         await self.connect(logs_in=not name.startswith("Sasl"))
@@ -214,6 +221,14 @@ class Client:
         """Send a request with these fields, and return the decoded response."""
         (frame,) = await self.send(Prepared(name, version, [request(KEYS[name], version, fields)]))
         return read_response(KEYS[name], version, frame)
+
+    async def begin(self, transactional_id: str) -> tuple[str, int]:
+        """Open a transaction, unless the node refuses; return its id and its producer id."""
+        fields = {"transactional_id": transactional_id, "transaction_timeout": timedelta(minutes=1)}
+        opened = await self.ask("InitProducerId", 1, fields)
+        producer = {"producer_id": opened.producer_id, "producer_epoch": 0, "group_id": "g"}
+        await self.ask("AddOffsetsToTxn", 1, fields | producer)
+        return transactional_id, opened.producer_id
 
     async def join(self, group: str, *, syncs: bool = True) -> Member | None:
         """Join a new group as its only member; None if the node refuses."""

@@ -54,6 +54,8 @@ class Draw:
     # New names have at least this many bytes.
     name_size: int = 0
     member: Member = Member(IDLE_GROUP)  # noqa: RUF009 (immutable)
+    # The transactional id and the producer id of an open transaction, or of none.
+    producer: tuple[str, int] = ("id", 1)
 
     def __post_init__(self) -> None:
         self._prefix = f"new-{self.random.getrandbits(32):x}"

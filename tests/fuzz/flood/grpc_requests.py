@@ -241,6 +241,13 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Cluster.SetUser": set_user,
     "log.v1.Cluster.RemoveUser": lambda draw: {"user": draw.text("spare", LONG)},
     "log.v1.Cluster.ListUsers": nothing,
+    "log.v1.Cluster.ListTransactions": lambda draw: {"topic": draw.choice("", draw.topic())},
+    "log.v1.Cluster.DescribeTransaction": lambda draw: {
+        "transactional_id": draw.text(draw.producer[0], LONG)
+    },
+    "log.v1.Cluster.AbortTransaction": lambda draw: {
+        "transactional_id": draw.text(draw.producer[0], LONG)
+    },
     "log.v1.Groups.AttendGroup": attend_group,
     "log.v1.Groups.LeaveGroup": lambda draw: {
         name: value for name, value in _sender(draw).items() if name != "generation"

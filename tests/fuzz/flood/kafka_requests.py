@@ -295,8 +295,8 @@ def offset_commit(draw: Draw) -> Fields:
 def transaction(draw: Draw) -> Fields:
     """Return the fields of all requests of a transactional producer."""
     producer = {
-        "transactional_id": draw.text("id"),
-        "producer_id": draw.signed(1, 64),
+        "transactional_id": draw.text(draw.producer[0]),
+        "producer_id": draw.signed(draw.producer[1], 64),
         "producer_epoch": draw.signed(0, 16),
     }
     older = {f"v3_and_below_{name}": value for name, value in producer.items()}
@@ -405,7 +405,18 @@ KAFKA: dict[str, Callable[[Draw], Fields]] = {
     },
     "ListPartitionReassignments": lambda draw: {"topics": _topics(draw, int, "partition_indexes")},
     "DescribeClientQuotas": describe_client_quotas,
-    "ListTransactions": lambda draw: {"state_filters": draw.each(draw.new_name)},
+    "ListTransactions": lambda draw: {
+        "state_filters": draw.choice([], draw.each(draw.new_name)),
+        "producer_id_filters": draw.choice([], draw.each(lambda number: number)),
+        "duration_filter": draw.signed(-1, 64),
+        "transactional_id_pattern": draw.choice(None, draw.text(".*"), "(a{1000}){1000}"),
+    },
+    "DescribeTransactions": lambda draw: {
+        "transactional_ids": [draw.producer[0], *draw.each(draw.new_name)[1:]]
+    },
+    "DescribeProducers": lambda draw: {
+        "topics": _topics(draw, draw.partition, "partition_indexes")
+    },
     "FindCoordinator": lambda draw: {
         "key": draw.group(),
         "key_type": draw.signed(0, 8),

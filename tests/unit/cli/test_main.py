@@ -49,6 +49,7 @@ HELPS = {
     "cluster_add": ["cluster", "add", "--help"],
     "cluster_remove": ["cluster", "remove", "--help"],
     "cluster_transfer_leadership": ["cluster", "transfer-leadership", "--help"],
+    "transaction": ["transaction", "--help"],
     "acl": ["acl", "--help"],
     "acl_add": ["acl", "add", "--help"],
     "acl_remove": ["acl", "remove", "--help"],

@@ -187,6 +187,15 @@ async def results(client: Client) -> list[bytes]:
     return [record.value async for record in client.consume("out", end="latest")]
 
 
+def test_consumer_of_another_client_is_refused(tmp_path: Path) -> None:
+    async def story() -> None:
+        async with opened(tmp_path / "a") as client, opened(tmp_path / "b") as other:
+            with pytest.raises(InvalidRequest, match="of this client"):
+                client.transaction(other.consume("in", group="g"))
+
+    asyncio.run(story())
+
+
 def test_zombie_writes_nothing(tmp_path: Path) -> None:
     async def story() -> None:
         async with opened(tmp_path) as client, client.consume("in", group="g") as zombie:

@@ -27,7 +27,7 @@ from tests.unit.server.kafka.samples import REFUSALS, codes_in, sample
 
 # The topic and the group have the same name, so a right on one must not count for the other.
 NAME = "orders"
-LISTED = (On.LISTED_GROUP, On.LISTED_TOPIC)
+LISTED = (On.LISTED_GROUP, On.LISTED_TOPIC, On.LISTED_TRANSACTION)
 OTHERS_ONLY = (Permission("root", "*", "*"),)
 PARTITION = log_pb2.TopicPartition(topic=NAME)
 # Requests that name the topic, where those of the matrix do not.
@@ -45,6 +45,7 @@ NAMING = {
 }
 # Kafka requests that would change something, where a sample would be invalid.
 CHANGING: dict[int, dict[str, Any]] = {
+    Key.LIST_TRANSACTIONS: {"state_filters": (), "producer_id_filters": ()},
     Key.CREATE_ACLS: {"creations": [creation(AclOperation.ALL)]},
     Key.DELETE_ACLS: {"filters": [wanted(principal_filter="User:root")]},
     Key.CONSUMER_GROUP_HEARTBEAT: {
@@ -149,6 +150,7 @@ class Node:
             created = await fake.create_topic(NAME, SegmentLimits(), KEEP_ALL, 2)
             fake.append(b"a", b"b", b"c", topic=NAME)
             groups.state.groups.commit(NAME, [CommittedOffset(created.topic_id, 0, 1)], 1)
+        fake.open_transaction(NAME, NAME)
         if fake.users.find("alice") is None:
             fake.users.add("alice", "a password")
         fake.policy.put(Policy((*OTHERS_ONLY, *rules)))

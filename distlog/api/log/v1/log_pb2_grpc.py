@@ -590,6 +590,21 @@ class ClusterStub:
                 request_serializer=log_dot_v1_dot_log__pb2.ListUsersRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.ListUsersResponse.FromString,
                 _registered_method=True)
+        self.ListTransactions = channel.unary_unary(
+                '/log.v1.Cluster/ListTransactions',
+                request_serializer=log_dot_v1_dot_log__pb2.ListTransactionsRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.ListTransactionsResponse.FromString,
+                _registered_method=True)
+        self.DescribeTransaction = channel.unary_unary(
+                '/log.v1.Cluster/DescribeTransaction',
+                request_serializer=log_dot_v1_dot_log__pb2.DescribeTransactionRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.DescribeTransactionResponse.FromString,
+                _registered_method=True)
+        self.AbortTransaction = channel.unary_unary(
+                '/log.v1.Cluster/AbortTransaction',
+                request_serializer=log_dot_v1_dot_log__pb2.AbortTransactionRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.AbortTransactionResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer:
@@ -730,6 +745,27 @@ class ClusterServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListTransactions(self, request, context):
+        """The open transactions of Kafka producers, the oldest first.  They hold readers back.  The leader answers these three calls.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeTransaction(self, request, context):
+        """The latest transaction of a transactional id.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AbortTransaction(self, request, context):
+        """Abort the open transaction of an id, and fence its producer.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -827,6 +863,21 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.ListUsers,
                     request_deserializer=log_dot_v1_dot_log__pb2.ListUsersRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.ListUsersResponse.SerializeToString,
+            ),
+            'ListTransactions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTransactions,
+                    request_deserializer=log_dot_v1_dot_log__pb2.ListTransactionsRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.ListTransactionsResponse.SerializeToString,
+            ),
+            'DescribeTransaction': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeTransaction,
+                    request_deserializer=log_dot_v1_dot_log__pb2.DescribeTransactionRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.DescribeTransactionResponse.SerializeToString,
+            ),
+            'AbortTransaction': grpc.unary_unary_rpc_method_handler(
+                    servicer.AbortTransaction,
+                    request_deserializer=log_dot_v1_dot_log__pb2.AbortTransactionRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.AbortTransactionResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1343,6 +1394,87 @@ class Cluster:
             '/log.v1.Cluster/ListUsers',
             log_dot_v1_dot_log__pb2.ListUsersRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.ListUsersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTransactions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/ListTransactions',
+            log_dot_v1_dot_log__pb2.ListTransactionsRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.ListTransactionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeTransaction(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/DescribeTransaction',
+            log_dot_v1_dot_log__pb2.DescribeTransactionRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.DescribeTransactionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AbortTransaction(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/AbortTransaction',
+            log_dot_v1_dot_log__pb2.AbortTransactionRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.AbortTransactionResponse.FromString,
             options,
             channel_credentials,
             insecure,

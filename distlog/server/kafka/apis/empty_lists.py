@@ -1,6 +1,6 @@
-"""ListPartitionReassignments, DescribeClientQuotas and ListTransactions.
+"""ListPartitionReassignments and DescribeClientQuotas.
 
-distlog has none of these.  Kafka's tools need an empty list to continue.
+distlog has neither.  Kafka's tools need an empty list to continue.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from distlog.security.operations import Operation
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.messages.describe_client_quotas import DESCRIBE_CLIENT_QUOTAS
 from distlog.server.kafka.messages.list_partition_reassignments import LIST_PARTITION_REASSIGNMENTS
-from distlog.server.kafka.messages.list_transactions import LIST_TRANSACTIONS
 from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.schema import ResponseBody
 
@@ -28,6 +27,5 @@ APIS = tuple(
     for schema, last in (
         (LIST_PARTITION_REASSIGNMENTS, 0),
         (DESCRIBE_CLIENT_QUOTAS, 1),
-        (LIST_TRANSACTIONS, 2),
     )
 )

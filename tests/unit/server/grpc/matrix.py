@@ -95,6 +95,9 @@ ChangePolicy                    - - - - - - +
 SetUser                         - - - - - - +
 RemoveUser                      - - - - - - +
 ListUsers                       - - - - - - +
+ListTransactions                + + + + + + +
+DescribeTransaction transaction:app - - - - + - +
+AbortTransaction                - - - - - - +
 AttendGroup group:jobs          - - - - - - +
 LeaveGroup group:jobs           - - - - - - +
 CommitOffsets group:jobs        - - - - - - +
@@ -170,6 +173,13 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "SetUser": lambda topic: user_request("new", "a password"),
     "RemoveUser": lambda topic: log_pb2.RemoveUserRequest(user="alice"),
     "ListUsers": lambda topic: log_pb2.ListUsersRequest(),
+    "ListTransactions": lambda topic: log_pb2.ListTransactionsRequest(),
+    "DescribeTransaction": lambda name: log_pb2.DescribeTransactionRequest(
+        transactional_id=name.removeprefix("transaction:")
+    ),
+    "AbortTransaction": lambda name: log_pb2.AbortTransactionRequest(
+        transactional_id=name or "app"
+    ),
     "AttendGroup": lambda group: log_pb2.AttendGroupRequest(
         group=named(group), member_id="m", number=1, session_timeout_ms=9000, topics=["default"]
     ),
@@ -248,6 +258,7 @@ def fill_anew(server: Secured) -> None:
     for topic in ("orders-1", "orders-2", "bills"):
         server.fill(topic)
     server.fake.add_group("jobs")
+    server.fake.open_transaction("app", "bills")
     server.fake.users.add("alice", "a password")
     server.fake.is_leader = True
     server.put(POLICY)

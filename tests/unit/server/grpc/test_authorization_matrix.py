@@ -29,10 +29,12 @@ from tests.unit.server.grpc.matrix import (
 ACTIONS = {
     "produce": "Produce ProduceStream ProduceBatch Transact OpenProducer",
     "consume": "Consume ConsumeStream ConsumeBatch AttendGroup LeaveGroup CommitOffsets",
-    "describe": "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup FetchOffsets GetOffsetLifetime",
+    "describe": "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup FetchOffsets GetOffsetLifetime "
+    "DescribeTransaction",
     "create": "CreateTopic",
     "administer": "ConfigureTopic TrimTopic AddPartitions DeleteTopic TransferLeadership AddMember RemoveMember SetTarget "
-    "Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers DeleteGroup DeleteOffsets ResetOffsets SetOffsetLifetime",
+    "Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers DeleteGroup DeleteOffsets ResetOffsets SetOffsetLifetime "
+    "AbortTransaction",
 }
 
 

@@ -29,16 +29,16 @@ RULES = (Permission("root", "*", "*"), Permission("alice", "*", "*"))
 # silent: the response omits what the caller may not see.
 TABLE = """
 everybody  FindCoordinator ApiVersions DescribeCluster SaslHandshake SaslAuthenticate ListPartitionReassignments
-everybody  DescribeClientQuotas ListTransactions
+everybody  DescribeClientQuotas
 everybody  ShareGroupHeartbeat StreamsGroupHeartbeat
-silent     ListGroups ListConfigResources
+silent     ListTransactions ListGroups ListConfigResources
 denied     Produce Fetch ListOffsets Metadata InitProducerId OffsetForLeaderEpoch
 denied     CreateTopics DeleteTopics CreatePartitions DeleteRecords DescribeLogDirs DescribeTopicPartitions
 denied     DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeAcls CreateAcls DeleteAcls
 denied     DescribeQuorum DescribeUserScramCredentials AlterUserScramCredentials
 denied     ConsumerGroupHeartbeat ConsumerGroupDescribe
 denied     JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups DeleteGroups
-denied     AddPartitionsToTxn AddOffsetsToTxn TxnOffsetCommit EndTxn
+denied     AddPartitionsToTxn AddOffsetsToTxn TxnOffsetCommit EndTxn DescribeTransactions DescribeProducers
 """
 WORDS = [line.split() for line in TABLE.strip().splitlines()]
 OUTCOMES = {name: outcome for outcome, *names in WORDS for name in names}

@@ -217,9 +217,7 @@ async def api_versions(r: Recorder) -> None:
     await r.record_bytes(SIZE.pack(HEADER.size) + HEADER.pack(r.key, 99, 1, -1))
 
 
-@scenario(
-    "DescribeCluster", "ListPartitionReassignments", "DescribeClientQuotas", "ListTransactions"
-)
+@scenario("DescribeCluster", "ListPartitionReassignments", "DescribeClientQuotas")
 async def constant_response(r: Recorder) -> None:
     flags = ("include_cluster_authorized_operations", "include_fenced_brokers", "strict")
     await r.record_all(topics=None, components=(), **dict.fromkeys(flags, True))
@@ -535,3 +533,11 @@ async def create_acls(r: Recorder) -> None:
 async def delete_acls(r: Recorder) -> None:
     await with_acls(r)
     await r.record_all(filters=[acl_filter("t"), acl_filter("u", 7), acl_filter("no")])
+
+
+@scenario("ListTransactions", "DescribeTransactions", "DescribeProducers")
+async def transaction_tools(r: Recorder) -> None:
+    await with_topic(r)
+    topics = [{"name": name, "partition_indexes": (0, 7)} for name in ("t", "no")]
+    filters = {"state_filters": ("Ongoing", "no"), "producer_id_filters": ()}
+    await r.record_all(transactional_ids=("no",), topics=topics, **filters)

@@ -17,12 +17,6 @@ from tests.unit.server.kafka.requests import new_topic, versions_of
 
 SECOND = timedelta(seconds=1)
 TIMEOUT = {"timeout": SECOND}
-TRANSACTIONS = {
-    "state_filters": (),
-    "producer_id_filters": (),
-    "duration_filter": -1,
-    "transactional_id_pattern": None,
-}
 BATCH = kafka_batch([b"a", b"b"])
 
 
@@ -332,9 +326,6 @@ def test_describe_log_dirs(version: int) -> None:
         (Key.LIST_PARTITION_REASSIGNMENTS, 0, {"topics": None, **TIMEOUT}, "topics"),
         (Key.DESCRIBE_CLIENT_QUOTAS, 0, {"components": (), "strict": False}, "entries"),
         (Key.DESCRIBE_CLIENT_QUOTAS, 1, {"components": (), "strict": False}, "entries"),
-        (Key.LIST_TRANSACTIONS, 0, TRANSACTIONS, "transaction_states"),
-        (Key.LIST_TRANSACTIONS, 1, TRANSACTIONS, "transaction_states"),
-        (Key.LIST_TRANSACTIONS, 2, TRANSACTIONS, "transaction_states"),
         (Key.LIST_CONFIG_RESOURCES, 0, {}, "config_resources"),
         (Key.LIST_CONFIG_RESOURCES, 1, {"resource_types": (32,)}, "config_resources"),
     ],

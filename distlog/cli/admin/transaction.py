@@ -1,0 +1,97 @@
+"""Show the open transactions of Kafka producers, which hold readers back, and abort them.
+
+A Python transaction is never open, so these commands do not show it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict, astuple
+from typing import TYPE_CHECKING
+
+from distlog.cli.admin.cluster import uptime_text
+from distlog.cli.admin.topic import topic_name
+from distlog.cli.console.arguments import add_action
+from distlog.cli.console.connecting import ActionResult, tell
+from distlog.cli.console.terminal import printable, table
+from distlog.node.config import age_text
+
+if TYPE_CHECKING:
+    from distlog.client import Client
+
+EXAMPLES = (
+    "distlog transaction list --topic orders",
+    "distlog transaction describe billing-1",
+    "distlog transaction abort billing-1",
+)
+LIST_COLUMNS = ("ID", "AGE", "TIMEOUT", "PARTITIONS", "HELD BACK")
+PARTITION_COLUMNS = ("TOPIC", "PARTITION", "READERS STOP AT", "END")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
+    listing = add_action(actions, "list", "show the open transactions, oldest first", EXAMPLES[0])
+    listing.add_argument(
+        "--topic", type=topic_name, help="only those that have written to this topic"
+    )
+    describe = add_action(
+        actions, "describe", "show the partitions and groups that wait for one", EXAMPLES[1]
+    )
+    abort = add_action(
+        actions, "abort", "discard an open transaction, and fence its producer", EXAMPLES[2]
+    )
+    for each in (describe, abort):
+        each.add_argument("id", metavar="ID", help="the producer's transactional.id")
+
+
+def run(namespace: argparse.Namespace) -> int:
+    asyncio.run(tell(namespace, ACTIONS[namespace.action]))
+    return 0
+
+
+async def list_transactions(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    found = await client.list_transactions(namespace.topic or "")
+    fields = {"transactions": [asdict(each) for each in found]}
+    rows = [
+        (
+            printable(each.transactional_id),
+            uptime_text(each.age_ms // 1000),
+            age_text(each.timeout_ms),
+            str(each.partition_count),
+            str(each.held_count),
+        )
+        for each in found
+    ]
+    return fields, table(LIST_COLUMNS, rows) if rows else "there are no open transactions"
+
+
+async def describe_transaction(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    found = await client.describe_transaction(namespace.id)
+    state = (
+        f"open for {uptime_text(found.age_ms // 1000)}" if found.state == "open" else found.state
+    )
+    parts = [
+        f"{printable(found.transactional_id)}: {state}, timeout {age_text(found.timeout_ms)}, "
+        f"producer {found.producer_id} epoch {found.epoch}"
+    ]
+    if found.partitions:
+        rows = [tuple(map(str, astuple(each))) for each in found.partitions]
+        parts.append(table(PARTITION_COLUMNS, rows))
+    if found.groups:
+        parts.append(f"commits offsets of: {', '.join(map(printable, found.groups))}")
+    return asdict(found), "\n\n".join(parts)
+
+
+async def abort_transaction(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    await client.abort_transaction(namespace.id)
+    text = f"aborted the transaction of {printable(namespace.id)}: its producer must start again"
+    return {"transactional_id": namespace.id, "aborted": True}, text
+
+
+ACTIONS: dict[str, Callable[[Client, argparse.Namespace], Awaitable[ActionResult]]] = {
+    "list": list_transactions,
+    "describe": describe_transaction,
+    "abort": abort_transaction,
+}

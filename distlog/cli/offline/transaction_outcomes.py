@@ -1,0 +1,140 @@
+"""Finds out whether the Kafka batches of a stopped node were committed or aborted.
+
+Logs have no markers.  The checkpoint has the transactions that ended before it, and the journal has the commands that end the others.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import defaultdict
+from contextlib import suppress
+from dataclasses import replace
+from functools import cached_property
+
+from distlog.base.disk import Disk
+from distlog.cli.offline.journal_survey import entry_of, operations_of
+from distlog.cli.offline.stopped_node import DirectorySurvey, PartitionSurvey
+from distlog.cli.offline.stored_records import (
+    UNKNOWN_OUTCOME,
+    ShownBatch,
+    ShownKafkaBatch,
+    batches_of,
+)
+from distlog.errors import CorruptBatch, DistlogError, EntryCorrupt, EntryUnknown
+from distlog.records.block import crc32c
+from distlog.state.groups.stored import GroupTable
+from distlog.state.transaction_commands import ProducerCommand
+from distlog.state.transactions.aborted import Aborted, spilled_ranges
+from distlog.state.transactions.table import TransactionState, TransactionTable
+from distlog.storage.journal.format import OperationKind
+from distlog.storage.segment_files import STORE, segment_path
+from distlog.storage.stored_batch import StoredBatch
+
+
+class TransactionOutcomes:
+    """The outcomes of the transactions in one partition.  It reads nothing until it meets a batch of a transaction."""
+
+    def __init__(self, disk: Disk, survey: DirectorySurvey, partition: PartitionSurvey) -> None:
+        self._disk = disk
+        self._survey = survey
+        self._partition = partition
+        self._checkpoint_index = survey.checkpoint.raft_index if survey.checkpoint else 0
+
+    def added_to(self, batch: ShownBatch) -> ShownBatch:
+        """Return a batch with the outcomes of its Kafka batches.  They stay unknown if the files do not tell."""
+        found = tuple(
+            replace(each, transaction=self._outcome(each, batch.raft_index or 0))
+            if each.transaction == UNKNOWN_OUTCOME
+            else each
+            for each in batch.kafka_batches
+        )
+        return replace(batch, kafka_batches=found)
+
+    def _outcome(self, batch: ShownKafkaBatch, raft_index: int) -> str:
+        producer_id, offset = batch.producer_id or 0, batch.base_offset
+        if self._partition.role is not None:
+            # Compaction keeps only committed records.
+            return "committed"
+        if self._known is None:
+            return UNKNOWN_OUTCOME
+        open_from, aborted, ends = self._known
+        if raft_index <= self._checkpoint_index and offset < open_from.get(producer_id, offset + 1):
+            return "aborted" if aborted.covers(producer_id, offset) else "committed"
+        # The node may not have known yet whether the cluster has committed the entry, so the text names it.
+        later = (
+            f"{outcome} by entry {at}" for at, outcome in ends[producer_id] if at >= raft_index
+        )
+        return next(later, "open")
+
+    @cached_property
+    def _known(self) -> tuple[dict[int, int], Aborted, dict[int, list[tuple[int, str]]]] | None:
+        """The first offsets of the transactions that are open in the checkpoint, its aborted ranges, and the later ends."""
+        survey, partition_id = self._survey, self._partition.partition_id
+        if survey.directory is None or partition_id is None:
+            return None
+        if survey.checkpoint is None and (survey.journal is None or survey.journal.first_index > 1):
+            return None
+        table = TransactionTable(GroupTable(), ())
+        try:
+            table.restore(survey.checkpoint.sections if survey.checkpoint else {})
+            log = self._partition.log
+            aborted = Aborted(
+                table.partitions.aborted(partition_id), log.start_offset, log.next_offset
+            )
+            while aborted.unread:
+                offset = aborted.unread.pop()
+                aborted.add(spilled_ranges(self._stored(offset), offset))
+        except (struct.error, ValueError, DistlogError):
+            return None
+        open_from = dict(table.partitions.open_in(partition_id))
+        # Replaying adds ranges, but only for the offsets that the journal decides.
+        return open_from, aborted, self._ends(table, survey.directory.journal_path)
+
+    def _stored(self, offset: int) -> StoredBatch:
+        """Return the batch with this offset.  Raises CorruptBatch, and the errors of the disk."""
+        log = self._partition.log
+        for batch in batches_of(self._disk, log, offset, offset + 1):
+            file = self._disk.open(
+                segment_path(log.path, batch.segment_base_offset, STORE), writable=False
+            )
+            try:
+                frames = file.read_at(batch.position, batch.size)
+            finally:
+                file.close()
+            if crc32c(frames) == batch.data_crc32c:
+                return StoredBatch(
+                    batch.base_offset, batch.record_count, batch.attributes, 0, 0, 0, 0, frames
+                )
+        raise CorruptBatch(log.path, 0, f"the aborted ranges at offset {offset} are unreadable")
+
+    def _ends(self, table: TransactionTable, journal_path: str) -> dict[int, list[tuple[int, str]]]:
+        """Apply the journal's commands about transactions.  Return the entry and the outcome of each end, by producer id."""
+        entries: list[tuple[int, list[ProducerCommand]]] = []
+        for operation in operations_of(self._disk, journal_path):
+            if operation.kind == OperationKind.TRUNCATE_FROM:
+                entries = [each for each in entries if each[0] < operation.raft_index]
+            elif (
+                operation.kind == OperationKind.ENTRY
+                and operation.raft_index > self._checkpoint_index
+            ):
+                with suppress(EntryCorrupt, EntryUnknown):
+                    commands = entry_of(operation.payload).commands
+                    entries.append(
+                        (
+                            operation.raft_index,
+                            [each for each in commands if isinstance(each, ProducerCommand)],
+                        )
+                    )
+        ends: dict[int, list[tuple[int, str]]] = defaultdict(list)
+        for raft_index, wanted in entries:
+            for command in wanted:
+                before = table.find(command.producer.transactional_id)
+                if table.check(command) is None:
+                    table.apply(command, 0)
+                after = table.find(command.producer.transactional_id)
+                if before and after and before.state is TransactionState.OPEN is not after.state:
+                    is_commit = after.state is TransactionState.COMMITTED
+                    ends[before.producer_id].append(
+                        (raft_index, "committed" if is_commit else "aborted")
+                    )
+        return ends

@@ -1,0 +1,90 @@
+"""The calls that show and abort the transactions of Kafka producers, and their values."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, fields
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.arguments import topic_name
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.routing import Routing
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionSummary:
+    """The latest transaction of a Kafka producer's transactional id."""
+
+    transactional_id: str
+    # "open", "committed" or "aborted"; "empty" before the producer's first transaction.
+    state: str
+    producer_id: int
+    epoch: int
+    timeout_ms: int
+    # How long it has been open; 0 if it is not.
+    age_ms: int
+    # The partitions that it has written to while open, and the offsets in them that readers cannot reach yet.
+    partition_count: int
+    held_count: int
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionPartition:
+    """A partition in which readers of committed records stop at `first_offset` until the transaction ends."""
+
+    topic: str
+    partition: int
+    first_offset: int
+    high_watermark: int
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionDescription(TransactionSummary):
+    """A transaction, and what it holds back."""
+
+    partitions: tuple[TransactionPartition, ...]
+    # The groups whose offsets it will commit.  Their new members wait for it.
+    groups: tuple[str, ...]
+
+
+class TransactionAdmin:
+    """Sends the calls to the leader.  `Client` documents them."""
+
+    def __init__(self, routing: Routing) -> None:
+        self._routing = routing
+
+    async def list(self, topic: str, deadline: Deadline) -> Sequence[TransactionSummary]:
+        request = log_pb2.ListTransactionsRequest(topic=topic_name(topic))
+        response: log_pb2.ListTransactionsResponse = await self._routing.write(
+            lambda node, timeout_s: node.cluster.ListTransactions(request, timeout=timeout_s),
+            deadline,
+        )
+        return [
+            TransactionSummary(*_values(TransactionSummary, each)) for each in response.transactions
+        ]
+
+    async def describe(self, transactional_id: str, deadline: Deadline) -> TransactionDescription:
+        request = log_pb2.DescribeTransactionRequest(transactional_id=transactional_id)
+        response: log_pb2.DescribeTransactionResponse = await self._routing.write(
+            lambda node, timeout_s: node.cluster.DescribeTransaction(request, timeout=timeout_s),
+            deadline,
+        )
+        partitions = (
+            TransactionPartition(*_values(TransactionPartition, each))
+            for each in response.partitions
+        )
+        summary = _values(TransactionSummary, response.transaction)
+        return TransactionDescription(*summary, tuple(partitions), tuple(response.groups))
+
+    async def abort(self, transactional_id: str, deadline: Deadline) -> None:
+        request = log_pb2.AbortTransactionRequest(transactional_id=transactional_id)
+        await self._routing.write(
+            lambda node, timeout_s: node.cluster.AbortTransaction(request, timeout=timeout_s),
+            deadline,
+        )
+
+
+def _values(kind: type, message: object) -> Any:
+    """Return the fields of a message that have the names of a dataclass's fields, in its order."""
+    return [getattr(message, each.name) for each in fields(kind)]

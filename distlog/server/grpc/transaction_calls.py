@@ -1,0 +1,90 @@
+"""ListTransactions, DescribeTransaction and AbortTransaction: operators find and end the Kafka transactions that hold readers back."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import TransactionNotFound
+from distlog.server.common.deadlines import confirm, write_deadline
+from distlog.server.common.gate import QUESTIONS_PER_STEP, Access
+from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.requests import check_topic, check_transactional_id
+from distlog.state.transactions.table import Transaction
+
+
+class TransactionCalls:
+    """The leader answers all three calls."""
+
+    def __init__(self, log: ReplicatedLog, limits: ServerLimits) -> None:
+        self._log = log
+        self._limits = limits
+
+    async def list(
+        self, request: log_pb2.ListTransactionsRequest, access: Access | None
+    ) -> log_pb2.ListTransactionsResponse:
+        """Return the open transactions that the caller may describe, the oldest first."""
+        check_topic(request.topic)
+        await self._confirm()
+        response = log_pb2.ListTransactionsResponse()
+        for count, row in enumerate(tuple(self._log.transactions.table.open_rows()), 1):
+            if access is None or access.allows_transaction(row.transactional_id):
+                found = await self._described(row, (), access)
+                if request.topic in ("", *(each.topic for each in found.partitions)):
+                    response.transactions.append(found.transaction)
+            if count % QUESTIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+        return response
+
+    async def describe(
+        self, request: log_pb2.DescribeTransactionRequest, access: Access | None
+    ) -> log_pb2.DescribeTransactionResponse:
+        """Return the latest transaction of an id, with the partitions and groups that it holds back."""
+        check_transactional_id(request.transactional_id)
+        await self._confirm()
+        row = self._log.transactions.table.find(request.transactional_id)
+        if row is None:
+            raise TransactionNotFound(request.transactional_id)
+        groups = self._log.transactions.table.staged.groups_of(row.transactional_id)
+        return await self._described(row, groups, access)
+
+    async def abort(
+        self, request: log_pb2.AbortTransactionRequest, context: Any
+    ) -> log_pb2.AbortTransactionResponse:
+        """Abort the open transaction of an id, and fence its producer."""
+        check_transactional_id(request.transactional_id)
+        async with write_deadline(self._limits.write_timeout_s):
+            await self._log.transactions.abort(request.transactional_id)
+        return log_pb2.AbortTransactionResponse()
+
+    async def _confirm(self) -> None:
+        self._log.transactions.lead()
+        await confirm(self._log, self._limits.read_timeout_s)
+
+    async def _described(
+        self, row: Transaction, groups: Sequence[str], access: Access | None
+    ) -> log_pb2.DescribeTransactionResponse:
+        """Leave out the topics and groups that the caller may not describe."""
+        transactions = self._log.transactions
+        held = transactions.held_by(row)
+        if access is not None:
+            topics = await access.allowed(access.allows, (each.topic for each in held))
+            held = [each for each in held if each.topic in topics]
+            groups = sorted(await access.allowed(access.allows_group, groups))
+        return log_pb2.DescribeTransactionResponse(
+            transaction=log_pb2.TransactionSummary(
+                transactional_id=row.transactional_id,
+                state=row.state.name.lower(),
+                producer_id=row.producer_id,
+                epoch=row.epoch,
+                timeout_ms=row.timeout_ms,
+                age_ms=transactions.age_ms(row),
+                partition_count=len(held),
+                held_count=sum(each.high_watermark - each.first_offset for each in held),
+            ),
+            partitions=[log_pb2.TransactionPartition(**each._asdict()) for each in held],
+            groups=groups,
+        )

@@ -1,0 +1,144 @@
+"""ListTransactions and DescribeTransactions: how Kafka's tools and Flink find transactions."""
+
+from __future__ import annotations
+
+from itertools import groupby
+from operator import attrgetter
+
+from distlog.errors import DistlogError, NotAuthorized, NotLeader
+from distlog.security.operations import Operation
+from distlog.server.common.deadlines import confirm_leadership
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.error_codes import Code, TopicRefused, group_code_of
+from distlog.server.kafka.messages.describe_transactions import (
+    DESCRIBE_TRANSACTIONS,
+    DescribeTransactionsRequest,
+    DescribeTransactionsResponse,
+    TopicData,
+)
+from distlog.server.kafka.messages.describe_transactions import TransactionState as Described
+from distlog.server.kafka.messages.list_transactions import (
+    LIST_TRANSACTIONS,
+    ListTransactionsRequest,
+    ListTransactionsResponse,
+)
+from distlog.server.kafka.messages.list_transactions import TransactionState as Listed
+from distlog.server.kafka.pacing import paced
+from distlog.server.kafka.patterns import compiled
+from distlog.server.kafka.request import Api, Request
+from distlog.state.transactions.table import Transaction, TransactionState
+
+STATES = {
+    TransactionState.EMPTY: "Empty",
+    TransactionState.OPEN: "Ongoing",
+    TransactionState.COMMITTED: "CompleteCommit",
+    TransactionState.ABORTED: "CompleteAbort",
+}
+# A transaction ends in one step here, so it is never in one of Kafka's other states.
+KNOWN_STATES = {*STATES.values(), "PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"}
+
+
+async def list_transactions(
+    context: KafkaContext, request: Request, body: ListTransactionsRequest
+) -> ListTransactionsResponse:
+    """Return the ids that pass all filters.  Tools ask every node and combine the responses, so only the leader lists any."""
+    unknown = [each for each in dict.fromkeys(body.state_filters) if each not in KNOWN_STATES]
+    try:
+        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        listed = await _matching(context, request, body)
+    except NotLeader:
+        listed = []
+    except TopicRefused as refusal:
+        return ListTransactionsResponse(error_code=request.note(refusal.code))
+    except DistlogError:
+        # Java's client retries only after this error.
+        return ListTransactionsResponse(error_code=request.note(Code.COORDINATOR_LOAD_IN_PROGRESS))
+    return ListTransactionsResponse(unknown_state_filters=unknown, transaction_states=listed)
+
+
+async def _matching(
+    context: KafkaContext, request: Request, body: ListTransactionsRequest
+) -> list[Listed]:
+    states, producer_ids = set(body.state_filters), set(body.producer_id_filters)
+    pattern = body.transactional_id_pattern
+    program = await context.turns.run(lambda: compiled(pattern)) if pattern else None
+    access, now_ms = request.access(), context.log.wall_ms()
+    return [
+        Listed(
+            transactional_id=row.transactional_id,
+            producer_id=row.producer_id,
+            transaction_state=STATES[row.state],
+        )
+        async for row in paced(context.log.transactions.table.rows())
+        if (not states or STATES[row.state] in states)
+        and (not producer_ids or row.producer_id in producer_ids)
+        and (body.duration_filter < 0 or now_ms - _began_ms(row) > body.duration_filter)
+        and (program is None or program.fullmatch(row.transactional_id.encode()))
+        and (access is None or access.allows_transaction(row.transactional_id))
+    ]
+
+
+async def describe_transactions(
+    context: KafkaContext, request: Request, body: DescribeTransactionsRequest
+) -> DescribeTransactionsResponse:
+    code = 0
+    try:
+        await confirm_leadership(context.log, context.limits.read_timeout_s)
+    except DistlogError as error:
+        code = group_code_of(error)
+    states = [
+        _absent(request, name, code) if code else await _describe(context, request, name)
+        async for name in paced(dict.fromkeys(body.transactional_ids))
+    ]
+    return DescribeTransactionsResponse(transaction_states=states)
+
+
+async def _describe(context: KafkaContext, request: Request, name: str) -> Described:
+    transactions = context.log.transactions
+    try:
+        access = request.access()
+        if access is not None:
+            access.check_transaction(name)
+        row = transactions.table.find(name)
+        if row is None:
+            return _absent(request, name, Code.TRANSACTIONAL_ID_NOT_FOUND)
+        topics = [
+            TopicData(topic=topic, partitions=[each.partition for each in held])
+            async for topic, held in paced(groupby(transactions.held_by(row), attrgetter("topic")))
+            if access is None or access.allows(topic)
+        ]
+    except NotAuthorized:
+        return _absent(request, name, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+    except DistlogError as error:
+        return _absent(request, name, group_code_of(error))
+    return Described(
+        transactional_id=name,
+        transaction_state=STATES[row.state],
+        transaction_timeout_ms=row.timeout_ms,
+        transaction_start_time_ms=_began_ms(row),
+        producer_id=row.producer_id,
+        producer_epoch=row.epoch,
+        topics=topics,
+    )
+
+
+def _absent(request: Request, name: str, code: int) -> Described:
+    return Described(
+        error_code=request.note(code),
+        transactional_id=name,
+        transaction_state="",
+        transaction_timeout_ms=0,
+        transaction_start_time_ms=0,
+        producer_id=-1,
+        producer_epoch=-1,
+    )
+
+
+def _began_ms(row: Transaction) -> int:
+    return -1 if row.state is TransactionState.EMPTY else row.began_ms
+
+
+APIS = (
+    Api(DESCRIBE_TRANSACTIONS, 0, 0, Operation.DESCRIBE_TRANSACTION, describe_transactions),
+    Api(LIST_TRANSACTIONS, 0, 2, Operation.LIST_TRANSACTIONS, list_transactions),
+)
