@@ -18,13 +18,13 @@ from types import TracebackType
 from typing import Any, Self
 
 from distlog.client.arguments import bytes_of, optional_number
-from distlog.client.producing.partitioning import partition_of_key
 from distlog.client.tables.changes import Changes
 from distlog.client.tables.follower import TableFollower, reached
 from distlog.client.tables.load import TopicLoad
 from distlog.client.transport.attempts import Deadline
 from distlog.client.values import Record, partition_of
 from distlog.errors import DistlogError, InvalidRequest, KeyChanged, OffsetMismatch, Unreachable
+from distlog.records.partitions import partition_of_key
 
 # The offset of a key that has no value.
 ABSENT = -1
