@@ -9,6 +9,7 @@ closes, so it does not outlive the node.  This module imports little, because th
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import socket
@@ -113,12 +114,15 @@ def _start_child() -> tuple[subprocess.Popen[bytes], socket.socket]:
 
 def serve(descriptor: int) -> None:
     """Run jobs until the socket closes: the child's main function."""
+    # The cleaner makes millions of tuples and no cycles.
+    gc.disable()
     with socket.socket(fileno=descriptor) as connection, suppress(ConnectionError):
         connection.setblocking(True)
         while (fields := _receive(connection)) is not None:
             clean_log, dirty_log = [[SegmentSource(*each) for each in log] for log in fields[:2]]
             for message in _messages(CleaningJob(clean_log, dirty_log, *fields[2:])):
                 _send(connection, message)
+            gc.collect()
 
 
 def _messages(job: CleaningJob) -> Iterator[Sequence[Any]]:

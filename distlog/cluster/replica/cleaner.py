@@ -12,8 +12,10 @@ A job is plain data and the cleaner only reads files, so it can run in another p
 from __future__ import annotations
 
 from array import array
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
+from itertools import compress
 from typing import NamedTuple
 
 import numpy as np
@@ -21,10 +23,10 @@ import numpy as np
 from distlog.base.disk import Disk
 from distlog.errors import CorruptBatch
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
-from distlog.records.kafka import BatchRefused, KafkaRecord
+from distlog.records.kafka import BatchRefused
 from distlog.records.kafka.fetching import native_records
 from distlog.records.kafka.header import CODEC_MASK, HEADER
-from distlog.records.kafka.reading import batch_records, kafka_batches
+from distlog.records.kafka.reading import KeyedRecords, kafka_batches, keyed_records
 from distlog.records.kafka.sparse import SparseBatches
 from distlog.state.transactions.aborted import Aborted, AbortedRanges, split_rows
 from distlog.storage.segment import Segment, SegmentCache
@@ -119,7 +121,7 @@ class _Pass:
         for rows in job.aborted:
             self._aborted.add(AbortedRanges(split_rows(rows)))
         # The last offset of each key in the mapped range, and the offsets of its records without a key.
-        self._latest: dict[bytes, int] = {}
+        self._latest: dict[bytes | None, int] = {}
         self._keyless = array("q")
         # One past the last record of the mapped range.
         self._end_offset = job.dirty_offset
@@ -151,35 +153,33 @@ class _Pass:
                 return
             if frame.kafka and self._aborted.hides(frame.kafka, -PREFIX_SIZE, frame.base_offset):
                 continue
-            records = _records(frame, job.dirty_offset)
-            for offset, _, key, _, _ in records:
-                if key is None:
-                    keyless.append(offset)
-                else:
-                    latest[key if len(key) <= KEY_SIZE_MAX else _digest(key)] = offset
-            if records:
-                self._read_count += len(records)
-                self._end_offset = records[-1].offset + 1
+            records = _records(frame)
+            first = bisect_left(records.offsets, job.dirty_offset)
+            offsets, keys = records.offsets[first:], _map_keys(records.keys[first:])
+            latest.update(zip(keys, offsets, strict=True))
+            if latest.pop(None, None) is not None:
+                keyless.extend(compress(offsets, [key is None for key in keys]))
+            if offsets:
+                self._read_count += len(offsets)
+                self._end_offset = offsets[-1] + 1
 
     def _copy_clean(self) -> Iterator[Step]:
-        job, latest = self._job, self._latest
+        job, latest, start = self._job, self._latest, self._job.start_offset
         horizon = min(job.tombstone_horizon, self._end_offset - 1)
-        for frame in self._frames(job.clean, job.start_offset, job.dirty_offset):
+        for frame in self._frames(job.clean, start, job.dirty_offset):
             if frame is None:
                 yield None
                 continue
-            records = _records(frame, job.start_offset)
-            self._read_count += len(records)
-            kept = [
-                record
-                for record in records
-                if (key := record.key) is None
-                or (
-                    (key if len(key) <= KEY_SIZE_MAX else _digest(key)) not in latest
-                    and (record.value is not None or record.offset >= horizon)
-                )
+            records = _records(frame)
+            self._read_count += len(records.offsets)
+            rows = zip(records.offsets, _map_keys(records.keys), records.are_null, strict=True)
+            flags = [
+                offset >= start
+                and key not in latest
+                and not (is_null and key is not None and offset < horizon)
+                for offset, key, is_null in rows
             ]
-            yield from self._keep(frame, kept)
+            yield from self._keep(frame, records, flags)
 
     def _copy_dirty(self) -> Iterator[Step]:
         """Copy the records that the map names.  A frame without any is not unpacked."""
@@ -195,15 +195,18 @@ class _Pass:
                 yield None
             elif survivors[first] < frame.next_offset:
                 end = int(survivors.searchsorted(frame.next_offset))
-                wanted = set(survivors[first:end].tolist())
-                records = _records(frame, job.dirty_offset)
-                kept = [record for record in records if record.offset in wanted]
-                assert len(kept) == len(wanted), "both readings find the same records"
-                yield from self._keep(frame, kept)
+                wanted, records = set(survivors[first:end].tolist()), _records(frame)
+                flags = [offset in wanted for offset in records.offsets]
+                assert sum(flags) == len(wanted), "both readings find the same records"
+                yield from self._keep(frame, records, flags)
                 first = end
 
-    def _keep(self, frame: _Frame, records: Sequence[KafkaRecord]) -> Iterator[CleanBatch]:
-        if not records:
+    def _keep(
+        self, frame: _Frame, records: KeyedRecords, flags: Sequence[bool]
+    ) -> Iterator[CleanBatch]:
+        """Add the flagged records to the output."""
+        offsets = list(compress(records.offsets, flags))
+        if not offsets:
             return
         period_ms, before, row = self._job.period_ms, self._row, frame.row
         if (
@@ -213,13 +216,18 @@ class _Pass:
         ):
             yield from self._output(self._batches.flush())
         self._row = row
-        self._kept_count += len(records)
-        if self._tombstone_offset is None:
-            last = self._end_offset - 1
-            found = (r.offset for r in records if r.value is None and r.key is not None)
-            self._tombstone_offset = next((each for each in found if each < last), None)
+        self._kept_count += len(offsets)
+        if self._tombstone_offset is None and any(records.are_null):
+            nulls = compress(
+                zip(records.offsets, records.keys, flags, strict=True), records.are_null
+            )
+            found = (offset for offset, key, is_kept in nulls if is_kept and key is not None)
+            self._tombstone_offset = next(
+                (each for each in found if each < self._end_offset - 1), None
+            )
         codec = HEADER.unpack_from(frame.kafka)[5] & CODEC_MASK if frame.kafka else 0
-        yield from self._output(self._batches.add(records, codec))
+        times = list(compress(records.times, flags))
+        yield from self._output(self._batches.add(offsets, times, records.fields(flags), codec))
 
     def _output(self, batches: Iterable[bytes]) -> Iterator[CleanBatch]:
         for batch in batches:
@@ -267,18 +275,13 @@ def _split(row: StoredBatch, path: str) -> Iterator[_Frame]:
         yield _Frame(row, first, end, row.frames[start:stop], path)
 
 
-def _records(frame: _Frame, start_offset: int) -> list[KafkaRecord]:
-    """Return the records of a frame that are not trimmed."""
+def _records(frame: _Frame) -> KeyedRecords:
     try:
         if frame.kafka is None:
-            records = native_records(frame.row)
-        else:
-            records = list(batch_records(frame.kafka, frame.base_offset))
+            return KeyedRecords.of(native_records(frame.row))
+        return keyed_records(frame.kafka, frame.base_offset)
     except (BatchRefused, ValueError) as error:
         raise _damage(frame.path, frame.base_offset, error) from error
-    if frame.base_offset < start_offset:
-        return [record for record in records if record.offset >= start_offset]
-    return records
 
 
 def _damage(path: str, offset: int, error: Exception) -> CorruptBatch:
@@ -287,5 +290,10 @@ def _damage(path: str, offset: int, error: Exception) -> CorruptBatch:
     return CorruptBatch(path=path, position=position, problem=problem)
 
 
-def _digest(key: bytes) -> bytes:
-    return blake2b(key, digest_size=KEY_SIZE_MAX + 1).digest()
+def _map_keys(keys: Sequence[bytes | None]) -> list[bytes | None]:
+    return [
+        key
+        if key is None or len(key) <= KEY_SIZE_MAX
+        else blake2b(key, digest_size=KEY_SIZE_MAX + 1).digest()
+        for key in keys
+    ]

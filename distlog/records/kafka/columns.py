@@ -50,6 +50,9 @@ class Columns:
     header_sizes: Numbers
     # Where the records end.
     end: int
+    # The bytes of each record's key, value and headers.
+    field_starts: Numbers
+    field_ends: Numbers
 
 
 class ColumnReader:
@@ -78,6 +81,7 @@ class ColumnReader:
                 index <= int(offsets[0]) and int(offsets[-1]) < (offset_count or index + count)
             )
             _require(bool((offsets[1:] > offsets[:-1]).all()))
+            field_starts = at
             key_sizes, key_starts = self._varints(at)
             _require(int(key_sizes.min()) >= -1)
             value_sizes, value_starts = self._varints(key_starts + np.maximum(key_sizes, 0))
@@ -89,6 +93,7 @@ class ColumnReader:
         _require(end <= len(self._data) and bool((at == ends).all()))
         return Columns(
             offsets, deltas, key_starts, key_sizes, value_starts, value_sizes, header_counts, header_starts, header_sizes, end,
+            field_starts, ends,
         )  # fmt: skip
 
     def slices(self, starts: Numbers, sizes: Numbers) -> list[bytes | None]:

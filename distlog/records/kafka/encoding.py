@@ -10,7 +10,7 @@ import numpy as np
 
 from distlog.records.kafka.columns import Numbers
 from distlog.records.kafka.header import ATTRIBUTES_POSITION, HEADER, HEADER_SIZE, MAGIC, SIZE_START
-from distlog.records.kafka.records import SIZE_GROUPS
+from distlog.records.kafka.records import TIME_GROUPS
 
 NULL = b"\1"
 # With fewer values than this, encoding one after the other is faster.
@@ -100,6 +100,25 @@ def encode_placed(index: int, fields: bytes, delta_ms: int = 0) -> bytes:
     return b"".join((_varint(len(head) + len(fields)), head, fields))
 
 
+def encode_all_placed(indexes: Numbers, fields: Sequence[bytes], deltas_ms: Numbers) -> bytes:
+    """Return the results of `encode_placed` for one or more records, joined."""
+    index_sizes, delta_sizes = _varint_sizes(indexes), _varint_sizes(deltas_ms)
+    # A head is the record's size, its attributes, which are 0, and the two deltas.
+    tail_sizes = 1 + delta_sizes + index_sizes
+    sizes = tail_sizes + np.fromiter(map(len, fields), dtype=np.int64, count=len(fields))
+    size_sizes = _varint_sizes(sizes)
+    ends = np.cumsum(size_sizes + tail_sizes)
+    starts = ends - tail_sizes - size_sizes
+    heads = np.zeros(int(ends[-1]), dtype=np.uint8)
+    _put_varints(heads, starts, sizes, size_sizes)
+    _put_varints(heads, ends - index_sizes - delta_sizes, deltas_ms, delta_sizes)
+    _put_varints(heads, ends - index_sizes, indexes, index_sizes)
+    parts = [b""] * (2 * len(fields))
+    parts[::2] = map(heads.tobytes().__getitem__, map(slice, starts.tolist(), ends.tolist()))
+    parts[1::2] = fields
+    return b"".join(parts)
+
+
 # The same sizes and indexes come often.
 @lru_cache(maxsize=1 << 13)
 def _varint(number: int) -> bytes:
@@ -116,7 +135,7 @@ def _varint(number: int) -> bytes:
 def _varint_sizes(numbers: Numbers) -> Numbers:
     """Return how many bytes each number of 0 or more takes."""
     sizes = np.ones_like(numbers)
-    for group in range(1, SIZE_GROUPS):
+    for group in range(1, TIME_GROUPS):
         more = numbers >> 7 * group - 1 > 0
         if not more.any():
             break

@@ -9,9 +9,9 @@ The batches of a log cover its offsets without a break, but an offset need not h
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import dropwhile, pairwise, repeat, takewhile
+from itertools import compress, dropwhile, pairwise, repeat, takewhile
 from typing import NamedTuple, Protocol
 
 import numpy as np
@@ -24,6 +24,7 @@ from distlog.records.block import (
     kafka_timestamp_ms,
 )
 from distlog.records.kafka.columns import COLUMNS_COUNT_MIN, ColumnReader, Columns, Malformed
+from distlog.records.kafka.encoding import encode_fields
 from distlog.records.kafka.header import CODEC_MASK, CONTROL, HEADER, HEADER_SIZE
 from distlog.records.kafka.records import Headers, KafkaRecord, read_records
 from distlog.records.kafka.refusals import BatchMalformed
@@ -84,9 +85,41 @@ def records_of(stored: StoredRecords, offsets: range | None = None) -> Iterator[
             yield from records
 
 
-def batch_records(batch: bytes, base_offset: int) -> Iterable[KafkaRecord]:
-    """Return the records of one Kafka batch of a log.  Raises BatchRefused if they are malformed."""
-    return _records(_unpacked(batch), base_offset)
+class KeyedRecords(NamedTuple):
+    """Records as compaction needs them: each list has one item for each record."""
+
+    offsets: Sequence[int]
+    times: Sequence[int]
+    keys: Sequence[bytes | None]
+    are_null: Sequence[bool]
+    # Gets a flag for each record, and returns the flagged ones as `encode_fields` does.
+    fields: Callable[[Sequence[bool]], list[bytes]]
+
+    @classmethod
+    def of(cls, records: Sequence[KafkaRecord]) -> KeyedRecords:
+        def fields(flags: Sequence[bool]) -> list[bytes]:
+            return [encode_fields(*each[1:4]) for each in compress(records, flags)]
+
+        offsets, values, keys, _, times = zip(*records, strict=True) if records else [()] * 5
+        return cls(offsets, times, keys, [value is None for value in values], fields)
+
+
+def keyed_records(batch: bytes, base_offset: int) -> KeyedRecords:
+    """Return the records of one Kafka batch of a log, without decoding values and headers.  Raises BatchRefused if they are malformed."""
+    data, position, record_count, offset_count, first_timestamp = unpacked = _unpacked(batch)
+    if record_count >= COLUMNS_COUNT_MIN:
+        with suppress(Malformed):
+            reader = ColumnReader(data)
+            columns = reader.read(position, record_count, offset_count=offset_count)
+            starts, ends = columns.field_starts.tolist(), columns.field_ends.tolist()
+            return KeyedRecords(
+                (columns.offset_deltas + base_offset).tolist(),
+                (columns.timestamp_deltas + first_timestamp).tolist(),
+                reader.slices(columns.key_starts, columns.key_sizes),
+                (columns.value_sizes < 0).tolist(),
+                lambda flags: [data[each] for each in compress(map(slice, starts, ends), flags)],
+            )
+    return KeyedRecords.of(list(_records(unpacked, base_offset)))
 
 
 def has_gaps(stored: StoredRecords) -> bool:

@@ -8,10 +8,11 @@ import pytest
 from aiokafka.record.memory_records import MemoryRecords
 
 from distlog.errors import InvalidRequest, OffsetMismatch, TopicNotFound
-from distlog.records.block import Block
+from distlog.records.block import ATTRIBUTE_KAFKA, Block
+from distlog.records.kafka.encoding import encode_fields
 from distlog.records.kafka.fetching import kafka_frames
 from distlog.records.kafka.header import CODEC_MASK, HEADER, OFFSET_COUNT_MAX
-from distlog.records.kafka.reading import batch_records
+from distlog.records.kafka.reading import records_of
 from distlog.records.kafka.sparse import SparseBatches
 from distlog.records.kafka.unpacking import GZIP, LZ4, NONE, SNAPPY, ZSTD
 from distlog.state.cleaning_commands import (
@@ -24,6 +25,7 @@ from distlog.state.commands import Append, Command, CreateTopic, RaiseLevel
 from distlog.state.results import Cleaned
 from distlog.state.tombstones import NO_TOMBSTONES, PASS_COUNT_MAX
 from distlog.storage.segment_files import SegmentLimits
+from distlog.storage.stored_batch import StoredBatch
 from tests.support.compacted import compacted, kafka_block, keyed, pass_commands
 from tests.support.gaps import sparse_batch
 from tests.support.states import Replica
@@ -87,9 +89,12 @@ def test_wide_gaps_and_distant_times_split_batches() -> None:
     places = ((10, 1), (11, 1 << 60), (12, -1), (12 + OFFSET_COUNT_MAX, 5), (10**10, 5))
     records = [keyed(b"k", None, time_ms)._replace(offset=offset) for offset, time_ms in places]
     batches, offset, found = SparseBatches(7, 1 << 20), 7, []
-    for batch in [*batches.add(records, NONE), *batches.flush()]:
-        found += batch_records(batch, offset)
+    offsets, times = zip(*places, strict=True)
+    fields = [encode_fields(None, b"k", ())] * len(places)
+    for batch in [*batches.add(offsets, times, fields, NONE), *batches.flush()]:
         header = HEADER.unpack_from(batch)
+        frames = Block.from_kafka(batch).frames
+        found += records_of(StoredBatch(offset, header[6] + 1, ATTRIBUTE_KAFKA, 0, 0, 0, 0, frames))
         assert header[12] == 1, "no batch is empty"
         assert header[5] & CODEC_MASK == NONE
         offset += header[6] + 1
