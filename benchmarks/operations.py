@@ -257,7 +257,7 @@ def history(bench: Bench) -> list[Figure]:
     for _ in range(2):
         cluster.call(lambda client: fill(client, size // 2))
         memory.append(max(map(resident_mb, cluster.pids.values())))
-    restarts = [_restart_s(cluster) for _ in range(bench.runs)]
+    restarts = [restart_s(cluster) for _ in range(bench.runs)]
     data = f"with {size_text(size)} of data"
     return [
         Figure(f"a crashed node {data} starts and is ready", "s", restarts, at_most=3.0),
@@ -281,7 +281,7 @@ def _idle_percent(cluster: BenchCluster, seconds: float) -> float:
     return max(100 * (now - before[name]) / seconds for name, now in cluster.processor_s().items())
 
 
-def _restart_s(cluster: BenchCluster) -> float:
+def restart_s(cluster: BenchCluster) -> float:
     async def is_ready() -> bool:
         # A new connection each time, because one that was refused waits a second before it tries again.
         options = [("grpc.use_local_subchannel_pool", 1)]
