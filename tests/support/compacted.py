@@ -21,6 +21,7 @@ from distlog.state.settings import TopicSettings
 from distlog.state.topics import Partition
 from distlog.state.transactions.aborted import Aborted
 from distlog.storage.stored_batch import StoredBatch
+from tests.support.node_files import NodeFiles
 from tests.support.states import Replica
 
 
@@ -70,7 +71,7 @@ def records_in(batches: Sequence[StoredBatch], offset: int) -> list[KafkaRecord]
 
 
 def pass_commands(
-    replica: Replica, partition: Partition, tombstone_horizon: int = 0, **job: Any
+    replica: Replica | NodeFiles, partition: Partition, tombstone_horizon: int = 0, **job: Any
 ) -> Iterator[Command]:
     """Yield the commands of a pass up to the last stable offset.  Apply each as an entry before taking the next."""
     machine, partition_id = replica.machine, partition.partition_id

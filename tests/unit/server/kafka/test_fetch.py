@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -11,9 +12,11 @@ from distlog.errors import NotLeader
 from distlog.records.block import Block
 from distlog.records.partitions import log_name
 from distlog.server.kafka.error_codes import Code
+from tests.support.gaps import sparse_batch
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import Key, fetch_values
 from tests.support.kafka_server import Client, Serving, serve, until
+from tests.support.partitions import DEFAULT
 
 BATCH = kafka_batch([b"a", b"b"])
 
@@ -150,6 +153,21 @@ def test_a_fetch_at_the_end_waits_for_more() -> None:
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         other = await server.connect()
         await other.produce("default", BATCH)
+        answer = await client.receive(Key.FETCH, 12)
+        assert len(answer.responses[0].partitions[0].records) == len(BATCH)
+
+    serve(body)
+
+
+def test_response_ends_where_compaction_has_merged_batches() -> None:
+    @filled(1)
+    async def body(server: Serving, client: Client) -> None:
+        client.send(Key.FETCH, 12, fetch_values({"default": {0: 0}}, max_wait_s=20, min_bytes=9999))
+        await until(lambda: server.fake.asked["wait_for_any"] == 1)
+        stored = server.fake._partition(DEFAULT).batches
+        merged = Block.from_kafka(sparse_batch({1: (b"k", b"b"), 3: (b"l", b"d")}, 4))
+        await server.fake.propose_append(DEFAULT, Block.from_kafka(BATCH))
+        stored[:] = [replace(stored[0], record_count=4, frames=merged.frames)]
         answer = await client.receive(Key.FETCH, 12)
         assert len(answer.responses[0].partitions[0].records) == len(BATCH)
 
