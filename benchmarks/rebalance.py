@@ -36,10 +36,7 @@ class Group:
         from confluent_kafka import Consumer
 
         settings = {"group.id": self._protocol, "group.protocol": self._protocol, "log_level": 0}
-        # The topic is empty, and fetching is not the subject.
-        member = Consumer(
-            settings | {"bootstrap.servers": self._addresses, "fetch.wait.max.ms": 5000}
-        )
+        member = Consumer(settings | {"bootstrap.servers": self._addresses})
         assigned = partial(self._assigned, len(self._members))
         member.subscribe([self._protocol], on_assign=assigned, on_revoke=self._revoked)
         self._members.append(member)
@@ -87,7 +84,7 @@ def one_more(protocol: str, bench: Bench) -> list[Figure]:
         for _ in range(member_count):
             group.add()
         group.settle()
-        for _ in range(bench.size(1, min(bench.runs, 3))):
+        for _ in range(bench.runs):
             before, began_s = dict(group.owners), time.monotonic()
             group.pauses_s.clear()
             group.add()
