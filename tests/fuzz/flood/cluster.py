@@ -180,6 +180,8 @@ class Client:
                 else self.member_heartbeat(group)
             )
             draw.member = await join or draw.member
+        if self._user == ADMIN and name == "ConsumerGroupDescribe":
+            draw.member = await self.consumer_heartbeat(f"joined-{draw.random.getrandbits(32):x}")
         if self._user == ADMIN and name in OF_TRANSACTIONS:
             draw.producer = await self.begin(f"open-{draw.random.getrandbits(32):x}")
         if name not in KAFKA:
@@ -221,6 +223,15 @@ class Client:
         """Send a request with these fields, and return the decoded response."""
         (frame,) = await self.send(Prepared(name, version, [request(KEYS[name], version, fields)]))
         return read_response(KEYS[name], version, frame)
+
+    async def consumer_heartbeat(self, group: str) -> Member:
+        """Join a group by the consumer protocol, unless the node refuses."""
+        fields = {"group_id": group, "member_id": "a", "member_epoch": 0, "topic_partitions": ()}
+        wishes = {"rebalance_timeout": timedelta(minutes=1), "subscribed_topic_regex": ".*"}
+        answer = await self.ask(
+            "ConsumerGroupHeartbeat", 1, fields | wishes | {"subscribed_topic_names": ()}
+        )
+        return Member(group, "a", answer.member_epoch)
 
     async def begin(self, transactional_id: str) -> tuple[str, int]:
         """Open a transaction, unless the node refuses; return its id and its producer id."""

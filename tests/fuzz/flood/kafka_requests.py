@@ -249,7 +249,7 @@ def leave_group(draw: Draw) -> Fields:
 
 
 def consumer_group_heartbeat(draw: Draw) -> Fields:
-    is_joining = draw.flag()
+    is_joining = not draw.flag()
     owned = [
         {"topic_id": UUID(int=number + 1), "partitions": list(numbers)}
         for number, (_, numbers) in enumerate(draw.topics())

@@ -33,8 +33,11 @@ NAMES = [*KAFKA, *GRPC]
 PARTITION_COUNT = 20
 # In a quick run: more elements than a node handles in one step of its event loop.
 ELEMENT_COUNT = 110
-# The generators name no member of the cluster, so these always fail.
-NEVER_SUCCEED = {"log.v1.Cluster.RemoveMember", "log.v1.Cluster.Leave"}
+# The generators name no member of the cluster, and distlog lacks these two kinds of groups.
+NEVER_SUCCEED = {
+    *("log.v1.Cluster.RemoveMember", "log.v1.Cluster.Leave"),
+    *("ShareGroupHeartbeat", "StreamsGroupHeartbeat"),
+}
 # The leader gathers these for a moment, so those of many clients meet in its entries.
 COMMITS = ("OffsetCommit", "log.v1.Groups.CommitOffsets")
 # A committed offset takes at least this many bytes of an entry.
