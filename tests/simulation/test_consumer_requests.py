@@ -274,6 +274,19 @@ def test_backtracking_expression_ends() -> None:
     run(body)
 
 
+def test_members_share_a_search_only_with_equal_permissions() -> None:
+    async def body(node: Node) -> None:
+        for name in "ab":
+            await node.join(name, subscribed_topic_regex="t")
+        assert len(node.listener._context.searches) == 1
+        await node.log.policy.change([ROOT, Permission("*", "group:*", "consume")], ())
+        await asyncio.sleep(0.1)
+        other = await node.join("c", subscribed_topic_regex="t", group_id="h")
+        assert (other.code, other.partitions) == (Code.NONE, [])
+
+    run(body)
+
+
 def test_only_empty_group_changes_protocol_and_keeps_offsets() -> None:
     async def body(node: Node) -> None:
         groups, a = node.log.groups, await node.join("a", "t")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 
 from distlog.base.histogram import DURATIONS_S, Histogram
@@ -17,6 +17,7 @@ from distlog.server.common.gate import Gate
 from distlog.server.kafka.caller import Caller
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.pacing import Turns
+from distlog.server.kafka.patterns import Search
 
 logger = logging.getLogger("distlog.kafka.listen")
 
@@ -70,8 +71,10 @@ class KafkaContext:
     api_versions: Mapping[int, tuple[int, int]]
 
     stats: KafkaStats = field(default_factory=KafkaStats)
-    # For reading the bodies of large requests.
+    # For reading the bodies of large requests, and for matching regular expressions.
     turns: Turns = field(default_factory=Turns)
+    # The latest searches for the topics of subscriptions, the oldest first.
+    searches: dict[Hashable, Search] = field(default_factory=dict)
     # Requests that wait for records, and for the other members of a group.
     fetch_waits: set[asyncio.Timeout] = field(default_factory=set)
     group_waits: set[asyncio.Timeout] = field(default_factory=set)

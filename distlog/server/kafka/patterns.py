@@ -2,12 +2,40 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import re2
 
+from distlog.base.runtime import Clock
 from distlog.server.kafka.error_codes import Code, TopicRefused
 from distlog.state.groups.limits import SESSIONS
+
+# A search pauses after this time.  The largest expression needs 15 ms for one long name.
+SEARCH_STEP_S = 0.002
+
+
+class Search:
+    """Matches many names against one expression, in short steps.  Callers with the same permissions can share it."""
+
+    def __init__(self, pattern: str, names: Iterable[str]) -> None:
+        """Raises as `compiled` does."""
+        self._program = compiled(pattern)
+        self._left = list(names)
+        self.matches: list[str] = []
+
+    @property
+    def is_complete(self) -> bool:
+        return not self._left
+
+    def step(self, clock: Clock, allows: Callable[[str], bool]) -> None:
+        """Match the next names, and keep those that `allows` accepts.  Raises as `allows` does."""
+        ends_s = clock.monotonic() + SEARCH_STEP_S
+        while self._left and clock.monotonic() < ends_s:
+            name = self._left[-1]
+            if self._program.fullmatch(name.encode()) and allows(name):
+                self.matches.append(name)
+            self._left.pop()
 
 
 def compiled(pattern: str) -> Any:

@@ -2,35 +2,53 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
+from functools import partial
 
-from distlog.cluster.replica.replicated_log import ReplicatedLog
-from distlog.server.common.gate import QUESTIONS_PER_STEP, Access
-from distlog.server.kafka.pacing import Turns
-from distlog.server.kafka.patterns import compiled
+from distlog.server.common.gate import Access
+from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.patterns import Search
 from distlog.server.kafka.permission import TOPIC_NAME
 from distlog.state.groups.consumer import Resolved, Subscription
 
+# How many searches a port keeps for other members.
+SEARCH_COUNT_MAX = 64
+
 
 async def resolve(
-    log: ReplicatedLog,
-    turns: Turns,
-    access: Access | None,
-    subscription: Subscription,
-    basis: Hashable,
+    context: KafkaContext, access: Access | None, subscription: Subscription, basis: Hashable
 ) -> Resolved:
-    """Return a subscription with its topics.  Raises TopicRefused for an invalid expression, and as `Access.check` for a named topic."""
+    """Return a subscription with its topics.  Raises TopicRefused for an invalid expression, and as `Access.check` for a named topic.
+
+    basis: a value that changes with the caller, its permissions and the topics.
+    """
     # No topic will ever have an invalid name, and Metadata tells the client so.
     names = tuple(sorted(filter(TOPIC_NAME.fullmatch, set(subscription.names))))
     if access is not None:
         await access.check_each(names)
-    matches = []
-    if subscription.pattern:
-        program = await turns.run(lambda: compiled(subscription.pattern))
-        for count, name in enumerate(log.partition_counts(), 1):
-            if program.fullmatch(name.encode()) and (access is None or access.allows(name)):
-                matches.append(name)
-            if count % QUESTIONS_PER_STEP == 0:
-                await asyncio.sleep(0)
+    pattern = subscription.pattern
+    matches = await _matches(context, access, pattern, basis) if pattern else ()
     return Resolved(subscription._replace(names=names), tuple(sorted({*names, *matches})), basis)
+
+
+async def _matches(
+    context: KafkaContext, access: Access | None, pattern: str, basis: Hashable
+) -> Sequence[str]:
+    """Match in turns, so that any number of slow expressions leaves the node half of its time.
+
+    After a new topic, all members of a group ask at once.  They share one search.
+    """
+    searches, key = context.searches, (pattern, basis)
+
+    def begin() -> Search:
+        if key not in searches:
+            searches[key] = Search(pattern, context.log.partition_counts())
+            if len(searches) > SEARCH_COUNT_MAX:
+                del searches[next(iter(searches))]
+        return searches[key]
+
+    search = searches.get(key) or await context.turns.run(begin)
+    allows = (lambda _name: True) if access is None else access.allows
+    while not search.is_complete:
+        await context.turns.run(partial(search.step, context.clock, allows))
+    return search.matches

@@ -145,7 +145,7 @@ async def _resolved(
     if (wanted, basis) == (known.subscription, known.basis):
         return known
     try:
-        return await resolve(context.log, context.turns, access, wanted, basis)
+        return await resolve(context, access, wanted, basis)
     except NotAuthorized as error:
         raise TopicRefused(Code.TOPIC_AUTHORIZATION_FAILED, str(error)) from None
 
