@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 
 from distlog.cli.offline.stopped_node import survey_directory
+from distlog.cluster.replica import compaction
+from distlog.cluster.replica.cleaner import CleaningJob
 from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import OffsetOutOfRange
@@ -142,6 +145,20 @@ def test_tombstone_counts_from_the_pass_that_kept_it() -> None:
         assert log.compactor.pass_counts["finished"] == 2
         await put(log, "d")
         assert await offsets_after(log, 8) == [2, 5]
+
+    simulated(story)
+
+
+def test_full_map_leads_to_further_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compaction, "CleaningJob", partial(CleaningJob, key_count_max=2))
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, compacted("delete", max_compaction_lag_ms=1))
+        for keys in ("ab", "cd", "ae", "cf"):
+            await put(log, keys)
+        await log.change_settings("users", policy("compact"))
+        assert await offsets_after(log, 1) == [1, 3, 4, 5, 6, 7]
+        assert log.compactor.pass_counts["finished"] == 4
 
     simulated(story)
 

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import cached_property
 from typing import Any, Protocol
 
@@ -97,6 +98,13 @@ class _ShortOfSpace(Exception):
     """A member's disk has no room for the output."""
 
 
+class _Outcome(Enum):
+    DONE = auto()
+    # The pass has ended early, usually because its map was full.
+    PARTIAL = auto()
+    FAILED = auto()
+
+
 @dataclass(slots=True)
 class _Due:
     """A partition that waits for a pass, or is in one.  Times are monotonic."""
@@ -138,7 +146,7 @@ class Compactor:
         self._survey_at = clock.monotonic() + interval_s
         self._surveying: asyncio.Task[None] | None = None
         self._cleaning: asyncio.Task[None] | None = None
-        # All three by partition id.  The queue is in the order in which the partitions became due.
+        # All three by partition id.  The queue is in the order in which the partitions get their passes.
         self._queue: dict[int, _Due] = {}
         # The last measurement with its start offset, if it reached the last stable offset.  A quiet partition is not read again.
         self._measured: dict[int, tuple[int, Backlog]] = {}
@@ -163,9 +171,9 @@ class Compactor:
 
     @property
     def backlog_age_s(self) -> float:
-        """How long the first partition in the queue has been due."""
+        """The longest time for which a partition has been due."""
         now = self._clock.monotonic()
-        return now - next((each.since for each in self._queue.values()), now)
+        return now - min((each.since for each in self._queue.values()), default=now)
 
     def tick(self, state: StateMachine) -> None:
         """Start a survey or the passes when they are due.  Call it often while this node leads.  Raises the error of a broken task."""
@@ -236,7 +244,7 @@ class Compactor:
         start = log.start_offset
         before_ms = self._clock.cutoff_ms(settings.min_lag_ms) if settings.min_lag_ms else None
         is_paused = settings.min_lag_ms and before_ms is None
-        if start >= end or is_paused or self._fruitless.get(partition_id) == end:
+        if start >= end or is_paused:
             return Backlog(start)
         known_start, backlog = self._measured.get(partition_id, (-1, Backlog(0)))
         is_old = before_ms is None or log.last_timestamp_ms <= before_ms
@@ -246,7 +254,9 @@ class Compactor:
                     measure_backlog, log.frozen_segments(), start, end, before_ms
                 )
             self._measured[partition_id] = start, backlog
-        return backlog
+        return (
+            Backlog(start) if self._fruitless.get(partition_id) == backlog.end_offset else backlog
+        )
 
     def _is_due(self, partition: Partition, settings: Compaction, backlog: Backlog) -> bool:
         clean_size = partition.clean.size if partition.clean is not None else 0
@@ -285,21 +295,26 @@ class Compactor:
     async def _clean_all(self, state: StateMachine) -> None:
         while (partition_id := self._next_due()) is not None:
             self._current = partition = state.partition_by_id(partition_id)
-            if partition is None or await self._try_pass(state, partition):
-                self._queue.pop(partition_id, None)
-            elif (due := self._queue.get(partition_id)) is not None:
-                due.pause_s = min(PAUSE_MAX_S, 2 * due.pause_s or self._interval_s)
-                due.retry_at = self._clock.monotonic() + due.pause_s
-            self._current = None
+            outcome = _Outcome.DONE if partition is None else await self._try_pass(state, partition)
+            self._current, due = None, self._queue.pop(partition_id, None)
+            if due is not None and outcome is not _Outcome.DONE:
+                # The other partitions come first.
+                self._queue[partition_id] = due
+                if outcome is _Outcome.FAILED:
+                    due.pause_s = min(PAUSE_MAX_S, 2 * due.pause_s or self._interval_s)
+                    due.retry_at = self._clock.monotonic() + due.pause_s
         self._release_cleaner()
 
-    async def _try_pass(self, state: StateMachine, partition: Partition) -> bool:
-        """Run a pass if it is still due.  Return False if it has failed."""
+    async def _try_pass(self, state: StateMachine, partition: Partition) -> _Outcome:
+        """Run a pass if it is still due."""
         try:
             backlog = await self._backlog_if_due(state, partition)
-            if backlog is not None:
-                await self._pass(state, partition, backlog.end_offset)
-            return True
+            if backlog is None:
+                return _Outcome.DONE
+            before = partition.log.start_offset
+            await self._pass(state, partition, backlog.end_offset)
+            is_partial = before < partition.log.start_offset < backlog.end_offset
+            return _Outcome.PARTIAL if is_partial else _Outcome.DONE
         except (DistlogError, OSError, _ShortOfSpace) as error:
             self._release_cleaner()
             if isinstance(error, CorruptBatch):
@@ -312,7 +327,7 @@ class Compactor:
                     error,
                 )
         await self._abandon(partition)
-        return False
+        return _Outcome.FAILED
 
     async def _pass(self, state: StateMachine, partition: Partition, end_offset: int) -> None:
         began_at = self._clock.monotonic()

@@ -456,7 +456,7 @@ CHAPTERS = (
             ),
             _gauge(
                 "compaction_backlog_age_seconds",
-                "The longest time for which a partition has been due without a finished pass; 0 on followers.",
+                "The longest time for which a partition has been due without the cleaner catching up; 0 on followers.",
             ),
             _counter("compaction_passes", "Passes of this node: finished, and failed.", "result"),
             _counter("compaction_read_records", "Records that finished passes have examined."),
