@@ -285,10 +285,11 @@ def _check_partitions(
     names = partition_names(checkpoint, directory_survey.journal)
     checked = 0
     places = {partition_id: place for place, partition_id in enumerate(names)}
-    owners = {log_id: each.partition_id for log_id, each in hidden.items()}
+    owners = {partition_id: partition_id for partition_id in names}
+    owners |= {log_id: each.partition_id for log_id, each in hidden.items()}
     # Hidden logs come before their partition's own log, which has the later offsets.
     known = [*hidden, *names]
-    known.sort(key=lambda each: places[owners.get(each, each)])
+    known.sort(key=lambda each: places[owners[each]])
     for log_id in [*known, *sorted(on_disk.difference(known))]:
         path, mark = directory.partition_path(log_id), marks.get(log_id)
         role = hidden[log_id].role if log_id in hidden else None

@@ -181,18 +181,21 @@ class ReplicatedLog:
             leading_term=self._leading_term,
         )
         self._spills = Spills(read_worker)
-        self.compactor = Compactor(
-            interfaces=compaction,
+        self.compactor = self._make_compactor(compaction)
+        # A progress message while this node opens its files; otherwise "".
+        self.opening = ""
+
+    def _make_compactor(self, interfaces: CompactionInterfaces) -> Compactor:
+        return Compactor(
+            interfaces=interfaces,
             clock=self.clock,
-            read_worker=read_worker,
+            read_worker=self._read_worker,
             propose=self._propose_as_leader,
             aborted=self.aborted,
             short_members=self._short_members,
-            interval_s=settings.retention_interval_s,
-            rate_max=settings.compaction_rate_max,
+            interval_s=self._settings.retention_interval_s,
+            rate_max=self._settings.compaction_rate_max,
         )
-        # A progress message while this node opens its files; otherwise "".
-        self.opening = ""
 
     def attach(self, replica: Replica) -> None:
         """Serve `group`, which has not started yet.  Call it when the cluster has formed, or this node has replaced its state machine."""
