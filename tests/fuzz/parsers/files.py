@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 import google_crc32c
@@ -20,7 +21,15 @@ from distlog.errors import (
     RecordTooLarge,
 )
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
+from distlog.state.groups.stored import CommittedOffset, GroupTable
 from distlog.state.producers import ProducerTable
+from distlog.state.transaction_commands import (
+    BeginTransaction,
+    OpenTransactionalProducer,
+    StageOffsets,
+    TransactionalProducer,
+)
+from distlog.state.transactions.table import TransactionTable
 from distlog.storage.batch_table import ROW_SIZE, decode_row
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.format import (
@@ -182,7 +191,30 @@ def read_seed(suffix: str) -> Callable[[bytes], object]:
 
 
 def file_parsers() -> list[Parser[bytes]]:
-    return [*group_parsers(), *log_parsers(), *directory_parsers()]
+    return [*group_parsers(), *transaction_parsers(), *log_parsers(), *directory_parsers()]
+
+
+def transaction_parsers() -> list[Parser[bytes]]:
+    """Return a parser for a row of each section.  `StateMachine.open` reports their errors as CorruptCheckpoint."""
+    table = TransactionTable(GroupTable(), {1})
+    producer = TransactionalProducer("id", 7, 0)
+    table.apply(OpenTransactionalProducer(TransactionalProducer("id"), 1000, 7), 0)
+    table.apply(BeginTransaction(producer), 0)
+    table.apply(StageOffsets(producer, "group", "", -1, (CommittedOffset(1, 0, 5),)), 0)
+    for offset in range(3):
+        table.partitions.end(7, is_commit=False)
+        table.partitions.appended(1, 7, offset, offset + 1)
+
+    def read(kind: int, row: bytes) -> object:
+        restored = TransactionTable(GroupTable(), {1})
+        restored.restore({kind: [row]})
+        return restored.capture()
+
+    errors = struct.error, ValueError
+    return [
+        Parser(f"checkpoint section {kind}", rows, partial(read, kind), errors, changed_bytes)
+        for kind, rows in table.capture().items()
+    ]
 
 
 def group_parsers() -> list[Parser[bytes]]:
