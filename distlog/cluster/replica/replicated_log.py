@@ -172,14 +172,7 @@ class ReplicatedLog:
             leading_term=self._leading_term,
             learn=self.confirm,
         )
-        self.transactions = TransactionCoordinator(
-            clock=self.clock,
-            state=lambda: self._state,
-            random=lambda: self._replica.random,
-            propose=self._propose,
-            settled=self._settled,
-            leading_term=self._leading_term,
-        )
+        self.transactions = self._new_transaction_coordinator()
         self._spills = Spills(read_worker)
         self.compactor = self._make_compactor(compaction)
         # A progress message while this node opens its files; otherwise "".
@@ -195,6 +188,16 @@ class ReplicatedLog:
             short_members=self._short_members,
             interval_s=self._settings.retention_interval_s,
             rate_max=self._settings.compaction_rate_max,
+        )
+
+    def _new_transaction_coordinator(self) -> TransactionCoordinator:
+        return TransactionCoordinator(
+            clock=self.clock,
+            state=lambda: self._state,
+            random=lambda: self._replica.random,
+            propose=self._propose,
+            settled=self._settled,
+            leading_term=self._leading_term,
         )
 
     def attach(self, replica: Replica) -> None:
