@@ -129,6 +129,7 @@ class Node:
         )
         self.replicated_log.invite = self._known_peers.invite
         self.replicated_log.kafka_address_of = self._known_peers.kafka_address_of
+        self.replicated_log.lost_kafka_address_of = self._known_peers.lost_kafka_address_of
         self.leaving = LeaveProcess(
             settings, interfaces, self.replicated_log, self.discovery, lambda: self.replica
         )
@@ -454,6 +455,7 @@ class Node:
         self.discovery.peer_connected(node_id)
 
     def peer_disconnected(self, node_id: str) -> None:
+        self._known_peers.peer_disconnected(node_id)
         self.relay.peer_disconnected(node_id)
         if self.files is not None:
             self.files.peer_disconnected(node_id)

@@ -158,6 +158,8 @@ class ReplicatedLog:
         self.invite: Callable[[str, str], None] = lambda _node_id, _peer_address: None
         # Returns the HOST:PORT that a node has announced for Kafka clients; "" if it has none, or is not connected.
         self.kafka_address_of: Callable[[str], str] = lambda _node_id: ""
+        # The same for a node whose connection was lost a moment ago.
+        self.lost_kafka_address_of: Callable[[str], str] = lambda _node_id: ""
         # Removes this node from the cluster permanently, and then stops it (node/membership/leaving.py).
         self.leave: Callable[[], Awaitable[None]] = self.confirm
         # Returns the `NodeReport` fields about this node's files: `copy` and `scrub`.
@@ -840,7 +842,13 @@ class ReplicatedLog:
             leader,
             raft.term,
             tuple(
-                KnownNode(each, each == leader, each in reached, self.kafka_address_of(each))
+                KnownNode(
+                    each,
+                    each == leader,
+                    each in reached,
+                    self.kafka_address_of(each),
+                    self.lost_kafka_address_of(each),
+                )
                 for each in members
             ),
         )

@@ -223,6 +223,8 @@ class KnownNode(NamedTuple):
     connected: bool
     # HOST:PORT of each listener for Kafka clients, separated by commas; "" if the member has none, or this node has not learned it.
     kafka_address: str
+    # Its last addresses, for some seconds after the connection to it was lost.
+    lost_kafka_address: str = ""
 
 
 class ClusterNodes(NamedTuple):

@@ -27,6 +27,9 @@ from distlog.state.configuration import NOWHERE, Addresses, Configuration
 
 logger = logging.getLogger("distlog.membership.known_peers")
 
+# How long Kafka clients are still told the address of a peer after its connection was lost.  Kafka lists a crashed broker for 9 s.
+LOST_LISTED_S = 10.0
+
 
 class KnownPeers:
     """The addresses of the other nodes, and the connections to them."""
@@ -54,6 +57,10 @@ class KnownPeers:
         self.client_address = ""
         # The addresses of this node for Kafka clients, separated by commas; "": none.
         self.kafka_address = ""
+        # The Kafka addresses in the last hello of each node, and the monotonic time at which its last connection was lost.
+        self._kafka_addresses: dict[str, str] = {}
+        self._lost_at: dict[str, float] = {}
+        self._clock = interfaces.clock
         self._is_listening = False
         # The members of the last committed configuration that was applied here.
         self._committed_members: Mapping[str, str] = {}
@@ -225,7 +232,12 @@ class KnownPeers:
                 replica.membership.ask(hello.node_id, hello.directory_id, addresses, hello.level)
         else:
             self._heard[hello.node_id] = (hello.directory_id, addresses)
+            self._kafka_addresses[hello.node_id] = _kafka_addresses(hello)
         return True
+
+    def peer_disconnected(self, node_id: str) -> None:
+        if node_id in self._kafka_addresses:
+            self._lost_at[node_id] = self._clock.monotonic()
 
     def level_raised(self) -> None:
         """Disconnect peers that do not support the new cluster level, so that they copy nothing that needs it."""
@@ -249,8 +261,13 @@ class KnownPeers:
             return self.kafka_address
         if node_id not in self.peers.connected_ids:
             return ""
-        hello = self.peers.connected_hello(node_id)
-        return ",".join((hello.kafka_address, *hello.more_kafka_addresses))
+        return _kafka_addresses(self.peers.connected_hello(node_id))
+
+    def lost_kafka_address_of(self, node_id: str) -> str:
+        """Return the last addresses of a node for Kafka clients if its connection was lost a moment ago; otherwise ""."""
+        lost_at = self._lost_at.get(node_id)
+        is_recent = lost_at is not None and self._clock.monotonic() - lost_at < LOST_LISTED_S
+        return self._kafka_addresses[node_id] if is_recent else ""
 
     def invite(self, node_id: str, peer_address: str) -> None:
         """Connect to a node that should join.  Raises InvalidRequest for an invalid address."""
@@ -279,6 +296,8 @@ class KnownPeers:
             if newest.directory_of(node_id) is None:
                 self.peers.forget(node_id)
                 self._heard.pop(node_id, None)
+                self._kafka_addresses.pop(node_id, None)
+                self._lost_at.pop(node_id, None)
             if (
                 node_id in self.peers.connected_ids
                 and self.peers.directory_of(node_id) == directory_id
@@ -291,6 +310,10 @@ class KnownPeers:
             # The new member waits for a hello that lists it.
             self.peers.greet_again(node_id)
         self._committed_members = members
+
+
+def _kafka_addresses(hello: Hello) -> str:
+    return ",".join((hello.kafka_address, *hello.more_kafka_addresses))
 
 
 def _too_old(hello: Hello, level: int) -> PeerRefused:

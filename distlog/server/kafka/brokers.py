@@ -45,6 +45,8 @@ class Brokers:
     leader_epoch: int
     # Where clients send administration: the leader, or without one this node, which waits for it.
     controller_id: int = NO_BROKER_ID
+    # Members that were reachable some seconds ago.
+    lost: tuple[Broker, ...] = ()
 
     @property
     def offline_ids(self) -> list[int]:
@@ -65,14 +67,18 @@ def brokers_of(nodes: ClusterNodes, node_id: str, listener: int = 0) -> Brokers:
     """
     ids = broker_ids(node.node_id for node in nodes.members)
     addresses = {
-        node.node_id: "".join(node.kafka_address.split(",")[listener : listener + 1])
+        node.node_id: "".join(
+            (node.kafka_address or node.lost_kafka_address).split(",")[listener : listener + 1]
+        )
         for node in nodes.members
     }
-    reachable = []
-    for name, text in addresses.items():
+    reachable: list[Broker] = []
+    lost: list[Broker] = []
+    for node in nodes.members:
+        name, text = node.node_id, addresses[node.node_id]
         address = host_and_port(text)
         if address is not None and (name == node_id or text != addresses.get(node_id)):
-            reachable.append(Broker(ids[name], *address))
+            (reachable if node.kafka_address else lost).append(Broker(ids[name], *address))
     reached = {broker.broker_id for broker in reachable}
     leader_id, own_id = (
         ids[name] if ids.get(name) in reached else NO_BROKER_ID
@@ -85,6 +91,7 @@ def brokers_of(nodes: ClusterNodes, node_id: str, listener: int = 0) -> Brokers:
         leader_id,
         min(nodes.term, BROKER_ID_MAX),
         own_id if leader_id == NO_BROKER_ID else leader_id,
+        tuple(lost),
     )
 
 

@@ -55,10 +55,13 @@ async def metadata(
     counts = {each.partition_count for each in topics}
     rows = _partitions(request, brokers, max(counts, default=0))
     partitions = {count: encode_array(rows[:count], request.is_flexible) for count in counts}
+    # A transactional producer of librdkafka 2.10 or later hangs if its group's coordinator vanishes from this list before it has found
+    # the next one.  Admin clients name no topics when they look for the brokers to ask, so they do not wait for a lost one.
+    listed = brokers.reachable + (brokers.lost if body.topics else ())
     return MetadataResponse(
         brokers=[
             MetadataResponseBroker(node_id=each.broker_id, host=each.host, port=each.port)
-            for each in brokers.reachable
+            for each in listed
         ],
         cluster_id=cluster_id,
         controller_id=brokers.controller_id,
