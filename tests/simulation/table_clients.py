@@ -81,9 +81,9 @@ class TableClients:
     async def _read_all(self, stopping: asyncio.Event, pause_s: float) -> None:
         while not stopping.is_set():
             await asyncio.sleep(0.05)
+            # No timeout: unlike a real worker, the simulated one skips a cancelled read, which then holds its files for ever.
             with suppress(*UNANSWERED):
-                async with asyncio.timeout(ATTEMPT_S):
-                    await self._read(self._random.choice(self._cluster.used()), pause_s)
+                await self._read(self._random.choice(self._cluster.used()), pause_s)
 
     async def _read(self, machine: Machine, pause_s: float) -> int:
         """Read all that one node has, and check it.  Return the end."""
