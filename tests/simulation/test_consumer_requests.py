@@ -142,6 +142,16 @@ def test_epoch_fences_offsets_in_transactions() -> None:
     run(body)
 
 
+def test_commit_renews_the_session() -> None:
+    async def body(node: Node) -> None:
+        a = await node.join("a", "t")
+        for silence_s, code in ((30, 0), (30, 0), (50, Code.UNKNOWN_MEMBER_ID)):
+            await asyncio.sleep(silence_s)
+            assert await a.commit(0, a.epoch) == code
+
+    run(body)
+
+
 def test_member_that_does_not_release_is_removed() -> None:
     async def body(node: Node) -> None:
         a, b = await node.join("a", "t"), await node.join("b", "t")

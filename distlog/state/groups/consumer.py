@@ -310,9 +310,15 @@ class ConsumerGroup(CooperativeGroup):
     def check_commit(
         self, member_id: str, generation: int, partition: TopicPartition, now_s: float
     ) -> DistlogError | None:
-        """Refuse an offset that belongs to a deleted topic of the same name.  Applying the commit checks the member and its epoch."""
+        """Refuse an offset that belongs to a deleted topic of the same name.  Applying the commit checks the member and its epoch.
+
+        Renew the session: while a commit waits for a slow majority, heartbeats wait behind it on the connection.
+        """
         member = self.consumers.get(member_id)
-        grant = None if member is None else member.state.grants.get(partition)
+        if member is None or member.is_away:
+            return None
+        member.expires_s = now_s + member.session_s
+        grant = member.state.grants.get(partition)
         if grant is not None and grant.topic_id != self.topic_id(partition.topic):
             return TopicNotFound(partition.topic)
         return None
