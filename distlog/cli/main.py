@@ -42,6 +42,7 @@ COMMANDS = (
     Command("consume", "distlog.cli.records.consume", "print records"),
     Command("get", "distlog.cli.records.get", "print the latest value of a key"),
     Command("cluster", "distlog.cli.admin.cluster", "show the nodes, and change the members"),
+    Command("doctor", "distlog.cli.admin.doctor", "find what is wrong with a running cluster"),
     Command(
         "leave", "distlog.cli.admin.leave", "remove a running node from its cluster, and stop it"
     ),

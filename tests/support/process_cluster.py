@@ -132,6 +132,7 @@ class NodeProcess:
         self.data_dir = directory
         self.host = host
         self.client_port, self.peer_port, self.http_port, self.kafka_port = free_ports(host, 4)
+        (self.console_port,) = free_ports(host, 1)
         # The output of all its processes, in order.
         self.output = output
         self.arguments: list[str] = []
@@ -163,6 +164,11 @@ class NodeProcess:
     def kafka_address(self) -> str:
         """The address for Kafka clients, if its arguments enable one."""
         return f"{self.host}:{self.kafka_port}"
+
+    @property
+    def console_url(self) -> str:
+        """The URL of the console, if its arguments enable one."""
+        return f"{'https' if '--tls-cert' in self.arguments else 'http'}://{self.host}:{self.console_port}"
 
     @property
     def log_directory(self) -> Path:
@@ -308,6 +314,11 @@ class ProcessCluster:
         for node in self:
             node.arguments += ["--kafka-listen", node.kafka_address]
         return ",".join(node.kafka_address for node in self)
+
+    def serve_console(self) -> None:
+        """Enable the console's port on every node."""
+        for node in self:
+            node.arguments += ["--console-listen", f"{node.host}:{node.console_port}"]
 
     @property
     def addresses(self) -> str:

@@ -608,6 +608,10 @@ class ReplicatedLog:
         """Return the id of a topic, as this node has applied it.  Raises TopicNotFound."""
         return self._topic(name).topic_id
 
+    def committed_ms(self, group: str, name: TopicPartition) -> int | None:
+        """Return when a group last committed in a partition; None if it never did.  Raises TopicNotFound."""
+        return self._state.groups.committed_ms(group, self.topic_id(name.topic), name.partition)
+
     def topic_name(self, topic_id: int) -> str | None:
         """Return the name of the topic with this id, as this node has applied it; None if there is none."""
         topic = self._state.topic_by_id(topic_id)

@@ -142,6 +142,14 @@ def is_gap(stored: StoredRecords, offsets: range) -> bool:
     return next(records_of(stored, offsets), None) is None
 
 
+def has_records(stored: StoredRecords, offset: int) -> bool:
+    """Tell whether a stored batch may have a record from `offset` on.  Reads only the headers of its Kafka batches."""
+    return not stored.attributes & ATTRIBUTE_KAFKA or any(
+        end > offset and _record_count(HEADER.unpack_from(stored.frames, start))
+        for _, end, start, _ in kafka_batches(stored)
+    )
+
+
 class ReadRecords(NamedTuple):
     """The records in a range of offsets."""
 

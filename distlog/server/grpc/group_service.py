@@ -27,6 +27,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import read_deadline, write_deadline
 from distlog.server.common.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP, Access
 from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.group_stalls import stalled_ms
 from distlog.server.grpc.requests import check_count, check_topic
 from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.cooperative import HeartbeatRequest
@@ -286,7 +287,11 @@ class GroupService:
             # Groups that are deleted meanwhile are left out.
             with contextlib.suppress(GroupNotFound):
                 if access is None or access.allows_group(name):
-                    response.groups.append(await self._summary(groups.describe(name), access))
+                    view = groups.describe(name)
+                    summary = await self._summary(view, access)
+                    if request.finds_stalls and summary.member_count and summary.lag:
+                        summary.stalled_ms = await stalled_ms(self._log, view, summary.topics)
+                    response.groups.append(summary)
             if number % (GROUPS_PER_STEP if access is None else QUESTIONS_PER_STEP) == 0:
                 await asyncio.sleep(0)
         return response

@@ -325,6 +325,12 @@ class GroupTable:
         row = None if found is None else found.offsets.get(topic_id, {}).get(partition)
         return None if row is None else _offset_in(row)
 
+    def committed_ms(self, name: str, topic_id: int, partition: int) -> int | None:
+        """Return when a group last committed in a partition; None if it never did."""
+        found = self._groups.get(name)
+        row = None if found is None else found.offsets.get(topic_id, {}).get(partition)
+        return None if row is None else int(TIME.unpack_from(row)[0])
+
     def expired(self, now_ms: int) -> Iterator[str]:
         """Yield the names of the groups that `expire` would delete at this time."""
         return (name for name, group in self._groups.items() if self._is_expired(group, now_ms))

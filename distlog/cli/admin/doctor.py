@@ -1,0 +1,118 @@
+"""`distlog doctor`: print what is wrong with a running cluster, and the remedies.
+
+It asks the nodes at `--server`, and then every member at its advertised address.  So it finds the addresses that clients on this machine
+cannot reach.  The console judges by the same rules (`server/common/findings.py`).
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import json
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from distlog.cli.console.arguments import add_server_argument, server_addresses
+from distlog.cli.console.connecting import connected
+from distlog.errors import DistlogError, NotAuthenticated, NotAuthorized, Unreachable
+
+if TYPE_CHECKING:
+    from distlog.client.transport.routing import Routing
+    from distlog.server.common.findings import Finding, NodeAnswer
+
+EXAMPLES = ("distlog doctor", "distlog doctor --server 10.0.0.1:8400 --json")
+TIMEOUT_S = 3.0
+# 1 and 2 mean a failure of the command and a mistake in its flags, as for every command.
+EXIT_CODES = {"warning": 3, "error": 4}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Check a running cluster: its nodes, advertised addresses, clocks, disks, certificates, versions, voters, groups and "
+        "transactions. Exit code: 0 all is well, 3 warnings, 4 errors, 1 the check itself failed."
+    )
+    add_server_argument(parser)
+    parser.add_argument("--json", action="store_true", help="print JSON instead of text")
+
+
+def run(namespace: argparse.Namespace) -> int:
+    """Print the findings; return the exit code of the worst.  Raises Unreachable, NotAuthenticated and NotAuthorized."""
+    findings = asyncio.run(diagnose(namespace))
+    if namespace.json:
+        rows = [{name: getattr(each, name) for name in each.__struct_fields__} for each in findings]
+        print(json.dumps({"findings": rows}, indent=2))
+    else:
+        lines = (f"{each.severity}: {each.problem}\n  {each.remedy}" for each in findings)
+        print("\n".join(lines) or "no problems found")
+    return max((EXIT_CODES[each.severity] for each in findings), default=0)
+
+
+async def diagnose(namespace: argparse.Namespace) -> list[Finding]:
+    # Imported here, so that a mistake in the flags is reported without loading gRPC.
+    from grpc.aio import AioRpcError
+
+    from distlog.api.log.v1 import log_pb2
+    from distlog.base.runtime import TcpNetwork
+    from distlog.server.common.findings import Survey, examine, unreachable_addresses
+
+    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+        routing = client._routing
+        given = await ask_all(routing, server_addresses(namespace))
+        answers = [each for each in given.values() if not isinstance(each, DistlogError)]
+        if not answers:
+            raise next(each for each in given.values() if isinstance(each, DistlogError))
+        cluster_id = answers[0].status.cluster_id
+        own = {
+            each.status.node_id: each for each in answers if each.status.cluster_id == cluster_id
+        }
+        members = {
+            each.client_address: each.node_id for each in Survey(own).members if each.client_address
+        }
+        results = given | await ask_all(routing, members.keys() - given.keys())
+        problems, places = {}, {}
+        for address, result in results.items():
+            if isinstance(result, Unreachable):
+                problems[address] = result.problem
+            elif not isinstance(result, DistlogError):
+                name, is_own = result.status.node_id, result.status.cluster_id in ("", cluster_id)
+                if is_own:
+                    own[name], places[name] = result, address
+                if not is_own or members.get(address, name) != name:
+                    problems[address] = f"another node answers there, {name}"
+        survey, groups = Survey(own), log_pb2.ListGroupsResponse()
+        if leader := places.get(survey.status.leader_id):
+            with contextlib.suppress(AioRpcError):
+                request = log_pb2.ListGroupsRequest(finds_stalls=True)
+                groups = await routing.node(leader).groups.ListGroups(
+                    request, timeout=10 * TIMEOUT_S
+                )
+    return examine(
+        survey, problems | await unreachable_addresses(survey, TcpNetwork()), groups.groups
+    )
+
+
+async def ask_all(
+    routing: Routing, addresses: Iterable[str]
+) -> dict[str, NodeAnswer | DistlogError]:
+    """Return the answer or the error of each address.  Raises NotAuthenticated and NotAuthorized."""
+    from grpc.aio import AioRpcError
+
+    from distlog.api.log.v1 import log_pb2
+    from distlog.base.runtime import SystemClock
+    from distlog.client.transport.attempts import read_error
+    from distlog.server.common.findings import NodeAnswer
+
+    async def ask(address: str) -> tuple[str, NodeAnswer | DistlogError]:
+        request, clock = log_pb2.StatusRequest(without_topics=True), SystemClock()
+        asked_ms = clock.wall_ms()
+        try:
+            status = await routing.node(address).cluster.Status(request, timeout=TIMEOUT_S)
+        except AioRpcError as raised:
+            error = read_error(raised, address)
+            if isinstance(error, NotAuthenticated | NotAuthorized):
+                raise error from None
+            return address, error
+        return address, NodeAnswer(status, asked_ms, clock.wall_ms())
+
+    return dict(await asyncio.gather(*map(ask, addresses)))

@@ -1,0 +1,48 @@
+"""Tells how long a consumer group has been stuck.
+
+Neither lag nor an old commit shows that alone: a group that catches up has lag, and one with a quiet topic commits rarely.  A partition is
+stalled while a record waits in it and the group commits nothing there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection
+
+from distlog.cluster.replica.group_coordinator import GroupView
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.status import Consistency
+from distlog.errors import OffsetOutOfRange, TopicNotFound
+from distlog.records.kafka.reading import has_records
+from distlog.records.partitions import TopicPartition
+
+# The search for a waiting record reads this much of a partition, in so many partitions of a group: those with the oldest commits.
+READ_SIZE = 4 << 10
+PARTITION_COUNT_MAX = 8
+
+
+async def stalled_ms(log: ReplicatedLog, view: GroupView, topics: Collection[str]) -> int:
+    """Return the longest stall among the partitions of `topics` that have an owner and a commit."""
+    owned, visible = (
+        {each for assigned in log.groups.assignments(view) for each in assigned},
+        set(topics),
+    )
+    behind = []
+    for each in log.groups.progress(view):
+        name = TopicPartition(each.topic, each.partition)
+        if each.lag and name in owned and each.topic in visible:
+            committed_ms = log.committed_ms(view.name, name)
+            if committed_ms is not None:
+                behind.append((committed_ms, name, each.high_watermark - each.lag))
+    since_ms = now_ms = log.wall_ms()
+    for committed_ms, name, offset in sorted(behind)[:PARTITION_COUNT_MAX]:
+        # Behind an open transaction, there is nothing that the group could read.
+        with contextlib.suppress(OffsetOutOfRange, TopicNotFound):
+            batches = await log.read(
+                name, offset, size_max=READ_SIZE, consistency=Consistency.LOCAL
+            )
+            waiting_ms = next(
+                (each.timestamp_ms for each in batches if has_records(each, offset)), now_ms
+            )
+            since_ms = min(since_ms, max(committed_ms, waiting_ms))
+    return now_ms - since_ms

@@ -1,0 +1,66 @@
+"""Relayed calls: their responses and errors, and what a caller learns when the other node cannot answer."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from distlog.cluster.replica.relay import Relay, RelayedCall
+from distlog.errors import NoLeader, OutcomeUnknown, TopicNotFound, UpgradeNeeded
+
+
+class Pair:
+    """Two connected nodes, of which `b` serves."""
+
+    def __init__(self) -> None:
+        self.takes_calls: dict[str, bool | None] = {"a": True, "b": True}
+        self.relays = {name: Relay(partial(self._send, name), self.takes_calls.get) for name in "ab"}
+        self.relays["b"].serve = self._serve
+        self.served: list[str] = []
+        self.is_stuck = asyncio.Event()
+
+    def _send(self, sender: str, node_id: str, payload: bytes) -> bool:
+        asyncio.get_running_loop().call_soon(self.relays[node_id].frame_received, sender, payload)
+        return True
+
+    async def _serve(self, sender: str, call: RelayedCall) -> bytes:
+        self.served.append(call.method)
+        if call.method == "stuck":
+            self.is_stuck.set()
+            await asyncio.Event().wait()
+        if call.method == "refused":
+            raise TopicNotFound("words")
+        return f"{call.subject} via {sender}".encode()
+
+    async def ask(self, method: str, timeout_s: float = 30.0) -> bytes:
+        return await self.relays["a"].ask("b", RelayedCall(method, "alice", "", b""), timeout_s)
+
+
+def test_response_and_error_come_back() -> None:
+    assert asyncio.run(Pair().ask("who")) == b"alice via a"
+    with pytest.raises(TopicNotFound, match="words"):
+        asyncio.run(Pair().ask("refused"))
+
+
+@pytest.mark.parametrize(("name", "takes_calls", "error"), [("b", None, NoLeader), ("b", False, UpgradeNeeded), ("a", None, NoLeader)])
+def test_only_current_members_take_part(name: str, takes_calls: bool | None, error: type[Exception]) -> None:
+    pair = Pair()
+    pair.takes_calls[name] = takes_calls
+    with pytest.raises(error):
+        asyncio.run(pair.ask("who"))
+    assert pair.served == []
+
+
+def test_silence_and_disconnect_leave_the_outcome_unknown() -> None:
+    async def disconnect() -> None:
+        pair = Pair()
+        asking = asyncio.create_task(pair.ask("stuck", 3600))
+        await pair.is_stuck.wait()
+        pair.relays["a"].peer_disconnected("b")
+        await asking
+
+    for call in (Pair().ask("stuck", 0.01), disconnect()):
+        with pytest.raises(OutcomeUnknown):
+            asyncio.run(call)

@@ -1,0 +1,80 @@
+"""The rules by which the console and `distlog doctor` judge a cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.server.common.findings import NodeAnswer, Survey, examine
+
+NOW_MS, DAY_MS, GIB = 1_700_000_000_000, 86_400_000, 1 << 30
+NAMES = ("n1", "n2", "n3")
+
+
+def healthy() -> dict[str, NodeAnswer]:
+    members = [
+        log_pb2.MemberStatus(node_id=name, connected=True, client_address=f"{name}:1", peer_address=f"{name}:2", level_max=4)
+        for name in NAMES
+    ]
+    vitals = log_pb2.Vitals(time_ms=NOW_MS, disk_size=50 * GIB, certificate_expires_ms=NOW_MS + 30 * DAY_MS)
+    shared = {"leader_id": "n1", "members": members, "version": "1", "disk_free": 9 * GIB, "vitals": vitals}
+    return {
+        name: NodeAnswer(log_pb2.StatusResponse(node_id=name, role="leader" if name == "n1" else "follower", **shared), NOW_MS, NOW_MS)
+        for name in NAMES
+    }
+
+
+def found(answers: dict[str, NodeAnswer], *groups: log_pb2.GroupSummary) -> list[str]:
+    return [f"{each.severity} {each.check} {each.subject}".strip() for each in examine(Survey(answers), {}, groups)]
+
+
+@pytest.mark.parametrize(
+    ("name", "path", "value", "expected"),
+    [
+        ("n1", "leader_id", "", "error leader"),
+        ("n1", "members.2.connected", False, "error node n3"),
+        ("n1", "members.2.lag", 20_000, "warning lag n3"),
+        ("n1", "members.2.learner", True, "warning voters"),
+        ("n1", "members.1.client_address", "localhost:1", "warning address n2"),
+        ("n1", "vitals.transaction_age_ms", 61_000, "warning transaction"),
+        ("n2", "vitals.time_ms", NOW_MS + 3000, "warning clock n2"),
+        ("n1", "vitals.time_ms", NOW_MS - 3000, "warning clock n1"),
+        ("n2", "disk_free", 4 * GIB, "warning disk n2"),
+        ("n2", "storage_full", True, "error disk n2"),
+        ("n2", "state", "copying", "warning node n2"),
+        ("n2", "version", "2", "warning version"),
+        ("n3", "vitals.certificate_expires_ms", NOW_MS + DAY_MS, "warning certificate n3"),
+        ("n3", "vitals.authority_expires_ms", NOW_MS - 1, "error certificate n3"),
+    ],
+)
+def test_one_fault_gives_one_finding(name: str, path: str, value: Any, expected: str) -> None:
+    answers = healthy()
+    assert found(answers) == []
+    *parents, field = path.split(".")
+    message: Any = answers[name].status
+    for part in parents:
+        message = message[int(part)] if part.isdigit() else getattr(message, part)
+    setattr(message, field, value)
+    assert found(answers) == [expected]
+
+
+def test_slow_answer_is_no_wrong_clock() -> None:
+    answers = healthy()
+    answers["n2"] = answers["n2"]._replace(asked_ms=NOW_MS - 9000)
+    answers["n3"] = answers["n3"]._replace(answered_ms=NOW_MS + 9000)
+    assert found(answers) == []
+
+
+def test_old_node_that_cannot_answer_is_a_mixed_version() -> None:
+    answers = healthy()
+    del answers["n3"]
+    answers["n1"].status.members[2].level_max = 3
+    assert found(answers) == ["warning version"]
+
+
+def test_stuck_groups_are_named_up_to_a_limit() -> None:
+    slow, stuck = log_pb2.GroupSummary(group="slow", stalled_ms=9000), log_pb2.GroupSummary(group="g", stalled_ms=DAY_MS)
+    assert found(healthy(), slow, stuck) == ["warning group g"]
+    assert len(found(healthy(), *[stuck] * 1000)) == 21
