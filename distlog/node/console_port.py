@@ -29,6 +29,7 @@ from distlog.server.http.routes.groups import GroupRoutes
 from distlog.server.http.routes.reading import ReadRoutes
 from distlog.server.http.routes.tail import TailRoutes
 from distlog.server.http.routes.topics import TopicRoutes
+from distlog.server.http.routes.transactions import TransactionRoutes
 from distlog.server.http.routes.writing import WriteRoutes
 from distlog.server.http.scan import Scanner
 from distlog.server.http.sessions import Sessions
@@ -81,6 +82,7 @@ class ConsolePort:
             *ReadRoutes(gateway, scanner, limits).routes,
             *TailRoutes(gateway, scanner, limits).routes,
             *GroupRoutes(gateway).routes,
+            *TransactionRoutes(gateway).routes,
             *AccessRoutes(gateway).routes,
         ]
         self.app = ConsoleApp(gateway, sessions, routes, limits, self._host_names)

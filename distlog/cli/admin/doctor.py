@@ -1,7 +1,7 @@
-"""`distlog doctor`: print what is wrong with a running cluster, and the remedies.
+"""Find what is wrong with a running cluster, and print the remedies.
 
-It asks the nodes at `--server`, and then every member at its advertised address.  So it finds the addresses that clients on this machine
-cannot reach.  The console judges by the same rules (`server/common/findings.py`).
+Checks the nodes, their advertised addresses, clocks, disks, certificates and versions, the number of voters, and stuck groups and
+transactions.  Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or the login was refused.
 """
 
 from __future__ import annotations
@@ -28,10 +28,6 @@ EXIT_CODES = {"warning": 3, "error": 4}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.description = (
-        "Check a running cluster: its nodes, advertised addresses, clocks, disks, certificates, versions, voters, groups and "
-        "transactions. Exit code: 0 all is well, 3 warnings, 4 errors, 1 the check itself failed."
-    )
     add_server_argument(parser)
     parser.add_argument("--json", action="store_true", help="print JSON instead of text")
 
@@ -49,6 +45,7 @@ def run(namespace: argparse.Namespace) -> int:
 
 
 async def diagnose(namespace: argparse.Namespace) -> list[Finding]:
+    """Ask the nodes at `--server`, then every member at its advertised address, as a client on this machine would."""
     # Imported here, so that a mistake in the flags is reported without loading gRPC.
     from grpc.aio import AioRpcError
 

@@ -459,3 +459,21 @@ class OffsetReset(Struct):
 
 class Resets(Struct):
     resets: list[OffsetReset]
+
+
+class Transaction(Struct):
+    """held_count is the number of offsets that readers wait for. Only the twenty oldest transactions list their partitions."""
+
+    transactional_id: str
+    state: str
+    producer_id: Int64
+    started_ms: int
+    timeout_ms: int
+    partition_count: int
+    held_count: int
+    partitions: list[PartitionName]
+
+
+class Transactions(Struct):
+    time_ms: int
+    transactions: list[Transaction]

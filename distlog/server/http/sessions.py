@@ -68,7 +68,7 @@ class Sessions:
         address = address_text(*request.client) if request.client else "unknown"
         caller = Caller(subject, f"http:{address}", tls is not None)
         if self._gate.has_users and (header := request.headers.get("authorization")):
-            return self._as_user(caller, await log_in(self._gate, _basic(header), method, caller))
+            return self._as_user(caller, await log_in(self._gate, parse_basic(header), method, caller))
         if token := request.cookies.get(self._cookie_name(request)):
             key = _key_of(token)
             if session := self._find(key):
@@ -161,7 +161,7 @@ def _key_of(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
-def _basic(header: str) -> tuple[str, str]:
+def parse_basic(header: str) -> tuple[str, str]:
     """Return the user and the password in an Authorization header.  Raises NotAuthenticated."""
     scheme, _, encoded = header.partition(" ")
     try:

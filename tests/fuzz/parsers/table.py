@@ -6,6 +6,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from tests.fuzz.parsers.console import console_parsers
 from tests.fuzz.parsers.files import file_parsers
 from tests.fuzz.parsers.input_files import input_file_parsers
 from tests.fuzz.parsers.kafka import kafka_parsers
@@ -25,6 +26,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
             *client_parsers(),
             *record_batch_parsers(),
             *kafka_parsers(),
+            *console_parsers(),
             *finding_parsers(),
             *file_parsers(),
             *input_file_parsers(),

@@ -1,0 +1,54 @@
+"""The routes about the open transactions of Kafka producers.  They are gRPC calls at the leader."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from distlog.api.log.v1 import log_pb2
+from distlog.errors import TransactionNotFound
+from distlog.server.http import schemas
+from distlog.server.http.gateway import Gateway
+from distlog.server.http.routing import Call, Route
+
+# The list names the partitions of so many transactions: each takes a call.
+DESCRIBED_COUNT_MAX = 20
+
+
+class TransactionRoutes:
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self.routes = [
+            Route("GET", "/v1/transactions", self.list_transactions),
+            Route("DELETE", "/v1/transactions/{transactional_id}", self.abort_transaction, 204),
+        ]
+
+    async def list_transactions(self, call: Call) -> schemas.Transactions:
+        """List the open transactions that the caller may describe, the oldest first."""
+        found = await self._gateway.call(call.caller, log_pb2.ListTransactionsRequest())
+        now_ms = self._gateway.log.wall_ms()
+        transactions = [
+            schemas.Transaction(
+                transactional_id=each.transactional_id,
+                state=each.state,
+                producer_id=str(each.producer_id),
+                started_ms=now_ms - each.age_ms,
+                timeout_ms=each.timeout_ms,
+                partition_count=each.partition_count,
+                held_count=each.held_count,
+                partitions=[],
+            )
+            for each in found.transactions
+        ]
+        await asyncio.gather(*(self._add_partitions(call, each) for each in transactions[:DESCRIBED_COUNT_MAX]))
+        return schemas.Transactions(now_ms, transactions)
+
+    async def abort_transaction(self, call: Call, transactional_id: str) -> None:
+        """Abort an open transaction, and fence its producer."""
+        await self._gateway.call(call.caller, log_pb2.AbortTransactionRequest(transactional_id=transactional_id))
+
+    async def _add_partitions(self, call: Call, transaction: schemas.Transaction) -> None:
+        request = log_pb2.DescribeTransactionRequest(transactional_id=transaction.transactional_id)
+        with contextlib.suppress(TransactionNotFound):
+            found = await self._gateway.call(call.caller, request)
+            transaction.partitions = [schemas.PartitionName(each.topic, each.partition) for each in found.partitions]
