@@ -130,8 +130,9 @@ simulate: $(VENV)/installed-dev ## run SEEDS=500 schedules and all seeded and pr
 	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) --full-counts -k 'seed or hypothesis' \
 	    --ignore tests/simulation/test_cluster_simulation.py --timeout 0)
 
-fuzz: $(VENV)/installed-dev ## fuzz the parsers (INPUTS=100000) and the peer port (FRAME_SEEDS=200), and flood nodes with valid requests (FLOOD_SEEDS=3)
+fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000) and the peer port (FRAME_SEEDS=200), and flood nodes with valid requests (FLOOD_SEEDS=3)
 	python -m pytest tests/fuzz/parsers -s --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/system/test_http_api.py -k description --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
 	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --ignore tests/fuzz/flood --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 	python -m pytest tests/fuzz/flood --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 
@@ -156,6 +157,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.storage $(BENCH)
 	python -m benchmarks.compaction $(BENCH)
 	python -m benchmarks.scrape $(BENCH)
+	python -m benchmarks.console $(BENCH)
 	python -m benchmarks.where_time_goes $(BENCH)
 	python -m benchmarks.request_growth
 

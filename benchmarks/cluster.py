@@ -85,13 +85,15 @@ class BenchCluster:
         if with_tls:
             command = [sys.executable, *DISTLOG, "certs", str(root / "pki"), "--hosts", HOST]
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-        keys = list(itertools.product((*NAMES, SPARE), ("grpc", "peer", "kafka", "http")))
+        keys = list(
+            itertools.product((*NAMES, SPARE), ("grpc", "peer", "kafka", "http", "console"))
+        )
         self._ports = dict(zip(keys, free_ports(len(keys)), strict=True))
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._topic_numbers = itertools.count()
 
     def address(self, name: str, protocol: str = "grpc") -> str:
-        """Return the address of a node for "grpc", "peer", "kafka" or "http"."""
+        """Return the address of a node for "grpc", "peer", "kafka", "http" or "console"."""
         return f"{HOST}:{self._ports[name, protocol]}"
 
     def addresses(self, protocol: str = "grpc") -> str:
@@ -111,7 +113,7 @@ class BenchCluster:
         """Start a node."""
         command = [sys.executable, *self._program(name), "serve", "--node-id", name]
         command += ["--data-dir", str(self.root / name), "--listen", self.address(name)]
-        for protocol in ("peer", "kafka", "http"):
+        for protocol in ("peer", "kafka", "http", "console"):
             command += [f"--{protocol}-listen", self.address(name, protocol)]
         command += [*self._formation_flags(name), *self._tls_flags(name), *self._settings]
         with (self.root / f"{name}.out").open("ab") as output:

@@ -70,6 +70,7 @@ def try_it(wheel: Path, directory: Path) -> None:
         "DISTLOG_PEER_LISTEN": f"127.0.0.1:{free_port()}",
         "DISTLOG_KAFKA_LISTEN": f"127.0.0.1:{free_port()}",
         "DISTLOG_HTTP_LISTEN": "none",
+        "DISTLOG_CONSOLE_LISTEN": "none",
     }
     text = (directory / "README.md").read_text("utf-8")
     blocks = re.findall(r"^```\n(.*?)^```", text, re.M | re.S)

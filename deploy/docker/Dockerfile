@@ -38,7 +38,7 @@ ENV PATH=/opt/distlog/bin:$PATH \
     DISTLOG_KAFKA_LISTEN=0.0.0.0:9092
 USER 10001:10001
 VOLUME ["/var/lib/distlog"]
-# gRPC clients, other nodes, monitoring, Kafka clients.
+# gRPC clients, other nodes, monitoring, Kafka clients.  The console shows records, so only DISTLOG_CONSOLE_LISTEN opens it to others.
 EXPOSE 8400 8401 8404 9092
 STOPSIGNAL SIGTERM
 # The container is healthy when /readyz says so.  A script asks, because the image has no curl.  It needs no certificate.

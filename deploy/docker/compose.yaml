@@ -6,6 +6,7 @@
 #
 # All nodes start with the same settings.  Three empty nodes form a cluster once, and rejoin it at every later start.  Clients in this
 # network reach the nodes by name, as `client` does; Kafka clients use n1:9092.  Kafka clients on the host use 127.0.0.1:19092.
+# The console is at http://127.0.0.1:18405.
 #
 # This network has no encryption and no access control.  For production, see docs/operate/deploy.md.
 name: distlog
@@ -31,6 +32,7 @@ x-settings: &settings
   DISTLOG_JOIN: n1:8400,n2:8400,n3:8400
   DISTLOG_EXPECT: "3"
   DISTLOG_INSECURE: "true"
+  DISTLOG_CONSOLE_LISTEN: 0.0.0.0:8405
   # One listener for this network, and one for the published port.
   DISTLOG_KAFKA_LISTEN: 0.0.0.0:9092,0.0.0.0:19092
 
@@ -41,7 +43,7 @@ services:
     environment:
       <<: *settings
       DISTLOG_KAFKA_ADVERTISE: n1:9092,127.0.0.1:19092
-    ports: ["127.0.0.1:19092:19092"]
+    ports: ["127.0.0.1:19092:19092", "127.0.0.1:18405:8405"]
     volumes: ["n1:/var/lib/distlog"]
 
   n2:
@@ -50,7 +52,7 @@ services:
     environment:
       <<: *settings
       DISTLOG_KAFKA_ADVERTISE: n2:9092,127.0.0.1:19093
-    ports: ["127.0.0.1:19093:19092"]
+    ports: ["127.0.0.1:19093:19092", "127.0.0.1:18415:8405"]
     volumes: ["n2:/var/lib/distlog"]
 
   n3:
@@ -59,7 +61,7 @@ services:
     environment:
       <<: *settings
       DISTLOG_KAFKA_ADVERTISE: n3:9092,127.0.0.1:19094
-    ports: ["127.0.0.1:19094:19092"]
+    ports: ["127.0.0.1:19094:19092", "127.0.0.1:18425:8405"]
     volumes: ["n3:/var/lib/distlog"]
 
   # distlog's commands: docker compose run --rm client COMMAND ...

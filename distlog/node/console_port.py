@@ -85,9 +85,9 @@ class ConsolePort:
             *TransactionRoutes(gateway).routes,
             *AccessRoutes(gateway).routes,
         ]
-        self.app = ConsoleApp(gateway, sessions, routes, limits, self._host_names)
+        app = ConsoleApp(gateway, sessions, routes, limits, self._host_names)
         self._server = HttpServer(
-            self.app,
+            app,
             HttpLimits(
                 limits.connection_count_max, limits.request_size_max, limits.exchange_timeout_s
             ),

@@ -9,6 +9,7 @@ from typing import Any
 
 from distlog.cluster.transport.limits import PeerLimits
 from distlog.server.common.limits import ServerLimits
+from distlog.server.http.limits import ConsoleLimits
 from distlog.server.http.listener import HttpLimits
 from distlog.server.kafka.limits import KafkaLimits
 from tests.repo.reference import LIMIT, LIMITS
@@ -26,7 +27,7 @@ def paths(limits: Any, prefix: str) -> Iterator[str]:
 def test_every_limit_is_on_the_page() -> None:
     expected = {
         path.removeprefix("distlog.")
-        for kind in (ServerLimits, KafkaLimits, HttpLimits, PeerLimits)
+        for kind in (ServerLimits, KafkaLimits, HttpLimits, ConsoleLimits, PeerLimits)
         for path in paths(kind(), f"{kind.__module__}.{kind.__name__}")
     }
     missing = expected - set(LIMIT.findall(LIMITS.read_text("utf-8")))

@@ -22,7 +22,9 @@ class Api:
             setattr(self.session, name, value)
 
     def send(self, method: str, path: str, **options: Any) -> requests.Response:
-        return self.session.request(method, f"{self.url}/v1/{path}", timeout=TIMEOUT_S, allow_redirects=False, **options)
+        return self.session.request(
+            method, f"{self.url}/v1/{path}", timeout=TIMEOUT_S, allow_redirects=False, **options
+        )
 
     def call(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
         """Return the JSON of a request that must succeed."""
@@ -49,7 +51,9 @@ class Api:
 
     def events(self, path: str, last_id: str = "", **query: Any) -> Iterator[tuple[str, str, Any]]:
         """Yield the name, the id and the data of each event."""
-        with self.send("GET", path, params=query, headers={"Last-Event-ID": last_id}, stream=True) as response:
+        with self.send(
+            "GET", path, params=query, headers={"Last-Event-ID": last_id}, stream=True
+        ) as response:
             assert response.status_code == 200, response.text
             fields = {}
             for line in response.iter_lines(chunk_size=None):

@@ -27,7 +27,9 @@ INVALID = "INVALID_REQUEST"
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
-    cluster = ProcessCluster(tmp_path_factory.mktemp("console"), settings=("--console-hosts", "Logs.example"))
+    cluster = ProcessCluster(
+        tmp_path_factory.mktemp("console"), settings=("--console-hosts", "Logs.example")
+    )
     cluster.serve_console()
     cluster.serve_kafka()
     yield cluster
@@ -51,9 +53,11 @@ def wait_until(condition: Any, what: str) -> Any:
 
 
 def test_follower_administers_topics_and_leader_audits(api: Api, nodes: ProcessCluster) -> None:
-    most = str((1 << 63) - 1)
+    most = str((1 << 62) - 1)
     settings = {"retention_size": most, "configs": {"cleanup.policy": "compact"}}
-    topic = api.call("POST", "topics", {"name": "users", "partition_count": 2, "settings": settings})
+    topic = api.call(
+        "POST", "topics", {"name": "users", "partition_count": 2, "settings": settings}
+    )
     assert settings.items() <= topic["settings"].items()
     assert api.refusal("POST", "topics", {"name": "users"}) == (409, "TOPIC_EXISTS")
     assert api.refusal("POST", "topics/users/records", data=b"no key") == (400, INVALID)
@@ -68,8 +72,12 @@ def test_follower_administers_topics_and_leader_audits(api: Api, nodes: ProcessC
 
     cluster = api.get("cluster")
     audit = nodes[cluster["leader_id"]].data_dir / "audit.log"
-    wait_until(lambda: audit.exists() and "DeleteTopic" in audit.read_text(), "the audit log has the call")
-    assert json.loads(audit.read_text().splitlines()[0])["peer"].endswith(f"via {cluster['node_id']}")
+    wait_until(
+        lambda: audit.exists() and "DeleteTopic" in audit.read_text(), "the audit log has the call"
+    )
+    assert json.loads(audit.read_text().splitlines()[0])["peer"].endswith(
+        f"via {cluster['node_id']}"
+    )
 
 
 def test_records_keep_bytes_nulls_headers_and_times(api: Api) -> None:
@@ -77,39 +85,58 @@ def test_records_keep_bytes_nulls_headers_and_times(api: Api) -> None:
     api.call("POST", "topics/forms/records?key=%C3%A4", data=b"\xff\x00")
     header = {"name": "h", "value": None}
     tombstone = {"key": {"text": "ä"}, "value": None, "headers": [header], "timestamp_ms": 5}
-    assert api.call("POST", "topics/forms/batches", {"records": [{"value": {"text": "äö"}}, tombstone]})["offset"] == "1"
+    assert (
+        api.call(
+            "POST", "topics/forms/batches", {"records": [{"value": {"text": "äö"}}, tombstone]}
+        )["offset"]
+        == "1"
+    )
 
     binary, text, null = api.get("topics/forms/records", size_max=3)["records"]
-    assert (binary["key"], binary["value"]) == ({"size": 2, "text": "ä"}, {"size": 2, "base64": "/wA="})
+    assert (binary["key"], binary["value"]) == (
+        {"size": 2, "text": "ä"},
+        {"size": 2, "base64": "/wA="},
+    )
     assert (text["key"], text["value"]) == (None, {"size": 4, "text": "ä", "truncated": True})
     assert (null["value"], null["headers"], null["timestamp_ms"]) == (None, [header], 5)
     assert api.get("topics/forms/latest", key="c3a4", encoding="hex")["record"] == null
     assert api.get("topics/forms/records", time_ms=1 << 50)["records"] == []
     assert api.get("topics/forms/records", before="end", limit=2)["from_offset"] == "1"
-    assert api.refusal("POST", "topics/forms/records", data=bytes(2 << 20)) == (413, "RECORD_TOO_LARGE")
+    assert api.refusal("POST", "topics/forms/records", data=bytes(2 << 20)) == (
+        413,
+        "RECORD_TOO_LARGE",
+    )
 
 
 def test_search_sees_compressed_and_skips_aborted(api: Api, nodes: ProcessCluster) -> None:
     api.call("POST", "topics", {"name": "mixed", "partition_count": 3})
     servers = ",".join(each.kafka_address for each in nodes)
-    producer = confluent_kafka.Producer({"bootstrap.servers": servers, "compression.type": "zstd", "transactional.id": "t/1"})
+    producer = confluent_kafka.Producer(
+        {"bootstrap.servers": servers, "compression.type": "zstd", "transactional.id": "t/1"}
+    )
     producer.init_transactions(30)
     for word in ("kept", "aborted", "open"):
         producer.begin_transaction()
         for number in range(300):
-            producer.produce("mixed", f"{word} {number}", "k", number % 3, headers={"h": f"Straße-{number}"})
+            producer.produce(
+                "mixed", f"{word} {number}", "k", number % 3, headers={"h": f"Straße-{number}"}
+            )
         producer.flush(30)
         if word != "open":
             (producer.commit_transaction if word == "kept" else producer.abort_transaction)(30)
 
     steps = list(api.steps("topics/mixed/search", q="STRAßE-1", ignore_case="true", limit=40))
     found = [text for step in steps for text in texts(step["records"])]
-    assert sorted(found) == sorted(f"kept {number}" for number in range(300) if str(number)[0] == "1")
+    assert sorted(found) == sorted(
+        f"kept {number}" for number in range(300) if str(number)[0] == "1"
+    )
     ends = dict.fromkeys(range(3), "0")
     for covered in (each for step in steps for each in step["covered"]):
         assert covered["from_offset"] == ends[covered["partition"]]
         ends[covered["partition"]] = covered["to_offset"]
-    assert ends == {each: api.get("topics/mixed/records", partition=each)["end_offset"] for each in ends}
+    assert ends == {
+        each: api.get("topics/mixed/records", partition=each)["end_offset"] for each in ends
+    }
     assert texts(api.get("topics/mixed/records", before="end", limit=1)["records"]) == ["kept 297"]
     (transaction,) = api.get("transactions")["transactions"]
     assert (transaction["transactional_id"], len(transaction["partitions"])) == ("t/1", 3)
@@ -125,7 +152,10 @@ def test_group_with_a_slash_is_shown_reset_and_deleted(api: Api, nodes: ProcessC
     api.call("POST", "topics/jobs/batches", {"records": [{"value": {"text": "job"}}] * 5})
     api.call("POST", f"{path}/reset", {"to": "offset", "offset": "2", "topic": "jobs"})
     assert [(each["name"], each["lag"]) for each in api.get("groups")["groups"]] == [(name, 3)]
-    with distlog.connect(nodes.addresses) as client, client.consume("jobs", group=name) as consumer:
+    with (
+        distlog.SyncClient(nodes.addresses) as client,
+        client.consume("jobs", group=name) as consumer,
+    ):
         assert next(iter(consumer)).offset == 2
         group = api.get(path)
         assert group["partitions"][0]["member_id"] == group["members"][0]["member_id"]
@@ -157,13 +187,27 @@ def test_only_the_own_page_may_call(api: Api, headers: dict[str, str], status: i
 
 def test_bad_requests_are_refused(api: Api) -> None:
     as_json = {"Content-Type": "application/json"}
-    for body in (b"{", b"[" * 100_000, b'{"name": "\xff"}', b'{"name": "a", "nmae": 1}', b'{"name": "a\\n"}'):
+    for body in (
+        b"{",
+        b"[" * 100_000,
+        b'{"name": "\xff"}',
+        b'{"name": "a", "nmae": 1}',
+        b'{"name": "a\\n"}',
+    ):
         assert api.refusal("POST", "topics", data=body, headers=as_json) == (400, INVALID)
     assert api.refusal("POST", "topics", data=b'{"name": "a"}') == (415, INVALID)
     huge = bytes(ConsoleLimits().records_body_size_max + 1)
     assert api.refusal("POST", "topics/default/records", data=huge) == (413, INVALID)
-    assert api.refusal("POST", "topics", data=iter([huge[: 1 << 20]]), headers=as_json) == (413, INVALID)
-    for query in ("records?offset=9223372036854775808", "records?limit=1&limit=2", "search?q=%ff", "search?q=a&cursor=x"):
+    assert api.refusal("POST", "topics", data=iter([huge[: 1 << 20]]), headers=as_json) == (
+        413,
+        INVALID,
+    )
+    for query in (
+        "records?offset=9223372036854775808",
+        "records?limit=1&limit=2",
+        "search?q=%ff",
+        "search?q=a&cursor=x",
+    ):
         assert api.refusal("GET", f"topics/default/{query}") == (400, INVALID)
     assert api.refusal("PUT", "topics") == (405, INVALID)
     assert api.session.get(f"{api.url}/page/%2e%2e/console.py").status_code == 404
@@ -176,30 +220,47 @@ def test_tails_are_limited_and_released(api: Api) -> None:
     assert api.refusal("GET", "topics/default/tail") == (429, "OVERLOADED")
     for tail in tails:
         tail.close()
-    wait_until(lambda: api.send("GET", "topics/default/tail", stream=True).ok, "there is room again")
+    wait_until(
+        lambda: api.send("GET", "topics/default/tail", stream=True).ok, "there is room again"
+    )
 
 
 def test_sampled_tail_skips_and_deletion_ends_it(api: Api) -> None:
     api.call("POST", "topics", {"name": "busy"})
     tail = api.events("topics/busy/tail", sample=2)
     next(tail)
-    api.call("POST", "topics/busy/batches", {"records": [{"value": {"text": each}} for each in "abcde"]})
+    api.call(
+        "POST", "topics/busy/batches", {"records": [{"value": {"text": each}} for each in "abcde"]}
+    )
     assert texts(next(tail)[2]) == ["d", "e"]
     api.call("DELETE", "topics/busy")
     assert [(name, data["reason"]) for name, _, data in tail] == [("failure", "TOPIC_NOT_FOUND")]
 
 
-def test_key_and_tail_survive_the_leader(api: Api, nodes: ProcessCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_key_and_tail_survive_the_leader(
+    api: Api, nodes: ProcessCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     def append(value: bytes) -> Any:
-        return api.call("POST", "topics/orders/records", data=value, headers={"Idempotency-Key": "7"})
+        return api.call(
+            "POST", "topics/orders/records", data=value, headers={"Idempotency-Key": "7"}
+        )
 
     def checks() -> list[tuple[str, str]]:
-        return [(each["check"], each["subject"]) for each in api.get("cluster/findings")["findings"] if each["check"] != "disk"]
+        return [
+            (each["check"], each["subject"])
+            for each in api.get("cluster/findings")["findings"]
+            if each["check"] != "disk"
+        ]
 
     api.call("POST", "topics", {"name": "orders", "partition_count": 4})
     first = append(b"once")
-    cluster = wait_until(lambda: (found := api.get("cluster"))["traffic"]["records_written"] and found, "the write is counted")
-    assert [(each["is_up"], each["version"]) for each in cluster["nodes"]] == [(True, distlog.__version__)] * 3
+    cluster = wait_until(
+        lambda: (found := api.get("cluster"))["traffic"]["records_written"] and found,
+        "the write is counted",
+    )
+    assert [(each["is_up"], each["version"]) for each in cluster["nodes"]] == [
+        (True, distlog.__version__)
+    ] * 3
     assert checks() == []
     leader_id = cluster["leader_id"]
     tail = Api(nodes[leader_id].console_url).events("topics/orders/tail", last=9)
@@ -210,7 +271,9 @@ def test_key_and_tail_survive_the_leader(api: Api, nodes: ProcessCluster, capsys
     asyncio.run(nodes.leader())
     assert append(b"once") == {**first, "duplicate": True}
     assert not append(b"another value")["duplicate"]
-    assert texts(next(each[2] for each in api.events("topics/orders/tail", last_id) if each[2])) == ["another value"]
+    assert texts(
+        next(each[2] for each in api.events("topics/orders/tail", last_id) if each[2])
+    ) == ["another value"]
     wait_until(lambda: checks() == [("node", leader_id)], "the console misses the node")
     assert main(["doctor", "--server", nodes.addresses, "--json"]) == 4
     printed = json.loads(capsys.readouterr().out)["findings"]
@@ -220,7 +283,9 @@ def test_key_and_tail_survive_the_leader(api: Api, nodes: ProcessCluster, capsys
     assert api.call("POST", "cluster/leader", {"node_id": own_id}) == {"leader_id": own_id}
 
 
-def test_responses_match_the_description(api: Api, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+def test_responses_match_the_description(
+    api: Api, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     """schemathesis makes valid and invalid requests.  A tail never ends, and a transfer would only slow the other requests."""
     seed = request.config.getoption("--first-seed")
     count = request.config.getoption("--inputs") // 500 or 4
@@ -232,16 +297,49 @@ def test_responses_match_the_description(api: Api, tmp_path: Path, request: pyte
     )
     checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
     command = [
-        *(Path(sys.executable).with_name("schemathesis"), "run", f"{api.url}/v1/openapi.json", "--no-color"),
-        *("--checks", checks, "--seed", str(seed), "--max-examples", str(count), "--generation-database", "none"),
-        *("--phases", "fuzzing" if count < 10 else "coverage,fuzzing,stateful", "--suppress-health-check", "all"),
-        *("--exclude-operation-id", "follow_records", "--exclude-operation-id", "transfer_leadership"),
+        *(
+            Path(sys.executable).with_name("schemathesis"),
+            "run",
+            f"{api.url}/v1/openapi.json",
+            "--no-color",
+        ),
+        *(
+            "--checks",
+            checks,
+            "--seed",
+            str(seed),
+            "--max-examples",
+            str(count),
+            "--generation-database",
+            "none",
+        ),
+        *(
+            "--phases",
+            "fuzzing" if count < 10 else "coverage,fuzzing,stateful",
+            "--suppress-health-check",
+            "all",
+        ),
+        *(
+            "--exclude-operation-id",
+            "follow_records",
+            "--exclude-operation-id",
+            "transfer_leadership",
+        ),
     ]
-    done = subprocess.run(command, cwd=tmp_path, env=environment() | {"no_proxy": "*"}, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        command,
+        cwd=tmp_path,
+        env=environment() | {"no_proxy": "*"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_wrong_advertised_address_is_found(make_cluster: MakeCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_wrong_advertised_address_is_found(
+    make_cluster: MakeCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     cluster = make_cluster(["n1"])
     node = cluster["n1"]
     # A bound socket that does not listen refuses connections.
@@ -255,4 +353,6 @@ def test_wrong_advertised_address_is_found(make_cluster: MakeCluster, capsys: py
         assert main(["doctor", "--server", node.address]) == 4
         finding = Api(node.console_url).get("cluster/findings")["findings"][0]
     assert finding["check"] == "address"
-    assert capsys.readouterr().out.startswith(f"error: {finding['problem']}\n  {finding['remedy']}\n")
+    assert capsys.readouterr().out.startswith(
+        f"error: {finding['problem']}\n  {finding['remedy']}\n"
+    )

@@ -16,14 +16,33 @@ DENIED, STRANGER = (403, "NOT_AUTHORIZED"), (401, "NOT_AUTHENTICATED")
 ALICE = {"user": "alice", "password": "correct horse"}
 
 
-def test_callers_keep_their_own_rights_at_a_follower(make_cluster: MakeCluster, tmp_path: Path) -> None:
+def test_callers_keep_their_own_rights_at_a_follower(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
     cluster, pki = make_cluster(["n1", "n2"]), tmp_path / "pki"
-    assert main(["certs", str(pki), "--nodes", "n1,n2", "--clients", "admin", "--hosts", cluster["n1"].host]) == 0
+    assert (
+        main(
+            [
+                "certs",
+                str(pki),
+                "--nodes",
+                "n1,n2",
+                "--clients",
+                "admin",
+                "--hosts",
+                cluster["n1"].host,
+            ]
+        )
+        == 0
+    )
     cluster.secure(pki, "admin")
     cluster.serve_console()
     cluster.start()
     leader_id = asyncio.run(cluster.leader())
-    url, ca = next(each for each in cluster if each.node_id != leader_id).console_url, str(pki / "ca.pem")
+    url, ca = (
+        next(each for each in cluster if each.node_id != leader_id).console_url,
+        str(pki / "ca.pem"),
+    )
     admin = Api(url, verify=ca, cert=(pki / "admin.pem", pki / "admin.key"))
     browser = Api(url, verify=ca)
 
@@ -90,7 +109,10 @@ def check_audit(cluster: ProcessCluster, leader_id: str) -> None:
 
     async def is_recorded() -> bool:
         lines = (cluster[leader_id].data_dir / "audit.log").read_text().split("\n")[:-1]
-        return wanted <= {(each["subject"], each["method"], each["topic"], each["outcome"]) for each in map(json.loads, lines)}
+        return wanted <= {
+            (each["subject"], each["method"], each["topic"], each["outcome"])
+            for each in map(json.loads, lines)
+        }
 
     asyncio.run(until(is_recorded, "the leader has audited the callers"))
 

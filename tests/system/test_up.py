@@ -125,6 +125,7 @@ def test_last_line_shows_next_command(up: Up) -> None:
     assert re.search(r"distlog produce --server [0-9.:,]+ FILE$", lines[-1])
     for node in NODES:
         assert any(f"{node} is ready for clients" in line for line in lines)
+        assert any(f"{node} has a console at http://" in line for line in lines)
 
 
 def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:

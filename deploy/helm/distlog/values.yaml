@@ -29,6 +29,10 @@ insecure: false
 # $(NODE_ID).kafka.example.com:9094.  Route each of these addresses to port 9094 of its pod.  Empty: no such listener.
 kafkaExternalAddress: ""
 
+# The address of the console in each pod.  127.0.0.1:8405 is enough for `kubectl port-forward`, and 0.0.0.0:8405 admits other pods.  Empty:
+# 127.0.0.1:8405 if insecure, and no console with TLS.
+consoleListen: ""
+
 # More flags for `distlog serve`, for example ["--durability=os"].
 extraArgs: []
 # More environment variables, in Kubernetes' format, for example for OpenTelemetry (docs/operate/monitoring.md#traces):

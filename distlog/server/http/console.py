@@ -26,7 +26,8 @@ from starlette.types import Message, Receive, Scope, Send
 
 from distlog.api.status import CODES
 from distlog.cluster.replica.replicated_log import STOP_RETRY_DELAY_S
-from distlog.errors import DistlogError, InternalError, ShuttingDown
+from distlog.errors import DistlogError, InternalError, NoLeader, OutcomeUnknown, ShuttingDown
+from distlog.server.common.deadlines import RETRY_DELAY_S
 from distlog.server.grpc.calls import INCIDENT_ID_SIZE
 from distlog.server.http.gateway import Gateway
 from distlog.server.http.limits import ConsoleLimits, Quota
@@ -163,6 +164,9 @@ class ConsoleApp:
                 exc_info=error,
             )
             error = InternalError(incident_id)
+        if isinstance(error, OutcomeUnknown) and request.method == "GET":
+            # A read has no outcome, so the caller can simply repeat it.
+            error = NoLeader(error.cause, RETRY_DELAY_S)
         status = status_of(error)
         headers: dict[str, Any] = {"retry-after": "1"} if status in (429, 503) else {}
         if status == 401:

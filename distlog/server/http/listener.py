@@ -206,6 +206,8 @@ class HttpConnection(H11Protocol):
             # uvicorn waits for room before it writes, so this returns when the client has taken most of the body.
             await send({"type": BODY, "more_body": True})
             if message.get("more_body"):
+                # After a disconnect, `send` returns at once, and only a pause lets the interruption in.
+                await asyncio.sleep(0)
                 self.activity = Activity.STREAMING
                 self._expect_within(None)
                 if self._is_last:

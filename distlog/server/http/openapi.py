@@ -49,6 +49,7 @@ def _operation(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
         "parameters": _parameters(route, schemas),
         "responses": {
             str(route.status): {"description": "Done.", **_content(route.types["return"])},
+            "431": {"description": "The head is too large.", "content": {"text/plain": {}}},
             "default": {"description": "Refused or failed.", **_content(Error)},
         },
     }

@@ -9,6 +9,7 @@ format stores keys, values and headers as they are, and a compressed batch is un
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -215,7 +216,11 @@ def select_records(
             if is_kafka:
                 records, size = records_if(batch.frames[start:stop], first, wanted.may_match)
                 unpacked_size += size
-                records = reversed(list(records)) if scan.is_backward else records
+                if scan.is_backward:
+                    matches = (
+                        each for each in records if each.offset in rest and wanted.matches(each)
+                    )
+                    records = reversed(deque(matches, maxlen=budget.count))
             else:
                 offsets = range(max(first, rest.start), min(end, rest.stop))
                 records = _block_records(batch, order(offsets), wanted.may_match)

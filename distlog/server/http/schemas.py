@@ -33,7 +33,7 @@ def int64(field: str, text: str) -> int:
     return int(text)
 
 
-class Input(Struct, forbid_unknown_fields=True):
+class Input(Struct, forbid_unknown_fields=True, gc=False):
     """A query or a body.  A misspelt field must not pass unnoticed."""
 
 

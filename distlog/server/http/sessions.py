@@ -68,7 +68,9 @@ class Sessions:
         address = address_text(*request.client) if request.client else "unknown"
         caller = Caller(subject, f"http:{address}", tls is not None)
         if self._gate.has_users and (header := request.headers.get("authorization")):
-            return self._as_user(caller, await log_in(self._gate, parse_basic(header), method, caller))
+            return self._as_user(
+                caller, await log_in(self._gate, parse_basic(header), method, caller)
+            )
         if token := request.cookies.get(self._cookie_name(request)):
             key = _key_of(token)
             if session := self._find(key):

@@ -17,14 +17,37 @@ from tests.fuzz.parsers.parser import Parser, msgpack_field, text_field
 
 
 def cursor_field(text: str, source: Random) -> str:
-    return base64.urlsafe_b64encode(msgpack_field(base64.urlsafe_b64decode(text + "=="), source)).decode()
+    return base64.urlsafe_b64encode(
+        msgpack_field(base64.urlsafe_b64decode(text + "=="), source)
+    ).decode()
 
 
 def console_parsers() -> list[Parser[Any]]:
-    calls = (relay.Ask(1, relay.RelayedCall("status", "alice", "h:1", b"x")), relay.Reply(1, b"", "NO_LEADER", {"problem": "none"}))
+    calls = (
+        relay.Ask(1, relay.RelayedCall("status", "alice", "h:1", b"x")),
+        relay.Reply(1, b"", "NO_LEADER", {"problem": "none"}),
+    )
     return [
-        Parser("cursor of a search", [SearchCursor(4, 2, 1, (5, 9), (0, 3)).text()], parse_cursor, (InvalidRequest,), cursor_field),
+        Parser(
+            "cursor of a search",
+            [SearchCursor(4, 2, 1, (5, 9), (0, 3)).text()],
+            parse_cursor,
+            (InvalidRequest,),
+            cursor_field,
+        ),
         Parser("id of an event", ["4:0,17,3"], parse_event_id, (InvalidRequest,), text_field(":,")),
-        Parser("Basic authentication", ["Basic YWxpY2U6cGFzcw=="], parse_basic, (NotAuthenticated,), text_field(" =")),
-        Parser("relayed call", [msgspec.msgpack.encode(each) for each in calls], lambda data: relay.decode(data, "n2"), (PeerRefused,), msgpack_field),
+        Parser(
+            "Basic authentication",
+            ["Basic YWxpY2U6cGFzcw=="],
+            parse_basic,
+            (NotAuthenticated,),
+            text_field(" ="),
+        ),
+        Parser(
+            "relayed call",
+            [msgspec.msgpack.encode(each) for each in calls],
+            lambda data: relay.decode(data, "n2"),
+            (PeerRefused,),
+            msgpack_field,
+        ),
     ]

@@ -11,6 +11,7 @@ import pytest
 
 from benchmarks import (
     clients,
+    console,
     many_clients,
     operations,
     overhead,
@@ -27,6 +28,7 @@ from benchmarks.program import Bench, Section
 SECTIONS = {
     **{f"storage-{name}": section for name, section in storage.SECTIONS.items()},
     "scrape": scrape.SECTIONS["pages"],
+    "console-records": console.records,
     "clients-compression": clients.compression,
     "rebalance-consumer": rebalance.SECTIONS["consumer"],
     "many_clients-commits": many_clients.commits,

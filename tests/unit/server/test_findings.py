@@ -15,19 +15,42 @@ NAMES = ("n1", "n2", "n3")
 
 def healthy() -> dict[str, NodeAnswer]:
     members = [
-        log_pb2.MemberStatus(node_id=name, connected=True, client_address=f"{name}:1", peer_address=f"{name}:2", level_max=4)
+        log_pb2.MemberStatus(
+            node_id=name,
+            connected=True,
+            client_address=f"{name}:1",
+            peer_address=f"{name}:2",
+            level_max=4,
+        )
         for name in NAMES
     ]
-    vitals = log_pb2.Vitals(time_ms=NOW_MS, disk_size=50 * GIB, certificate_expires_ms=NOW_MS + 30 * DAY_MS)
-    shared = {"leader_id": "n1", "members": members, "version": "1", "disk_free": 9 * GIB, "vitals": vitals}
+    vitals = log_pb2.Vitals(
+        time_ms=NOW_MS, disk_size=50 * GIB, certificate_expires_ms=NOW_MS + 30 * DAY_MS
+    )
+    shared = {
+        "leader_id": "n1",
+        "members": members,
+        "version": "1",
+        "disk_free": 9 * GIB,
+        "vitals": vitals,
+    }
     return {
-        name: NodeAnswer(log_pb2.StatusResponse(node_id=name, role="leader" if name == "n1" else "follower", **shared), NOW_MS, NOW_MS)
+        name: NodeAnswer(
+            log_pb2.StatusResponse(
+                node_id=name, role="leader" if name == "n1" else "follower", **shared
+            ),
+            NOW_MS,
+            NOW_MS,
+        )
         for name in NAMES
     }
 
 
 def found(answers: dict[str, NodeAnswer], *groups: log_pb2.GroupSummary) -> list[str]:
-    return [f"{each.severity} {each.check} {each.subject}".strip() for each in examine(Survey(answers), {}, groups)]
+    return [
+        f"{each.severity} {each.check} {each.subject}".strip()
+        for each in examine(Survey(answers), {}, groups)
+    ]
 
 
 @pytest.mark.parametrize(
@@ -75,6 +98,9 @@ def test_old_node_that_cannot_answer_is_a_mixed_version() -> None:
 
 
 def test_stuck_groups_are_named_up_to_a_limit() -> None:
-    slow, stuck = log_pb2.GroupSummary(group="slow", stalled_ms=9000), log_pb2.GroupSummary(group="g", stalled_ms=DAY_MS)
+    slow, stuck = (
+        log_pb2.GroupSummary(group="slow", stalled_ms=9000),
+        log_pb2.GroupSummary(group="g", stalled_ms=DAY_MS),
+    )
     assert found(healthy(), slow, stuck) == ["warning group g"]
     assert len(found(healthy(), *[stuck] * 1000)) == 21

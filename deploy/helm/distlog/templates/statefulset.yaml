@@ -81,6 +81,9 @@ spec:
             - --listen=0.0.0.0:8400
             - --peer-listen=0.0.0.0:8401
             - --http-listen=0.0.0.0:8404
+            {{- with .Values.consoleListen }}
+            - --console-listen={{ . }}
+            {{- end }}
             {{- with .Values.kafkaExternalAddress }}
             - --kafka-listen=0.0.0.0:9092,0.0.0.0:9094
             - --kafka-advertise=$(NODE_ID).{{ include "distlog.nodes" $ }}.{{ $.Release.Namespace }}.svc:9092,{{ . }}

@@ -25,6 +25,8 @@ STATUS = "status"
 # How long a survey waits for a node, and how long viewers share it.
 ANSWER_TIMEOUT_S = 1.0
 SURVEY_AGE_MAX_S = 0.9
+# A leader that hangs must not hide the other findings.
+GROUPS_TIMEOUT_S = 5.0
 # Each probe of an advertised address may leave a line in that node's log.
 PROBE_AGE_MAX_S = 60.0
 
@@ -90,10 +92,11 @@ class ClusterRoutes:
         survey, unreachable = await self._survey.get(), await self._probes.get()
         groups = log_pb2.ListGroupsResponse()
         if survey.status.leader_id:
-            with contextlib.suppress(DistlogError):
-                groups = await self._gateway.call(
-                    call.caller, log_pb2.ListGroupsRequest(finds_stalls=True)
-                )
+            with contextlib.suppress(DistlogError, TimeoutError):
+                async with asyncio.timeout(GROUPS_TIMEOUT_S):
+                    groups = await self._gateway.call(
+                        call.caller, log_pb2.ListGroupsRequest(finds_stalls=True)
+                    )
         return schemas.Findings(examine(survey, unreachable, groups.groups))
 
     async def transfer_leadership(self, call: Call, body: schemas.LeaderChange) -> schemas.Leader:

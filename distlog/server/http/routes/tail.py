@@ -90,10 +90,13 @@ class TailRoutes:
         positions: dict[TopicPartition, int],
         write: Write,
     ) -> None:
-        async def send(records: list[schemas.Record]) -> None:
+        def check() -> None:
             call.caller.check_current()
             if self._log.topic_id(topic) != topic_id:
                 raise TopicNotFound(f"{topic} with id {topic_id}")
+
+        async def send(records: list[schemas.Record]) -> None:
+            check()
             await write(
                 event("records", records, f"{topic_id}:{','.join(map(str, positions.values()))}")
             )
@@ -102,6 +105,7 @@ class TailRoutes:
         async with access.watched(), self._gateway.services.streams.open():
             await send([])
             while True:
+                check()
                 for name in self._partitions(topic, query):
                     positions.setdefault(name, 0)
                 behind = [
@@ -111,7 +115,7 @@ class TailRoutes:
                     await send(await self._next_records(name, positions, query, len(behind)))
                 if query.sample or not any(map(self._is_behind, positions, positions.values())):
                     await asyncio.sleep(SAMPLE_PAUSE_S if query.sample and behind else PAUSE_S)
-                    await self._wait(call, positions, write)
+                    await self._wait(positions, write)
 
     def _is_behind(self, name: TopicPartition, offset: int) -> bool:
         return offset < self._scanner.readable(name).stop
@@ -137,12 +141,11 @@ class TailRoutes:
             name.partition, reversed(scan.records) if is_backward else scan.records, query.size_max
         )
 
-    async def _wait(self, call: Call, positions: dict[TopicPartition, int], write: Write) -> None:
+    async def _wait(self, positions: dict[TopicPartition, int], write: Write) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(IDLE_S):
                 await self._log.wait_for_any(positions)
                 return
-        call.caller.check_current()
         await write(b":\n\n")
 
 

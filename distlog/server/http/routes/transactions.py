@@ -40,15 +40,21 @@ class TransactionRoutes:
             )
             for each in found.transactions
         ]
-        await asyncio.gather(*(self._add_partitions(call, each) for each in transactions[:DESCRIBED_COUNT_MAX]))
+        await asyncio.gather(
+            *(self._add_partitions(call, each) for each in transactions[:DESCRIBED_COUNT_MAX])
+        )
         return schemas.Transactions(now_ms, transactions)
 
     async def abort_transaction(self, call: Call, transactional_id: str) -> None:
         """Abort an open transaction, and fence its producer."""
-        await self._gateway.call(call.caller, log_pb2.AbortTransactionRequest(transactional_id=transactional_id))
+        await self._gateway.call(
+            call.caller, log_pb2.AbortTransactionRequest(transactional_id=transactional_id)
+        )
 
     async def _add_partitions(self, call: Call, transaction: schemas.Transaction) -> None:
         request = log_pb2.DescribeTransactionRequest(transactional_id=transaction.transactional_id)
         with contextlib.suppress(TransactionNotFound):
             found = await self._gateway.call(call.caller, request)
-            transaction.partitions = [schemas.PartitionName(each.topic, each.partition) for each in found.partitions]
+            transaction.partitions = [
+                schemas.PartitionName(each.topic, each.partition) for each in found.partitions
+            ]

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest abc90e93d6596dc7ee7d20677a818b97a444a6ebabe3c52b7d5fa89c0d19be5e
+# By Helm from the chart with the digest 2ffad2df8671c84503b0403204e70b5a08d9e60c39af81d82737cf2a279e6b36
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -180,6 +180,7 @@ spec:
             - --listen=0.0.0.0:8400
             - --peer-listen=0.0.0.0:8401
             - --http-listen=0.0.0.0:8404
+            - --console-listen=127.0.0.1:8405
             - --kafka-listen=0.0.0.0:9092,0.0.0.0:9094
             - --kafka-advertise=$(NODE_ID).distlog-nodes.default.svc:9092,$(NODE_ID).kafka.example.com:9094
             - --advertise=$(NODE_ID).distlog-nodes.default.svc:8400
@@ -287,6 +288,7 @@ notes: |
     kubectl --namespace default exec distlog-0 -- distlog cluster status --server distlog.default.svc:8400 --tls-ca /etc/distlog/tls/ca.pem --tls-cert /etc/distlog/tls/distlog-0.pem --tls-key /etc/distlog/tls/distlog-0.key
   
   Clients in the cluster connect to distlog.default.svc:8400, and Kafka clients to port 9092 there.
+  For the console, forward port 8405 of distlog-0 with `kubectl port-forward`.
 ---
 # Source: distlog/templates/service-monitor.yaml
 apiVersion: monitoring.coreos.com/v1

@@ -16,7 +16,9 @@ class Pair:
 
     def __init__(self) -> None:
         self.takes_calls: dict[str, bool | None] = {"a": True, "b": True}
-        self.relays = {name: Relay(partial(self._send, name), self.takes_calls.get) for name in "ab"}
+        self.relays = {
+            name: Relay(partial(self._send, name), self.takes_calls.get) for name in "ab"
+        }
         self.relays["b"].serve = self._serve
         self.served: list[str] = []
         self.is_stuck = asyncio.Event()
@@ -44,8 +46,13 @@ def test_response_and_error_come_back() -> None:
         asyncio.run(Pair().ask("refused"))
 
 
-@pytest.mark.parametrize(("name", "takes_calls", "error"), [("b", None, NoLeader), ("b", False, UpgradeNeeded), ("a", None, NoLeader)])
-def test_only_current_members_take_part(name: str, takes_calls: bool | None, error: type[Exception]) -> None:
+@pytest.mark.parametrize(
+    ("name", "takes_calls", "error"),
+    [("b", None, NoLeader), ("b", False, UpgradeNeeded), ("a", None, NoLeader)],
+)
+def test_only_current_members_take_part(
+    name: str, takes_calls: bool | None, error: type[Exception]
+) -> None:
     pair = Pair()
     pair.takes_calls[name] = takes_calls
     with pytest.raises(error):

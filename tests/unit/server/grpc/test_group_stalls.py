@@ -20,7 +20,12 @@ def test_stall_counts_from_the_later_of_record_and_commit() -> None:
 
         async def stalled_s_after(pause_s: float) -> int:
             await asyncio.sleep(pause_s)
-            return round(await cluster.leader().ask(lambda log: stalled_ms(log, log.groups.describe("g"), ["jobs"])) / 1000)
+            return round(
+                await cluster.leader().ask(
+                    lambda log: stalled_ms(log, log.groups.describe("g"), ["jobs"])
+                )
+                / 1000
+            )
 
         async with client_of(cluster) as client:
             await client.create_topic("jobs")

@@ -1,4 +1,4 @@
-"""The monitoring port's HTTP server: its responses and its limits."""
+"""The HTTP server: its limits, and the responses of the monitoring port."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import Any
 
 import pytest
 
@@ -250,3 +251,32 @@ def test_address_in_use_error_names_flag() -> None:
         assert "choose another --http-listen" in str(caught.value)
 
     serve(body)
+
+
+@pytest.mark.parametrize("method", [b"POST", b"GET"], ids=["a slow body", "an unread stream"])
+def test_slow_client_is_cut_off(method: bytes) -> None:
+    async def body(serving: Serving) -> None:
+        ended = asyncio.Event()
+
+        async def app(scope: Any, receive: Any, send: Any) -> None:
+            try:
+                while scope["method"] == "POST":
+                    if (await receive())["type"] == "http.disconnect":
+                        return
+                await send({"type": "http.response.start", "status": 200, "headers": []})
+                while True:
+                    await send(
+                        {"type": "http.response.body", "body": bytes(1 << 20), "more_body": True}
+                    )
+            finally:
+                ended.set()
+
+        serving.server.app = app
+        _, writer = await serving.open()
+        writer.write(
+            method + b" / HTTP/1.1\r\nHost: n1\r\nContent-Length: %d\r\n\r\n" % (method == b"POST")
+        )
+        await ended.wait()
+        writer.close()
+
+    serve(body, HttpLimits(exchange_timeout_s=0.2))

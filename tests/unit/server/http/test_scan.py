@@ -32,7 +32,11 @@ class ListLog:
         self.start = self.end = 0
         for _ in range(40):
             block = self._block()
-            self.batches.append(StoredBatch(self.end, block.record_count, block.attributes, 1, 1, 1, 0, bytes(block.frames)))
+            self.batches.append(
+                StoredBatch(
+                    self.end, block.record_count, block.attributes, 1, 1, 1, 0, bytes(block.frames)
+                )
+            )
             self.end += block.record_count
 
     def _block(self) -> Block:
@@ -40,15 +44,30 @@ class ListLog:
         kind, count = random.randrange(4), random.choice([1, 3, 70])
         if kind == 0:
             layout = ["".join(random.choices("r-", k=count)), "xx", "-r-"]
-            self.values |= {self.end + at: b"%d" % (self.end + at) for at, each in enumerate("".join(layout)) if each == "r"}
+            self.values |= {
+                self.end + at: b"%d" % (self.end + at)
+                for at, each in enumerate("".join(layout))
+                if each == "r"
+            }
             return numbered_block(self.end, layout)
-        values = [b"%d" % random.randrange(300) + bytes(random.choice([0, 0, 900])) for _ in range(count + 1)]
+        values = [
+            b"%d" % random.randrange(300) + bytes(random.choice([0, 0, 900]))
+            for _ in range(count + 1)
+        ]
         self.values |= dict(enumerate(values, self.end))
         if kind == 1:
             codec = random.randrange(5)
-            return Block.join([Block.from_kafka(kafka_batch(each, codec=codec)) for each in (values[:1], values[1:])])
+            return Block.join(
+                [
+                    Block.from_kafka(kafka_batch(each, codec=codec))
+                    for each in (values[:1], values[1:])
+                ]
+            )
         if kind == 2:
-            return Block.from_records([log_pb2.Record(value=each).SerializeToString() for each in values], ATTRIBUTE_STRUCTURED)
+            return Block.from_records(
+                [log_pb2.Record(value=each).SerializeToString() for each in values],
+                ATTRIBUTE_STRUCTURED,
+            )
         return Block.from_records(values)
 
     def extent(self, name: TopicPartition) -> LogExtent:
@@ -64,7 +83,9 @@ class ListLog:
 
 
 @pytest.mark.parametrize("is_backward", [False, True])
-def test_steps_cover_the_range_and_miss_nothing(seed: int, is_backward: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_steps_cover_the_range_and_miss_nothing(
+    seed: int, is_backward: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     random = Random(seed)
     monkeypatch.setattr(scan_module, "UNPACKED_SIZE_MAX", random.choice([1, 1 << 20]))
     log: Any = ListLog(random)
@@ -78,8 +99,14 @@ def test_steps_cover_the_range_and_miss_nothing(seed: int, is_backward: bool, mo
             count = random.choice([1, 7, 1000])
             budget = Budget(count, random.choice([500, 1 << 20]), random.choice([0, float("inf")]))
             scan = await Scanner(log, log).scan(NAME, rest, wanted, budget, is_backward=is_backward)
-            expected = [(at, log.values[at]) for at in scan.covered if at in log.values and needle in log.values[at]]
-            assert [(each.offset, each.value) for each in scan.records] == expected[:: -1 if is_backward else 1]
+            expected = [
+                (at, log.values[at])
+                for at in scan.covered
+                if at in log.values and needle in log.values[at]
+            ]
+            assert [(each.offset, each.value) for each in scan.records] == expected[
+                :: -1 if is_backward else 1
+            ]
             assert len(expected) <= count
             began, ended = (scan.covered.start, scan.covered.stop)[:: -1 if is_backward else 1]
             assert began == position != ended
@@ -105,6 +132,13 @@ def test_steps_cover_the_range_and_miss_nothing(seed: int, is_backward: bool, mo
         ("abc", "value", {}, False),
     ],
 )
-def test_filter_looks_only_where_asked(needle: str, within: str, options: dict[str, bool], is_found: bool) -> None:
-    record = scan_module.KafkaRecord(0, b"\xff\xc3" + "ärger".encode(), b"user", (("none", None), ("trace", b"abc")), 0)
-    assert filter_for(needle.encode(), within, **{"exact": False, **options}).matches(record) == is_found
+def test_filter_looks_only_where_asked(
+    needle: str, within: str, options: dict[str, bool], is_found: bool
+) -> None:
+    record = scan_module.KafkaRecord(
+        0, b"\xff\xc3" + "ärger".encode(), b"user", (("none", None), ("trace", b"abc")), 0
+    )
+    assert (
+        filter_for(needle.encode(), within, **{"exact": False, **options}).matches(record)
+        == is_found
+    )
