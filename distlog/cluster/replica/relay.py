@@ -103,7 +103,8 @@ class Relay:
         key = node_id, self._number
         if not self._sent(node_id, Ask(self._number, call)):
             raise Overloaded(f"the connection to {node_id}", CALL_SIZE_MAX)
-        future = self._asked[key] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
+        self._asked[key] = future
         try:
             await asyncio.wait([future], timeout=timeout_s)
         finally:

@@ -62,7 +62,7 @@ class Survey:
 
     @property
     def members(self) -> Sequence[log_pb2.MemberStatus]:
-        return self.status.members
+        return list(self.status.members)
 
     def addresses(self) -> Iterator[tuple[str, str, str]]:
         """Yield each advertised address of the nodes that are up, after its node and its flag."""

@@ -40,7 +40,8 @@ class GroupRoutes:
     async def describe_group(self, call: Call, group: str) -> schemas.Group:
         """Describe the members, the offsets and the lag of a group."""
         found = await self._gateway.call(call.caller, log_pb2.DescribeGroupRequest(group=group))
-        members, owners = [], {}
+        members = []
+        owners: dict[tuple[str, int], str] = {}
         for member in found.members:
             owned = [
                 schemas.PartitionName(each.topic, each.partition) for each in member.partitions
