@@ -31,6 +31,8 @@ from distlog.storage.stored_batch import StoredBatch
 READ_SIZE_MIN, READ_SIZE_MAX = 16 << 10, 256 << 10
 # The event loop decodes so many records itself, unless they are in Kafka batches, which may be compressed.
 AT_ONCE_COUNT_MAX = 500
+# Without a filter, it decodes only those that it returns, and merely splits the others.
+SPLIT_AT_ONCE_COUNT_MAX = 10_000
 # One job of the worker ends with the batch that reaches this size when unpacked.
 UNPACKED_SIZE_MAX = 4 << 20
 # A record or a header counts this much more than its bytes.
@@ -53,7 +55,10 @@ def filter_for(needle: bytes, within: str, *, exact: bool, ignore_case: bool = F
     """Return the filter of a search.  within: any, key, value or headers.  With `ignore_case`, the needle must be UTF-8."""
     contains: Callable[[bytes], Any] = lambda data: needle in data  # noqa: E731
     equals: Callable[[bytes], Any] = needle.__eq__
-    if ignore_case:
+    if ignore_case and needle.isascii():
+        lower = needle.lower()
+        contains, equals = lambda data: lower in data.lower(), lambda data: lower == data.lower()
+    elif ignore_case:
         import re2
 
         options = re2.Options()
@@ -61,14 +66,16 @@ def filter_for(needle: bytes, within: str, *, exact: bool, ignore_case: bool = F
         pattern = re2.compile(needle, options)
         contains, equals = pattern.search, pattern.fullmatch
     test = equals if exact else contains
+    in_key, in_value, in_headers = (within in ("any", each) for each in ("key", "value", "headers"))
 
     def matches(record: KafkaRecord) -> bool:
-        if within in ("any", "key") and record.key is not None and test(record.key):
+        _, value, key, headers, _ = record
+        if in_key and key is not None and test(key):
             return True
-        if within in ("any", "value") and record.value is not None and test(record.value):
+        if in_value and value is not None and test(value):
             return True
-        if within in ("any", "headers"):
-            for name, value in record.headers:
+        if in_headers and headers:
+            for name, value in headers:
                 if test(name.encode()) or (value is not None and test(value)):
                     return True
         return False
@@ -188,7 +195,8 @@ class Scanner:
             if each.attributes & ATTRIBUTE_KAFKA or wanted.may_match(each.frames)
         ]
         select = partial(select_records, candidates, scan, wanted, budget)
-        is_slow = sum(each.record_count for each in candidates) > AT_ONCE_COUNT_MAX or any(
+        count_max = SPLIT_AT_ONCE_COUNT_MAX if wanted is EVERYTHING else AT_ONCE_COUNT_MAX
+        is_slow = sum(each.record_count for each in candidates) > count_max or any(
             each.attributes & ATTRIBUTE_KAFKA or len(each.frames) > READ_SIZE_MAX
             for each in candidates
         )
@@ -225,7 +233,7 @@ def select_records(
                 offsets = range(max(first, rest.start), min(end, rest.stop))
                 records = _block_records(batch, order(offsets), wanted.may_match)
             for record in records:
-                if record.offset in rest and wanted.matches(record):
+                if wanted.matches(record) and record.offset in rest:
                     scan.records.append(record)
                     budget.spend(record)
                     if not budget.has_room:

@@ -125,6 +125,8 @@ def test_steps_cover_the_range_and_miss_nothing(
         ("ä.ger", "value", {"ignore_case": True}, False),
         ("ärger", "key", {}, False),
         ("use", "key", {}, True),
+        ("Ärger", "key", {"exact": True, "ignore_case": True}, False),
+        ("TRAC", "any", {"ignore_case": True}, True),
         ("use", "key", {"exact": True}, False),
         ("USER", "key", {"exact": True, "ignore_case": True}, True),
         ("trace", "headers", {"exact": True}, True),
