@@ -100,10 +100,7 @@ class Node:
             events=self,
         )
         self.peers = self._known_peers.peers
-        self.relay = Relay(
-            lambda node_id, payload: self.peers.send(node_id, Channel.CALLS, GROUP, payload),
-            self._known_peers.takes_calls,
-        )
+        self.relay = Relay(self._send_call, self._known_peers.takes_calls)
         self.discovery = NodeDiscovery(
             settings, interfaces, self._known_peers, lambda: self.replica
         )
@@ -113,7 +110,18 @@ class Node:
         # Fails when the node cannot continue, with the reason.
         self.failed: asyncio.Future[None] = self._loop.create_future()
         self._read_worker = self._worker("read")
-        self.replicated_log = ReplicatedLog(
+        self.replicated_log = self._make_log()
+        self.leaving = LeaveProcess(
+            settings, interfaces, self.replicated_log, self.discovery, lambda: self.replica
+        )
+        self.replicated_log.leave = self.leaving.leave
+        self.files: FileChannel | None = None
+        # The replacement of the state by a snapshot, while it runs.
+        self._installing: asyncio.Task[bool] | None = None
+
+    def _make_log(self) -> ReplicatedLog:
+        settings, interfaces = self.settings, self._interfaces
+        log = ReplicatedLog(
             node_id=settings.node_id,
             clock=interfaces.clock,
             read_worker=self._read_worker,
@@ -127,16 +135,13 @@ class Node:
                 free_size=lambda: self.disk_free_size() - settings.reserve_size // 4,
             ),
         )
-        self.replicated_log.invite = self._known_peers.invite
-        self.replicated_log.kafka_address_of = self._known_peers.kafka_address_of
-        self.replicated_log.lost_kafka_address_of = self._known_peers.lost_kafka_address_of
-        self.leaving = LeaveProcess(
-            settings, interfaces, self.replicated_log, self.discovery, lambda: self.replica
-        )
-        self.replicated_log.leave = self.leaving.leave
-        self.files: FileChannel | None = None
-        # The replacement of the state by a snapshot, while it runs.
-        self._installing: asyncio.Task[bool] | None = None
+        log.invite = self._known_peers.invite
+        log.kafka_address_of = self._known_peers.kafka_address_of
+        log.lost_kafka_address_of = self._known_peers.lost_kafka_address_of
+        return log
+
+    def _send_call(self, node_id: str, payload: bytes) -> bool:
+        return self.peers.send(node_id, Channel.CALLS, GROUP, payload)
 
     def _worker(self, name: str) -> Worker:
         worker = self._interfaces.make_worker(f"{self.settings.node_id}-{name}")

@@ -171,8 +171,7 @@ async def _run(
         spans=tracing.counts,
     )
     console = make_console(config, node, authorization, listener, credentials)
-    port = await listener.start()
-    address = client_address(config, port)
+    address = client_address(config, await listener.start())
     _say_what_starts(config)
     try:
         if config.http_listen is not None:
@@ -184,9 +183,7 @@ async def _run(
         authorization.start()
     except BaseException:
         # Otherwise gRPC prints a traceback below the line with the error.
-        await listener.stop(0)
-        await kafka.stop(0)
-        await console.stop(0)
+        await asyncio.gather(listener.stop(0), kafka.stop(0), console.stop(0))
         monitor.stop()
         raise
     _announce_when_ready(node, config, address, kafka_address, url, announce)

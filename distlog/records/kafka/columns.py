@@ -70,7 +70,7 @@ class ColumnReader:
         offset_count: as in `read_records`.  Raises Malformed unless all are well-formed.
         """
         try:
-            starts, end = self._record_starts(position, count)
+            starts, end = self.record_starts(position, count)
             sizes, at = self._varints(starts)
             ends = at + sizes
             _require(int(sizes.min()) >= 0 and bool((starts[1:] == ends[:-1]).all()))
@@ -105,7 +105,7 @@ class ColumnReader:
             found[row] = None
         return found
 
-    def _record_starts(self, position: int, count: int) -> tuple[Numbers, int]:
+    def record_starts(self, position: int, count: int) -> tuple[Numbers, int]:
         """Return where each record begins, and where the last one ends, as far as their sizes say so."""
         starts = np.empty(count, dtype=np.int64)
         done, guess_count, walk_count = 0, WALK_COUNT_MIN, WALK_COUNT_MIN

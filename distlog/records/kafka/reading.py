@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import compress, dropwhile, pairwise, repeat, takewhile
+from functools import partial
+from itertools import chain, compress, dropwhile, pairwise, repeat, takewhile
 from typing import NamedTuple, Protocol
 
 import numpy as np
@@ -29,6 +30,9 @@ from distlog.records.kafka.header import CODEC_MASK, CONTROL, HEADER, HEADER_SIZ
 from distlog.records.kafka.records import Headers, KafkaRecord, read_records
 from distlog.records.kafka.refusals import BatchMalformed
 from distlog.records.kafka.unpacking import UNPACKED_SIZE_MAX, unpack
+
+# `records_if` decodes runs of so many records.  That takes about this many times longer for a record than decoding the whole batch.
+RUN_COUNT, RUN_COST = 8, 3
 
 
 class StoredRecords(Protocol):
@@ -179,9 +183,29 @@ def records_from(stored: StoredRecords, offset: int, size_max: int) -> ReadRecor
 def records_if(
     batch: bytes, base_offset: int, is_wanted: Callable[[bytes], object]
 ) -> tuple[Iterable[KafkaRecord], int]:
-    """Return the records of one Kafka batch, and their unpacked size.  Decode none unless `is_wanted` accepts their unpacked bytes."""
+    """Return records of one Kafka batch, and its unpacked size.  Leave out runs of records whose bytes `is_wanted` refuses."""
     unpacked = _unpacked(batch)
-    return _records(unpacked, base_offset) if is_wanted(unpacked.data) else (), len(unpacked.data)
+    data, position, count, offset_count, first_timestamp = unpacked
+    if not is_wanted(data):
+        return (), len(data)
+    if count >= RUN_COUNT * RUN_COST:
+        bounds = [
+            *ColumnReader(data).record_starts(position, count)[0][::RUN_COUNT].tolist(),
+            len(data),
+        ]
+        runs = [
+            (number * RUN_COUNT, start)
+            for number, (start, end) in enumerate(pairwise(bounds))
+            if is_wanted(data[start:end])
+        ]
+        if len(runs) * RUN_COST < len(bounds):
+            read = partial(read_records, data, offset_count=offset_count)
+            found = (
+                read(start, min(RUN_COUNT, count - index), base_offset, first_timestamp, index)[0]
+                for index, start in runs
+            )
+            return chain.from_iterable(found), len(data)
+    return _records(unpacked, base_offset), len(data)
 
 
 def first_at_or_after(stored: StoredRecords, timestamp_ms: int) -> tuple[int, int] | None:

@@ -122,7 +122,7 @@ def examine(
 
 def _leader(survey: Survey) -> Iterator[Finding]:
     status = survey.status
-    if not status.leader_id:
+    if not status.leader_id or status.state == "leaderless":
         problem = "The cluster has no leader, so it takes no writes."
         remedy = (
             "Start a majority of the voters, and check that they reach each other's peer addresses."
@@ -171,7 +171,7 @@ def _addresses(survey: Survey, unreachable: Mapping[str, str]) -> Iterator[Findi
     ]
     spans_machines = len({host for host in peer_hosts if not is_loopback(host)}) > 1
     for name, flag, address in survey.addresses():
-        remedy = f"Restart {name} with a `{flag}` that clients can reach, or open the port."
+        remedy = f"Check that {name} responds at that port. If the address is wrong, restart it with another `{flag}`."
         host, _ = host_and_port(address) or ("", 0)
         if address in unreachable:
             problem = f"{name} advertises {address}, which is unreachable from here: {unreachable[address]}."

@@ -29,6 +29,8 @@ from distlog.storage.stored_batch import StoredBatch
 
 # The first read of a scan is small, because most pages are.  Each further one is twice as large.
 READ_SIZE_MIN, READ_SIZE_MAX = 16 << 10, 256 << 10
+# It stops growing at about this many batches, because the event loop itself reads the newest segment.
+BATCH_COUNT_MAX = 1000
 # The event loop decodes so many records itself, unless they are in Kafka batches, which may be compressed.
 AT_ONCE_COUNT_MAX = 500
 # Without a filter, it decodes only those that it returns, and merely splits the others.
@@ -173,14 +175,19 @@ class Scanner:
             batches = await self._log.read(
                 name, offset, size_max=size, consistency=Consistency.LOCAL
             )
-            size = min(2 * size, READ_SIZE_MAX)
+            size = min(
+                2 * size, READ_SIZE_MAX, max(READ_SIZE_MIN, size * BATCH_COUNT_MAX // len(batches))
+            )
             if is_backward and (missing := scan.rest.stop - batches[-1].next_offset) > 0:
                 reach = max(1, min(reach // 2, missing))
                 await asyncio.sleep(0)
                 continue
+            # The next read should just reach this one, if its records are alike.
+            offset_count = batches[-1].next_offset - batches[0].base_offset
+            reach = max(
+                1, int(0.9 * size * offset_count / sum([len(each.frames) for each in batches]))
+            )
             batches = [each for each in batches if each.base_offset < scan.rest.stop]
-            if sum(len(each.frames) for each in batches) < READ_SIZE_MAX // 2:
-                reach *= 2
             await self._select(batches, scan, wanted, budget)
             if budget.is_spent:
                 break

@@ -57,6 +57,7 @@ def found(answers: dict[str, NodeAnswer], *groups: log_pb2.GroupSummary) -> list
     ("name", "path", "value", "expected"),
     [
         ("n1", "leader_id", "", "error leader"),
+        ("n1", "state", "leaderless", "error leader"),
         ("n1", "members.2.connected", False, "error node n3"),
         ("n1", "members.2.lag", 20_000, "warning lag n3"),
         ("n1", "members.2.learner", True, "warning voters"),

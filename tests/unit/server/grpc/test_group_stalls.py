@@ -19,7 +19,7 @@ def test_stall_counts_from_the_later_of_record_and_commit() -> None:
         await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
 
         async def stalled_s_after(pause_s: float) -> int:
-            await asyncio.sleep(pause_s)
+            await loop.pass_time(pause_s)
             return round(
                 await cluster.leader().ask(
                     lambda log: stalled_ms(log, log.groups.describe("g"), ["jobs"])

@@ -113,7 +113,7 @@ def test_steps_cover_the_range_and_miss_nothing(
             position, rest = ended, scan.rest
         assert position == last
 
-    for needle in (b"", b"1", b"27", b"none"):
+    for needle in (b"", b"1", b"27", b"123", b"none"):
         asyncio.run(check(needle, range(random.randrange(40), log.end + random.randint(-9, 9))))
 
 
