@@ -144,6 +144,13 @@ def test_search_sees_compressed_and_skips_aborted(api: Api, nodes: ProcessCluste
     assert api.get("transactions")["transactions"] == []
     assert texts([api.get("topics/mixed/latest", key="k")["record"]])[0].startswith("open 29")
 
+    producer.begin_transaction()
+    producer.produce("mixed", "stuck", "k")
+    producer.flush(30)
+    api.call("DELETE", "transactions/t%2F1")
+    assert api.get("transactions")["transactions"] == []
+    assert api.get("topics/mixed/search", q="stuck")["records"] == []
+
 
 def test_group_with_a_slash_is_shown_reset_and_deleted(api: Api, nodes: ProcessCluster) -> None:
     name = "<b>a/b %2F?"
