@@ -61,7 +61,8 @@ class TransactionAdmin:
             deadline,
         )
         return [
-            TransactionSummary(*_values(TransactionSummary, each)) for each in response.transactions
+            TransactionSummary(**_values(TransactionSummary, each))
+            for each in response.transactions
         ]
 
     async def describe(self, transactional_id: str, deadline: Deadline) -> TransactionDescription:
@@ -71,11 +72,13 @@ class TransactionAdmin:
             deadline,
         )
         partitions = (
-            TransactionPartition(*_values(TransactionPartition, each))
+            TransactionPartition(**_values(TransactionPartition, each))
             for each in response.partitions
         )
         summary = _values(TransactionSummary, response.transaction)
-        return TransactionDescription(*summary, tuple(partitions), tuple(response.groups))
+        return TransactionDescription(
+            **summary, partitions=tuple(partitions), groups=tuple(response.groups)
+        )
 
     async def abort(self, transactional_id: str, deadline: Deadline) -> None:
         request = log_pb2.AbortTransactionRequest(transactional_id=transactional_id)
@@ -85,6 +88,6 @@ class TransactionAdmin:
         )
 
 
-def _values(kind: type, message: object) -> Any:
-    """Return the fields of a message that have the names of a dataclass's fields, in its order."""
-    return [getattr(message, each.name) for each in fields(kind)]
+def _values(kind: type, message: object) -> dict[str, Any]:
+    """Return the fields of a message that have the names of a dataclass's fields."""
+    return {each.name: getattr(message, each.name) for each in fields(kind)}
