@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
 
@@ -24,7 +25,7 @@ from distlog.server.kafka.messages.list_transactions import (
 )
 from distlog.server.kafka.messages.list_transactions import TransactionState as Listed
 from distlog.server.kafka.pacing import paced
-from distlog.server.kafka.patterns import compiled
+from distlog.server.kafka.patterns import Search
 from distlog.server.kafka.request import Api, Request
 from distlog.state.transactions.table import Transaction, TransactionState
 
@@ -60,11 +61,9 @@ async def _matching(
     context: KafkaContext, request: Request, body: ListTransactionsRequest
 ) -> list[Listed]:
     states, producer_ids = set(body.state_filters), set(body.producer_id_filters)
-    pattern = body.transactional_id_pattern
-    program = await context.turns.run(lambda: compiled(pattern)) if pattern else None
     access, now_ms = request.access(), context.log.wall_ms()
-    return [
-        Listed(
+    found = {
+        row.transactional_id: Listed(
             transactional_id=row.transactional_id,
             producer_id=row.producer_id,
             transaction_state=STATES[row.state],
@@ -73,9 +72,14 @@ async def _matching(
         if (not states or STATES[row.state] in states)
         and (not producer_ids or row.producer_id in producer_ids)
         and (body.duration_filter < 0 or now_ms - _began_ms(row) > body.duration_filter)
-        and (program is None or program.fullmatch(row.transactional_id.encode()))
         and (access is None or access.allows_transaction(row.transactional_id))
-    ]
+    }
+    if not body.transactional_id_pattern:
+        return list(found.values())
+    search = await context.turns.run(partial(Search, body.transactional_id_pattern, found))
+    while not search.is_complete:
+        await context.turns.run(partial(search.step, context.clock, lambda _name: True))
+    return [found[name] for name in search.matches]
 
 
 async def describe_transactions(
