@@ -7,6 +7,7 @@ many_clients     hundreds of producers, and the commits of a consumer group
 overhead         the cost of TLS, permissions, metrics, traces, a long history and many topics
 storage          one log on one core, without a node
 compaction       the disk size of a compacted topic; the speed and memory of the cleaner, and its effect on writes
+transactions     commits a second beside Kafka, and what the filter for aborted records costs readers
 scrape           how long a scrape blocks the event loop
 request_growth   how the cost of each request grows with its size
 record_path      the files and functions that one record passes

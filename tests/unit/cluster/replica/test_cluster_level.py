@@ -95,6 +95,10 @@ def test_commands_after_first_release_need_level_2(command: Command) -> None:
     assert need.feature
 
 
+def test_rule_for_a_transactional_id_needs_level_4() -> None:
+    assert need_of(ChangePolicy((Permission("jane", "transaction:app", "produce"),), ())).level == 4
+
+
 def test_consumer_group_rule_needs_level_3() -> None:
     change = ChangePolicy((Permission("Jane Doe", "group:workers", "consume"),), ())
     assert need_of(change).level == 3

@@ -39,3 +39,16 @@ def test_large_request_that_ends_within_a_field_is_refused() -> None:
     data = log_pb2.ProduceRequest(record=bytes(100_000)).SerializeToString()
     with pytest.raises(InvalidRequest, match=r"is not a log\.v1\.ProduceRequest"):
         parse(log_pb2.ProduceRequest, data[:-1])
+
+
+def test_headers_within_the_appends_of_a_transaction_count() -> None:
+    record = log_pb2.NewRecord(headers=[log_pb2.Header()] * (FIELD_COUNT_MAX // 3))
+    append = log_pb2.ProduceBatchRequest(records=[record], block=bytes(70_000))
+    parse(
+        log_pb2.TransactRequest, log_pb2.TransactRequest(appends=[append] * 2).SerializeToString()
+    )
+    with pytest.raises(InvalidRequest, match="more than 32768 fields"):
+        parse(
+            log_pb2.TransactRequest,
+            log_pb2.TransactRequest(appends=[append] * 3).SerializeToString(),
+        )
