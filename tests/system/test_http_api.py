@@ -203,6 +203,9 @@ def test_bad_requests_are_refused(api: Api) -> None:
     ):
         assert api.refusal("POST", "topics", data=body, headers=as_json) == (400, INVALID)
     assert api.refusal("POST", "topics", data=b'{"name": "a"}') == (415, INVALID)
+    many = api.send("POST", "topics/default/batches", json={"records": [{"value": None}] * 100_001})
+    assert "names and strings" in many.json()["message"]
+    api.call("POST", "topics/default/batches", {"records": [{"value": {"text": '"' * 300_000}}]})
     huge = bytes(ConsoleLimits().records_body_size_max + 1)
     assert api.refusal("POST", "topics/default/records", data=huge) == (413, INVALID)
     assert api.refusal("POST", "topics", data=iter([huge[: 1 << 20]]), headers=as_json) == (

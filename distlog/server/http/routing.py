@@ -28,6 +28,8 @@ from distlog.server.http.schemas import Error
 
 JSON = "application/json"
 EVENTS = "text/event-stream"
+# The largest body could have a million objects, which would hold up the event loop.
+STRING_COUNT_MAX = 100_000
 # HTTP's status for each gRPC code, and for errors that HTTP has a better one for.
 STATUSES = {
     "INVALID_ARGUMENT": 400,
@@ -146,6 +148,11 @@ async def _body_of(call: Call, kind: Any, size_max: int, bodies: Quota) -> Any:
     call.held.enter_context(bodies.hold(len(data)))
     if kind is bytes:
         return bytes(data)
+    # Every object has a name in quotes, and quotes within a string are escaped.
+    if data.count(b'"') - data.count(b'\\"') > 2 * STRING_COUNT_MAX:
+        raise InvalidRequest(
+            "body", f"has more than {STRING_COUNT_MAX} names and strings: send fewer at a time"
+        )
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

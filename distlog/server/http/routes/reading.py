@@ -56,7 +56,7 @@ def parse_cursor(text: str) -> SearchCursor:
     """Raises InvalidRequest."""
     try:
         return msgspec.msgpack.decode(base64.urlsafe_b64decode(text + "=="), type=SearchCursor)
-    except (ValueError, msgspec.DecodeError):
+    except (ValueError, msgspec.DecodeError, RecursionError):
         raise InvalidRequest("cursor", "is not from a response of this search") from None
 
 
