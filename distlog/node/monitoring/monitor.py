@@ -149,7 +149,8 @@ def _summary(topic: TopicDescription) -> dict[str, Any]:
         "size": topic.size,
         "limits": dataclasses.asdict(topic.limits),
         "retention": dataclasses.asdict(topic.retention),
-        "settings": topic.settings,
+        "settings": topic.settings[:3],
+        "configs": dict(topic.settings.configs.pairs),
         "partition_count": topic.partition_count,
     }
 
