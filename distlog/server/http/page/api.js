@@ -1,0 +1,85 @@
+// Calls the node's HTTP API.  The types come from its OpenAPI description, so `make check` finds a field that the API lacks.
+
+/** @typedef {import("api-types").paths} Paths */
+/** @template T @typedef {{content: {"application/json": T}}} Json */
+/**
+ * @template {keyof Paths} R @template {string} M
+ * @typedef {Paths[R] extends Record<M, {responses: {200: Json<infer T>} | {201: Json<infer T>}}> ? T : never} Result
+ */
+/** @template {keyof Paths} R @typedef {Result<R, "get">} Got */
+/** @typedef {Record<string, string | number | boolean | null | undefined>} Query */
+
+const TIMEOUT_MS = 30_000;
+export const REFRESH_MS = 2000;
+
+/** A refusal of the node, or no response. */
+export class Failure extends Error {
+  /** @param {string} reason @param {string} message */
+  constructor(reason, message) {
+    super(message);
+    this.reason = reason;
+  }
+}
+
+/**
+ * Return the URL of a route.  Values fill its {placeholders}; the others become the query, unless they are empty.
+ * @param {string} route @param {Query} values
+ */
+export function url(route, values = {}) {
+  const query = new URLSearchParams();
+  let path = route;
+  for (const [name, value] of Object.entries(values)) {
+    if (route.includes(`{${name}}`)) path = path.replace(`{${name}}`, () => encodeURIComponent(String(value)));
+    else if (value != null && value !== "" && value !== false) query.set(name, String(value));
+  }
+  return query.size ? `${path}?${query}` : path;
+}
+
+/** @param {string} target @param {RequestInit} request @param {AbortSignal} [signal] */
+async function exchange(target, request, signal) {
+  const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  let response, body;
+  try {
+    response = await fetch(target, { ...request, signal: signal ? AbortSignal.any([signal, timeout]) : timeout });
+    body = response.status === 204 ? null : await response.json();
+  } catch {
+    signal?.throwIfAborted();
+    const outcome = request.method ? " The change may have been made." : "";
+    throw new Failure("UNREACHABLE", `The node at ${location.host} does not answer.${outcome}`);
+  }
+  if (response.status === 401 && target !== "/v1/session") dispatchEvent(new Event("loggedout"));
+  if (!response.ok) throw new Failure(body.reason, body.message);
+  return body;
+}
+
+/** @template {keyof Paths} R @param {R} route @param {Query} [values] @param {AbortSignal} [signal] @returns {Promise<Got<R>>} */
+export function get(route, values, signal) {
+  return exchange(url(route, values), {}, signal);
+}
+
+/**
+ * @template {keyof Paths} R @template {"post" | "patch" | "delete"} M
+ * @param {M} method @param {R} route @param {Query} [values] @param {object} [body] @param {Record<string, string>} [headers]
+ * @returns {Promise<Result<R, M>>}
+ */
+export function send(method, route, values, body, headers) {
+  const json = body && { body: JSON.stringify(body), headers: { "Content-Type": "application/json", ...headers } };
+  return exchange(url(route, values), { method: method.toUpperCase(), ...json });
+}
+
+/**
+ * Run `step` now and again after each pause, until `signal` ends it.  A hidden tab sends no requests.
+ * @param {() => Promise<void>} step @param {AbortSignal} signal
+ * @returns a function that runs the step at once
+ */
+export function poll(step, signal, pauseMs = REFRESH_MS) {
+  let timer = 0;
+  async function run(isAsked = true) {
+    if (signal.aborted) return;
+    if (isAsked || !document.hidden) await step();
+    clearTimeout(timer);
+    timer = setTimeout(run, pauseMs, false);
+  }
+  run();
+  return run;
+}

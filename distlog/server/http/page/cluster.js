@@ -1,0 +1,113 @@
+// The view of the cluster: what is wrong, the traffic, and the nodes.
+
+import { get, send } from "./api.js";
+import { chart, note } from "./chart.js";
+import { h } from "./dom.js";
+import { count, duration, plural, short, size } from "./format.js";
+import { ask, badge, button, empty, field, heading, live, meter, muted, section, select, stats, table, withCode } from "./parts.js";
+
+/** @typedef {import("./api.js").Got<"/v1/cluster">} Cluster */
+/** @typedef {NonNullable<Cluster["traffic"]>} Traffic */
+
+const FINDINGS_PAUSE_MS = 6000;
+const COUNTERS = /** @type {const} */ (["records_written", "records_read", "bytes_written", "bytes_read"]);
+/** @type {Record<(typeof COUNTERS)[number] | "median" | "tail", import("./chart.js").Series>} */
+const history = { records_written: [], records_read: [], bytes_written: [], bytes_read: [], median: [], tail: [] };
+/** @type {Traffic | null | undefined} */
+let before;
+/** @type {Promise<Cluster>} */
+let latest;
+
+/** Load the cluster's state, and extend the charts.  The sidebar calls this in every view. */
+export function sampleCluster() {
+  latest = get("/v1/cluster").then((cluster) => {
+    const now = cluster.traffic;
+    if (now && before && now.time_ms > before.time_ms) noteTraffic(before, now);
+    before = now ?? before;
+    return cluster;
+  });
+  return latest;
+}
+
+/** @param {Traffic} old @param {Traffic} now */
+function noteTraffic(old, now) {
+  // Another leader, or a node that has restarted, has other counters.
+  const isSame = old.node_id === now.node_id;
+  for (const name of COUNTERS) {
+    const rate = (1000 * (now[name] - old[name])) / (now.time_ms - old.time_ms);
+    note(history[name], now.time_ms, isSame && rate >= 0 ? rate : null);
+  }
+  const counts = now.write_latency.counts.map((each, bucket) => (isSame ? each - old.write_latency.counts[bucket] : 0));
+  note(history.median, now.time_ms, quantileMs(now.write_latency.bounds_s, counts, 0.5));
+  note(history.tail, now.time_ms, quantileMs(now.write_latency.bounds_s, counts, 0.99));
+}
+
+/** Interpolate within a bucket, as Prometheus does. @param {number[]} bounds @param {number[]} counts @param {number} share */
+function quantileMs(bounds, counts, share) {
+  let rank = share * counts.reduce((sum, each) => sum + each, 0);
+  if (rank <= 0) return null;
+  for (const [bucket, upper] of bounds.entries()) {
+    const lower = bounds[bucket - 1] ?? 0;
+    if (rank <= counts[bucket]) return 1000 * (lower + ((upper - lower) * rank) / counts[bucket]);
+    rank -= counts[bucket];
+  }
+  return 1000 * bounds[bounds.length - 1];
+}
+
+/** Suggest the first command, with this node's address. */
+export function firstSteps() {
+  return empty("No records yet", "Write one from a terminal. Kafka clients and `distlog produce FILE` work, too.", `curl -d hello ${location.origin}/v1/topics/default/records`);
+}
+
+/** @param {import("./parts.js").Place} place */
+export function clusterView({ root, signal }) {
+  const findings = live(signal, () => get("/v1/cluster/findings", {}, signal), drawFindings, FINDINGS_PAUSE_MS);
+  const unused = live(signal, () => get("/v1/topics", {}, signal),
+    ({ topics }) => topics.length === 1 && topics[0].name === "default" && !topics[0].last_timestamp_ms && firstSteps(), FINDINGS_PAUSE_MS);
+  const state = live(signal, () => latest, drawCluster, 500);
+  root.append(heading("Cluster", "Health and traffic of all nodes", button("Transfer leadership", transfer)), findings.element, unused.element, state.element);
+}
+
+/** @param {import("./api.js").Got<"/v1/cluster/findings">} result */
+function drawFindings({ findings }) {
+  if (!findings.length) return h("div", { class: "notice good" }, "All checks pass.");
+  return findings.map((each) => h("div", { class: `notice ${each.severity}` }, h("strong", {}, withCode(each.problem)), h("p", {}, withCode(each.remedy))));
+}
+
+/** @param {Cluster} cluster */
+function drawCluster({ leader_id, nodes, term, node_id }) {
+  return [
+    stats({
+      Leader: leader_id || "none",
+      "Nodes up": `${nodes.filter((each) => each.is_up).length} of ${nodes.length}`,
+      Voters: nodes.filter((each) => each.is_voter).length,
+      Term: count(term),
+    }),
+    h("div", { class: "charts" },
+      chart("Records per second", { Written: history.records_written, Read: history.records_read }, short),
+      chart("Bytes per second", { Written: history.bytes_written, Read: history.bytes_read }, size, 2),
+      chart("Write latency", { Median: history.median, p99: history.tail }, duration)),
+    section("Nodes", table(nodes, {
+      Node: (node) => [h("strong", {}, node.node_id), node.node_id === node_id && muted(" this one")],
+      Role: (node) => (node.is_up ? badge(node.role, node.role === "leader" ? "accent" : "") : badge("down", "error")),
+      "#Lag": (node) => (node.lag == null ? muted("–") : `${count(node.lag)} ${node.lag === 1 ? "entry" : "entries"}`),
+      Disk: ({ disk_free, disk_size }) =>
+        disk_free == null ? muted("–") : [!!disk_size && meter(1 - disk_free / disk_size, "Disk in use"), `${size(disk_free)} free`],
+      Version: (node) => node.version || muted("–"),
+      gRPC: (node) => h("code", {}, node.client_address),
+      Kafka: (node) => node.kafka_address.split(",").map((each) => h("div", {}, h("code", {}, each))),
+    })),
+  ];
+}
+
+async function transfer() {
+  const { nodes = [], leader_id = "" } = await latest.catch(() => ({ nodes: undefined, leader_id: undefined }));
+  const others = nodes.filter((each) => each.is_voter && each.is_up && each.node_id !== leader_id);
+  /** @type {[string, string][]} */
+  const choices = others.map((each) => [each.node_id, each.node_id]);
+  const content = [
+    h("p", {}, `Writes pause for a moment, and none fails. ${plural(others.length, "voter")} can take over.`),
+    field("New leader", select("node_id", [["", "The best candidate"], ...choices], "")),
+  ];
+  ask("Transfer leadership", content, "Transfer", async ({ node_id }) => `${(await send("post", "/v1/cluster/leader", {}, { node_id })).leader_id} leads now.`);
+}

@@ -1,0 +1,60 @@
+// Builds and updates elements.  Strings always become text nodes, so no record or name can become markup.
+
+/** @typedef {Node | string | number | false | null | undefined} Leaf */
+/** @typedef {Leaf | Leaf[] | (Leaf | Leaf[])[]} Child */
+/** @typedef {Record<string, string | number | boolean | null | undefined | ((event: any) => unknown)>} Attributes */
+
+const HANDLERS = ["onclick", "onchange", "onsubmit", "onpointermove", "onpointerleave"];
+
+/** @param {Child[]} children */
+function nodes(children) {
+  return children
+    .flat(2)
+    .filter((each) => each !== false && each != null)
+    .map((each) => (each instanceof Node ? each : document.createTextNode(String(each))));
+}
+
+/** @template {Element} E @param {E} element @param {Attributes} attributes @param {Child[]} children */
+function fill(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) {
+    if (typeof value === "function") Reflect.set(element, name, value);
+    else if (value !== false && value != null) element.setAttribute(name, value === true ? "" : String(value));
+  }
+  for (const node of nodes(children)) element.append(node);
+  return element;
+}
+
+/** @template {keyof HTMLElementTagNameMap} T @param {T} tag @param {Attributes} attributes @param {Child[]} children */
+export function h(tag, attributes = {}, ...children) {
+  return fill(document.createElement(tag), attributes, children);
+}
+
+/** @param {string} tag @param {Attributes} attributes @param {Child[]} children */
+export function svg(tag, attributes, ...children) {
+  return fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+}
+
+/**
+ * Give `parent` these children, but keep the elements that are already there.  So a refresh keeps focus, selection and scroll positions.
+ * @param {Element} parent @param {Child[]} children
+ */
+export function patch(parent, ...children) {
+  const wanted = nodes(children);
+  const present = [...parent.childNodes];
+  wanted.forEach((next, position) => {
+    const old = present[position];
+    if (!old) parent.append(next);
+    else if (old.nodeName !== next.nodeName) old.replaceWith(next);
+    else if (old instanceof Element && next instanceof Element) patchElement(old, next);
+    else if (old.nodeValue !== next.nodeValue) old.nodeValue = next.nodeValue;
+  });
+  for (const extra of present.slice(wanted.length)) extra.remove();
+}
+
+/** @param {Element} old @param {Element} next */
+function patchElement(old, next) {
+  for (const name of old.getAttributeNames()) if (!next.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  for (const name of HANDLERS) Reflect.set(old, name, Reflect.get(next, name));
+  patch(old, [...next.childNodes]);
+}

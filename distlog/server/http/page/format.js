@@ -1,0 +1,82 @@
+// Numbers, times and bytes as text for people.
+
+/** @typedef {import("./api.js").Got<"/v1/topics/{topic}/records">["records"][number]} LogRecord */
+/** @typedef {NonNullable<LogRecord["value"]>} Data */
+/** @typedef {[name: string, factor: number][]} Units */
+
+/** @type {Units} */
+export const SIZES = [["B", 1], ["KiB", 2 ** 10], ["MiB", 2 ** 20], ["GiB", 2 ** 30], ["TiB", 2 ** 40]];
+/** @type {Units} */
+export const DURATIONS = [["ms", 1], ["s", 1000], ["min", 60_000], ["h", 3_600_000], ["d", 86_400_000]];
+const WHOLE = new Intl.NumberFormat("en");
+const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+const ROUNDED = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, maximumFractionDigits: 2, roundingPriority: "lessPrecision" });
+
+/** @param {number | string | bigint} value a 64-bit number stays exact */
+export const count = (value) => WHOLE.format(BigInt(value));
+/** @param {number} value */
+export const short = (value) => SHORT.format(Math.round(value * 10) / 10);
+/** @param {number} value @param {string} noun */
+export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+
+/** @param {number} value @param {Units} units */
+export function inUnits(value, units) {
+  const [name, factor] = units.findLast(([, each]) => value >= each) ?? units[0];
+  return `${ROUNDED.format(value / factor)} ${name}`;
+}
+/** @param {number} bytes */
+export const size = (bytes) => inUnits(bytes, SIZES);
+/** @param {number} ms */
+export const duration = (ms) => inUnits(ms, DURATIONS);
+
+/** Return a time as 2026-01-31 12:00:00.123, in the browser's zone. @param {number} ms */
+export function time(ms) {
+  const local = new Date(ms - new Date(ms).getTimezoneOffset() * 60_000);
+  return Number.isNaN(local.getTime()) ? `${ms} ms` : local.toISOString().replace("T", " ").slice(0, -1);
+}
+
+/** @param {number} ms @param {number} nowMs */
+export function ago(ms, nowMs) {
+  const [name, factor] = DURATIONS.findLast(([, each]) => nowMs - ms >= each) ?? DURATIONS[0];
+  return nowMs - ms < 3000 ? "just now" : `${Math.floor((nowMs - ms) / factor)} ${name} ago`;
+}
+
+/** @param {Data} data */
+export function bytesOf(data) {
+  return data.text != null ? new TextEncoder().encode(data.text) : Uint8Array.from(atob(data.base64 ?? ""), (each) => each.charCodeAt(0));
+}
+
+/** @param {Uint8Array} bytes */
+export const hex = (bytes) => Array.from(bytes, (each) => each.toString(16).padStart(2, "0")).join(" ");
+
+/** Return 16 bytes in a line, with their position and their letters. @param {Uint8Array} bytes */
+export function hexDump(bytes) {
+  const lines = [];
+  for (let position = 0; position < bytes.length; position += 16) {
+    const row = bytes.subarray(position, position + 16);
+    const letters = String.fromCharCode(...row.map((each) => (each >= 32 && each < 127 ? each : 46)));
+    lines.push(`${position.toString(16).padStart(6, "0")}  ${hex(row).padEnd(47)}  ${letters}`);
+  }
+  return lines.join("\n");
+}
+
+/**
+ * Return JSON with indentation; null if the text is no JSON.  It copies each token, because JSON.parse would round large numbers.
+ * @param {string} text
+ */
+export function indentedJson(text) {
+  try {
+    JSON.parse(text);
+  } catch {
+    return null;
+  }
+  let depth = 0;
+  const line = () => `\n${"  ".repeat(Math.min(depth, 40))}`;
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") depth++;
+    if (token === "}" || token === "]") depth--;
+    if ("{[,".includes(token)) return token + line();
+    if ("}]".includes(token)) return line() + token;
+    return token === ":" ? ": " : token.trim();
+  });
+}

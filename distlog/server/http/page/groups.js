@@ -1,0 +1,118 @@
+// Consumer groups: the list, and one group with its members, offsets and lag.
+
+import { get, send, url } from "./api.js";
+import { chart, note, sparkline } from "./chart.js";
+import { h, patch } from "./dom.js";
+import { count, plural, short } from "./format.js";
+import { ask, badge, button, empty, field, filterBox, filtered, heading, live, muted, section, select, stats, table } from "./parts.js";
+
+/** @typedef {import("./api.js").Got<"/v1/groups/{group}">} Group */
+
+const NAMED_MAX = 6;
+/** The lag of each group since the page has seen it. @type {Map<string, import("./chart.js").Series>} */
+let lags = new Map();
+
+/** @param {{name: string, lag: number}} group @param {number} timeMs */
+function noteLag({ name, lag }, timeMs) {
+  const series = lags.get(name) ?? [];
+  note(series, timeMs, lag);
+  return series;
+}
+
+/** @param {string} state */
+const stateBadge = (state) => badge(state, /stable/i.test(state) ? "good" : /empty|dead/i.test(state) ? "" : "warning");
+/** @param {string} topic */
+const topicLink = (topic) => h("a", { href: url("/topics/{topic}", { topic }) }, topic);
+/** @param {string[]} names */
+export const some = (names) => names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${count(names.length - NAMED_MAX)} more` : "");
+
+/** @param {import("./parts.js").Place} place */
+export function groupsView({ root, signal }) {
+  const load = async () => {
+    const { groups, time_ms } = await get("/v1/groups", {}, signal);
+    lags = new Map(groups.map((each) => [each.name, noteLag(each, time_ms)]));
+    return groups;
+  };
+  const list = live(signal, load, (groups) => {
+    if (!groups.length) return empty("No consumer groups", "A group appears when its first member joins.", "distlog consume --group workers");
+    return table(filtered(groups), {
+      Name: (each) => h("a", { href: url("/groups/{group}", { group: each.name }) }, each.name),
+      State: (each) => stateBadge(each.state),
+      "#Members": (each) => count(each.member_count),
+      Topics: (each) => some(each.topics),
+      "#Lag": (each) => count(each.lag),
+      Trend: (each) => sparkline(lags.get(each.name) ?? []),
+    });
+  });
+  root.append(heading("Groups", "Consumers that share the work on topics"), filterBox("Filter groups", list.redraw), list.element);
+}
+
+/** @param {import("./parts.js").Place} place */
+export function groupView({ root, name, signal }) {
+  /** @type {Group | undefined} */
+  let group;
+  const load = async () => {
+    group = await get("/v1/groups/{group}", { group: name }, signal);
+    lags.set(name, noteLag(group, group.time_ms));
+    return group;
+  };
+  const state = live(signal, load, drawGroup);
+  root.append(heading(name, h("a", { href: "/groups" }, "All groups"), button("Reset offsets", () => group && reset(group, state.refresh))), state.element);
+}
+
+/** @param {Group} group */
+function drawGroup({ name, state, protocol, lag, members, partitions }) {
+  return [
+    stats({ State: stateBadge(state), Members: count(members.length), Lag: count(lag), Protocol: protocol || "–" }),
+    chart("Lag", { Records: lags.get(name) ?? [] }, short),
+    section("Members", !members.length ? muted("The group has no members now.") : table(members, {
+      Member: (each) => h("code", {}, each.member_id),
+      Client: (each) => each.client_id,
+      Host: (each) => each.host,
+      Partitions: (each) => some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) || muted("none"),
+    }, "members")),
+    section("Offsets", table(partitions, {
+      Topic: (each) => topicLink(each.topic),
+      "#Partition": (each) => each.partition,
+      "#Committed": ({ topic, partition, offset }) =>
+        offset == null ? muted("none") : h("a", { href: url("/topics/{topic}", { topic, partition, offset: offset[0] === "-" ? null : offset }) }, count(offset)),
+      "#End": (each) => count(each.high_watermark),
+      "#Lag": (each) => count(each.lag),
+      Member: (each) => (each.member_id ? h("code", {}, each.member_id) : muted("–")),
+    })),
+  ];
+}
+
+/** The first submission only shows what would change, and the second one changes it. @param {Group} group @param {() => void} refresh */
+function reset({ name, partitions, members }, refresh) {
+  const topics = [...new Set(partitions.map((each) => each.topic))];
+  const offset = field("Offset", h("input", { name: "offset", inputmode: "numeric", pattern: "[0-9]+" }));
+  const time = field("Time", h("input", { name: "time", type: "datetime-local", step: 1 }), "In your time zone.");
+  const to = select("to", [["earliest", "The oldest record"], ["latest", "The end"], ["time", "A time"], ["offset", "An offset"]], "earliest");
+  const preview = h("div", { class: "stack preview", role: "status" });
+  const onchange = () => {
+    [offset.hidden, time.hidden] = [to.value !== "offset", to.value !== "time"];
+  };
+  to.onchange = onchange;
+  onchange();
+  const content = [
+    members.length > 0 && h("div", { class: "notice warning" }, `Stop the group's ${plural(members.length, "member")} first.`),
+    field("Topic", select("topic", [["", "All topics of the group"], ...topics.map((each) => /** @type {[string, string]} */ ([each, each]))], "")),
+    field("Continue at", to), offset, time, preview,
+  ];
+  let previewed = "";
+  ask(`Reset ${name}`, content, "Reset", async (values) => {
+    if (values[values.to] === "") throw new Error(`Give the ${values.to}.`);
+    const place = values.to === "time" ? { time_ms: new Date(values.time).getTime() } : values.to === "offset" ? { offset: values.offset } : {};
+    const dry_run = previewed !== JSON.stringify(values);
+    const { resets } = await send("post", "/v1/groups/{group}/reset", { group: name }, { to: values.to, topic: values.topic, ...place, dry_run });
+    if (!dry_run) {
+      refresh();
+      return `Reset ${plural(resets.length, "partition")}.`;
+    }
+    previewed = JSON.stringify(values);
+    const moves = resets.map((each) => `${each.topic}:${each.partition}  ${each.old_offset == null ? "none" : count(each.old_offset)} → ${count(each.new_offset)}`);
+    patch(preview, h("pre", { tabindex: 0 }, moves.join("\n")), h("strong", {}, "The group will repeat or skip these records. Press Reset again to confirm."));
+    return null;
+  }, "danger");
+}

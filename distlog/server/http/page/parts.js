@@ -1,0 +1,193 @@
+// The parts that views are made of.
+
+import { Failure, poll } from "./api.js";
+import { h, patch } from "./dom.js";
+import { count } from "./format.js";
+
+/** @typedef {import("./dom.js").Child} Child */
+/** @typedef {{root: HTMLElement, name: string, tab: string, query: URLSearchParams, signal: AbortSignal}} Place */
+
+const PAGE_SIZE = 50;
+let toastTimer = 0;
+
+/** Show another view. @param {string} target */
+export function go(target) {
+  history.pushState(null, "", target);
+  dispatchEvent(new PopStateEvent("popstate"));
+}
+
+/** Show this view with other values in its query; null removes one. @param {Record<string, string | number | null>} changes */
+export function withQuery(changes) {
+  const query = new URLSearchParams(location.search);
+  for (const [name, value] of Object.entries(changes)) value === null || value === "" ? query.delete(name) : query.set(name, String(value));
+  return location.pathname + (query.size ? `?${query}` : "");
+}
+
+/** @param {string} title @param {Child} subtitle @param {Child[]} actions */
+export function heading(title, subtitle, ...actions) {
+  document.title = `${title} · distlog`;
+  return h("div", { class: "heading" }, h("div", {}, h("h1", {}, title), h("p", {}, subtitle)), h("div", { class: "row" }, ...actions));
+}
+
+/** @param {Child} label @param {() => unknown} onclick */
+export const button = (label, onclick, kind = "") => h("button", { type: "button", class: kind, onclick }, label);
+/** @param {string} text @param {"good" | "warning" | "error" | "accent" | ""} tone */
+export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
+/** @param {Child} text */
+export const muted = (text) => h("span", { class: "muted" }, text);
+/** @param {string} title @param {Child[]} content */
+export const section = (title, ...content) => h("section", {}, h("h2", {}, title), ...content);
+/** @param {Child} label @param {Node} control */
+export const field = (label, control, hint = "") => h("div", { class: "field" }, h("label", {}, h("span", {}, label), control), !!hint && h("small", {}, hint));
+/** Show the words between backticks as code. @param {string} text */
+export const withCode = (text) => text.split("`").map((part, position) => (position % 2 ? h("code", {}, part) : part));
+/** @param {number} share from 0 to 1 @param {string} label */
+export const meter = (share, label) => h("progress", { value: share, max: 1, "aria-label": label });
+
+/** @param {Record<string, Child>} figures */
+export function stats(figures) {
+  return h("dl", { class: "card stats" }, Object.entries(figures).map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, value))));
+}
+
+/** @param {string} title @param {string} advice */
+export function empty(title, advice, command = "") {
+  return h("div", { class: "card empty" }, h("strong", {}, title), h("p", {}, withCode(advice)), !!command && h("pre", { tabindex: 0 }, command));
+}
+
+/** @param {unknown} error */
+export function problem(error) {
+  const message = error instanceof Error ? error.message : String(error);
+  return h("div", { class: "notice error", role: "alert" }, withCode(message.charAt(0).toUpperCase() + message.slice(1)));
+}
+
+/** @param {string} name @param {[value: string, label: string][]} options @param {string} chosen @param {import("./dom.js").Attributes} more */
+export function select(name, options, chosen, more = {}) {
+  return h("select", { name, ...more }, options.map(([value, label]) => h("option", { value, selected: value === chosen }, label)));
+}
+
+/** @param {string} label @param {[label: string, target: string, isCurrent: boolean][]} links */
+export function tabs(label, links, kind = "tabs") {
+  return h("nav", { class: kind, "aria-label": label }, links.map(([text, href, isCurrent]) => h("a", { href, "aria-current": isCurrent && "page" }, text)));
+}
+
+/** A title that begins with # marks a column of numbers. @param {string[]} titles @param {Child[]} rows */
+export function frame(titles, ...rows) {
+  const head = titles.map((title) => h("th", { scope: "col", class: title[0] === "#" && "number" }, title.replace("#", "")));
+  return h("div", { class: "card scroll", tabindex: 0 }, h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, ...rows)));
+}
+
+/**
+ * A table that shows one page of its rows.  `key` names the page number in the URL.
+ * @template T @param {T[]} rows @param {Record<string, (row: T) => Child>} columns
+ */
+export function table(rows, columns, key = "page") {
+  const last = Math.max(1, Math.ceil(rows.length / PAGE_SIZE));
+  const page = Math.min(last, Math.max(1, Math.floor(Number(new URLSearchParams(location.search).get(key))) || 1));
+  const first = (page - 1) * PAGE_SIZE;
+  const shown = rows.slice(first, first + PAGE_SIZE);
+  const cells = Object.entries(columns);
+  return [
+    frame(Object.keys(columns), shown.map((row) => h("tr", {}, cells.map(([title, cell]) => h("td", { class: title[0] === "#" && "number" }, cell(row)))))),
+    last > 1 &&
+      pager(`${count(first + 1)} to ${count(first + shown.length)} of ${count(rows.length)}`, {
+        Previous: page > 1 && withQuery({ [key]: page - 1 }),
+        Next: page < last && withQuery({ [key]: page + 1 }),
+      }),
+  ];
+}
+
+/** @param {string} summary @param {Record<string, string | false>} links false: there is no such page */
+export function pager(summary, links) {
+  const shown = Object.entries(links).map(([label, href]) => h("a", { class: "button", href, "aria-disabled": !href && "true" }, label));
+  return h("div", { class: "pager" }, muted(summary), h("div", { class: "row" }, shown));
+}
+
+/**
+ * A region that loads and draws itself again and again.  After a failure it keeps the last result below the message.
+ * @template T @param {AbortSignal} signal @param {() => Promise<T>} load @param {(result: T) => Child} draw @param {number} [pauseMs]
+ */
+export function live(signal, load, draw, pauseMs) {
+  const notice = h("div");
+  const content = h("div", { class: "stack" }, muted("Loading…"));
+  /** @type {T | undefined} */
+  let result;
+  const redraw = () => patch(content, result !== undefined && draw(result));
+  const denied = new AbortController();
+  const refresh = poll(async () => {
+    try {
+      result = await load();
+      patch(notice);
+    } catch (error) {
+      patch(notice, problem(error));
+      // Each further request would add a denial to the audit log.
+      if (error instanceof Failure && error.reason === "NOT_AUTHORIZED") denied.abort();
+    }
+    content.classList.toggle("stale", notice.hasChildNodes());
+    if (!signal.aborted) redraw();
+  }, AbortSignal.any([signal, denied.signal]), pauseMs);
+  return { element: h("div", { class: "stack" }, notice, content), refresh, redraw };
+}
+
+/** A box that filters a list by name, and keeps its text in the URL. @param {string} label @param {() => void} redraw */
+export function filterBox(label, redraw) {
+  const value = new URLSearchParams(location.search).get("filter");
+  const input = h("input", { type: "search", class: "filter", placeholder: label, "aria-label": label, value });
+  input.oninput = () => {
+    history.replaceState(null, "", withQuery({ filter: input.value, page: null }));
+    redraw();
+  };
+  return input;
+}
+
+/** @template {{name: string}} T @param {T[]} rows */
+export function filtered(rows) {
+  const text = (new URLSearchParams(location.search).get("filter") ?? "").toLowerCase();
+  return rows.filter((row) => row.name.toLowerCase().includes(text));
+}
+
+/** @param {string} text */
+export function toast(text) {
+  const element = /** @type {HTMLElement} */ (document.getElementById("toast"));
+  patch(element, text);
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => patch(element), 5000);
+}
+
+/**
+ * A form that calls `submit` with its values, and shows what that throws.
+ * @param {Child} content @param {Child} buttons @param {(values: Record<string, string>) => Promise<void> | void} submit
+ */
+export function form(content, buttons, submit, kind = "stack") {
+  const notice = h("div");
+  const element = h("form", { class: kind }, content, notice, h("div", { class: "row buttons" }, buttons));
+  element.onsubmit = async (event) => {
+    event.preventDefault();
+    if (element.ariaBusy) return;
+    element.ariaBusy = "true";
+    try {
+      patch(notice);
+      await submit(Object.fromEntries([...new FormData(element)].map(([name, value]) => [name, String(value)])));
+    } catch (error) {
+      patch(notice, problem(error));
+    }
+    element.ariaBusy = null;
+  };
+  return element;
+}
+
+/**
+ * Open a dialog with a form.  It closes when `submit` returns; the returned text appears as a message.  Null keeps it open.
+ * @param {string} title @param {Child} content @param {string} action @param {(values: Record<string, string>) => Promise<string | null>} submit
+ */
+export function ask(title, content, action, submit, kind = "primary") {
+  const dialog = h("dialog", { "aria-label": title, onclose: () => dialog.remove() });
+  const buttons = [button("Cancel", () => dialog.close()), h("button", { class: kind }, action)];
+  dialog.append(h("h2", {}, title), form(content, buttons, async (values) => {
+    const message = await submit(values);
+    if (message === null) return;
+    toast(message);
+    dialog.close();
+  }));
+  document.body.append(dialog);
+  dialog.showModal();
+}

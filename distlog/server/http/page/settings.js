@@ -1,0 +1,49 @@
+// The settings of a topic, as text and as a form.
+
+import { h } from "./dom.js";
+import { DURATIONS, inUnits, SIZES } from "./format.js";
+import { field, select } from "./parts.js";
+
+/** @typedef {import("./api.js").Got<"/v1/topics/{topic}">["settings"]} Settings */
+
+/** The name in the API, the label, the units, and the meaning of an empty field. */
+const AMOUNTS = /** @type {const} */ ([
+  ["retention_age_ms", "Keep records for", DURATIONS, "for ever"],
+  ["retention_size", "Keep in each partition", SIZES, "everything"],
+  ["segment_size_max", "Segment size", SIZES, "the default"],
+  ["record_size_max", "Largest record", SIZES, "the nodes' limit"],
+]);
+/** @type {[string, string][]} */
+const POLICIES = [
+  ["delete", "Delete old records"],
+  ["compact", "Compact: keep the latest of each key"],
+  ["compact,delete", "Compact, and delete old records"],
+];
+
+/** @param {Settings} settings */
+export function retentionText({ cleanup_policy, retention_age_ms, retention_size }) {
+  const limits = [[retention_age_ms, DURATIONS], [retention_size, SIZES]].flatMap(([value, units]) =>
+    Number(value) && cleanup_policy?.includes("delete") ? inUnits(Number(value), /** @type {typeof SIZES} */ (units)) : []);
+  return [...(cleanup_policy?.includes("compact") ? ["latest of each key"] : []), ...limits].join(", ") || "everything";
+}
+
+/** @param {Partial<Settings>} settings */
+export function settingsFields(settings) {
+  const policy = settings.cleanup_policy ?? "delete";
+  const policies = POLICIES.some(([each]) => each === policy) ? POLICIES : [...POLICIES, /** @type {[string, string]} */ ([policy, policy || "None"])];
+  const amounts = AMOUNTS.map(([name, label, units, placeholder]) => {
+    const value = BigInt(settings[name] ?? 0);
+    const [, factor] = (value ? units.findLast(([, each]) => value % BigInt(each) === 0n) : units[units === SIZES ? 2 : 4]) ?? units[0];
+    return h("div", { class: "amount" },
+      field(label, h("input", { name, placeholder, inputmode: "numeric", pattern: "[0-9]+", title: "A whole number", value: value ? String(value / BigInt(factor)) : "" })),
+      select(`${name}_unit`, units.map(([text, each]) => [String(each), text]), String(factor), { "aria-label": `Unit of: ${label}` }));
+  });
+  return [field("Cleanup", select("cleanup_policy", policies, policy)), h("div", { class: "columns" }, amounts)];
+}
+
+/** Return only what the user has changed in the form. @param {Record<string, string>} values @param {Partial<Settings>} old */
+export function changedSettings(values, old) {
+  const amounts = AMOUNTS.map(([name]) => [name, String(BigInt(values[name]) * BigInt(values[`${name}_unit`])), old[name] ?? "0"]);
+  const all = [["cleanup_policy", values.cleanup_policy, old.cleanup_policy ?? "delete"], ...amounts];
+  return Object.fromEntries(all.filter(([, value, before]) => value !== before).map(([name, value]) => [name, value]));
+}

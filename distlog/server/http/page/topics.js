@@ -1,0 +1,71 @@
+// The list of topics.
+
+import { get, send, url } from "./api.js";
+import { firstSteps } from "./cluster.js";
+import { h } from "./dom.js";
+import { ago, count, short, size } from "./format.js";
+import { ask, button, empty, field, filterBox, filtered, go, heading, live, muted, table } from "./parts.js";
+import { changedSettings, retentionText, settingsFields } from "./settings.js";
+
+/** Computes the records per second of topics from their last two samples. */
+export class Rates {
+  /** @type {Map<string, {timeMs: number, written: number, rate: number | null}>} */
+  samples = new Map();
+
+  /** @param {{topic_id: string, records_written: number | string}[]} topics @param {number} timeMs */
+  note(topics, timeMs) {
+    this.samples = new Map(topics.map(({ topic_id, records_written }) => {
+      const [old, written] = [this.samples.get(topic_id), Number(records_written)];
+      if (old && old.timeMs >= timeMs) return [topic_id, old];
+      return [topic_id, { timeMs, written, rate: old ? Math.max(0, (1000 * (written - old.written)) / (timeMs - old.timeMs)) : null }];
+    }));
+  }
+
+  /** @param {string} topicId */
+  text(topicId) {
+    const rate = this.samples.get(topicId)?.rate;
+    return rate == null ? "–" : `${short(rate)}/s`;
+  }
+}
+
+/** @param {import("./parts.js").Place} place */
+export function topicsView({ root, signal }) {
+  const rates = new Rates();
+  const load = async () => {
+    const result = await get("/v1/topics", {}, signal);
+    rates.note(result.topics, result.time_ms);
+    result.topics.sort((a, b) => (a.name < b.name ? -1 : 1));
+    return result;
+  };
+  const list = live(signal, load, ({ topics, time_ms }) => {
+    const shown = filtered(topics);
+    if (!shown.length) return topics.length ? empty("No topic has such a name", "Change the filter.") : empty("No topics", "Create one, or ask for the permission to describe one.");
+    return [
+      ...table(shown, {
+        Name: (each) => h("a", { href: url("/topics/{topic}", { topic: each.name }) }, each.name),
+        "#Partitions": (each) => count(each.partition_count),
+        "#Offsets": (each) => count(each.record_count),
+        "#Size": (each) => size(each.size),
+        "#Rate": (each) => rates.text(each.topic_id),
+        Keeps: (each) => retentionText(each.settings),
+        "Last write": (each) => muted(each.last_timestamp_ms ? ago(each.last_timestamp_ms, time_ms) : "never"),
+      }),
+      topics.length === 1 && topics[0].name === "default" && !topics[0].last_timestamp_ms && firstSteps(),
+    ];
+  });
+  root.append(heading("Topics", "Named logs of records", button("Create topic", create, "primary")), filterBox("Filter topics", list.redraw), list.element);
+}
+
+function create() {
+  const content = [
+    field("Name", h("input", { name: "name", required: true, maxlength: 249, pattern: "[A-Za-z0-9._\\-]+", title: "Letters, digits, . _ and -" })),
+    field("Partitions", h("input", { name: "partitions", type: "number", min: 1, placeholder: "the default" }), "Records keep their order within a partition."),
+    ...settingsFields({}),
+  ];
+  ask("Create a topic", content, "Create", async (values) => {
+    const body = { name: values.name, partition_count: Number(values.partitions) || undefined, settings: changedSettings(values, {}) };
+    await send("post", "/v1/topics", {}, body);
+    go(url("/topics/{topic}", { topic: values.name }));
+    return `Created ${values.name}.`;
+  });
+}

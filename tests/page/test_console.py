@@ -1,0 +1,227 @@
+"""A user works with the console in a real browser, at a follower of three real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+
+from confluent_kafka import Producer
+from playwright.async_api import expect
+
+from distlog.client import Client, Rule
+from tests.page.browser import console, needs_chromium
+from tests.support.process_cluster import ProcessCluster, free_ports
+
+pytestmark = needs_chromium
+
+HTML = '<img src=x onerror="alert(1)"><b id=injected>'
+GROUP = f"a/b?{HTML}"
+
+
+def at_follower(cluster: ProcessCluster, story, **options) -> None:
+    async def run() -> None:
+        ports = {node.node_id: f"{node.host}:{free_ports(node.host, 1)[0]}" for node in cluster}
+        for node in cluster:
+            node.arguments += ["--console-listen", ports[node.node_id], "--insecure-passwords"]
+        cluster.serve_kafka()
+        cluster.start()
+        leader = await cluster.leader()
+        url = next(f"http://{address}" for name, address in ports.items() if name != leader)
+        async with Client(cluster.addresses) as client, console(url, **options) as page:
+            await story(page, client)
+            assert await page.locator("#injected, img[src=x]").count() == 0
+
+    asyncio.run(run())
+
+
+async def write(client, topic: str, partition: int, values: list[str]) -> None:
+    async with await client.open_producer(topic) as producer:
+        await producer.produce_batch([each.encode() for each in values], partition=partition)
+
+
+async def press(place, name: str) -> None:
+    await place.get_by_role("button", name=name, exact=True).click()
+
+
+async def follow(page, name: str) -> None:
+    await page.get_by_role("link", name=name, exact=True).click()
+
+
+async def shows(page, text: str) -> None:
+    await expect(page.locator("#view")).to_contain_text(text)
+
+
+async def fill_in(page, opener: str, action: str, **fields: str) -> None:
+    await press(page, opener)
+    dialog = page.get_by_role("dialog")
+    for name, value in fields.items():
+        await dialog.locator(f"[name={name}]").fill(value)
+    await press(dialog, action)
+
+
+def test_life_of_a_topic(make_cluster):
+    async def story(page, client):
+        dialog, values = page.get_by_role("dialog"), page.locator(".opens td:last-child")
+        await page.goto("/")
+        await shows(page, "curl -d hello")
+        await follow(page, "Topics")
+        await fill_in(page, "Create topic", "Create", name="default")
+        await expect(dialog.get_by_role("alert")).to_contain_text("exists")
+        await page.keyboard.press("Escape")
+        await fill_in(page, "Create topic", "Create", name="orders", partitions="2", retention_age_ms="7")
+        await shows(page, "7 d")
+
+        document = json.dumps({"id": 2**63 - 1, "note": HTML})
+        await fill_in(page, "Write a record", "Write", key=HTML, value=document, headers=f"{HTML}: a:b")
+        await values.click()
+        await expect(page.locator(".record pre").last).to_contain_text('"id": 9223372036854775807,')
+        (stored,) = [each async for each in client.consume("orders", end="latest")]
+        assert (stored.key, stored.value) == (HTML.encode(), document.encode())
+        await expect(page.locator(".record dl")).to_have_text(f"{HTML}a:b")
+        await follow(page, "Hex")
+        await expect(page.locator(".record pre").last).to_contain_text("000000  7b 22 69 64")
+        await follow(page, "Text")
+        await client.produce("orders", b"newer", key=HTML.encode())
+        await fill_in(page, "Look up a key", "Look up", key=HTML)
+        await expect(page.locator(".record pre").last).to_have_text("newer")
+
+        other = 1 - stored.partition
+        await write(client, "orders", other, [f"record {each}" for each in range(100)])
+        await page.goto(f"/topics/orders?partition={other}")
+        await expect(values.first).to_have_text("record 99")
+        await follow(page, "Older")
+        await expect(values.first).to_have_text("record 74")
+        await fill_in(page, "Jump to…", "Jump", offset="42")
+        await page.reload()
+        await expect(values.first).to_have_text("record 42")
+        await fill_in(page, "Jump to…", "Jump", time="2020-01-01T00:00")
+        await expect(values.first).to_have_text("record 0")
+        await page.go_back()
+        await expect(values.first).to_have_text("record 42")
+
+        await follow(page, "Settings")
+        await page.locator("[name=cleanup_policy]").select_option("compact")
+        await press(page, "Save")
+        await expect(dialog).to_contain_text("will keep: latest of each key")
+        assert not (await client.describe_topic("orders")).is_compacted
+        await press(dialog, "Change")
+        await expect(dialog).to_have_count(0)
+        assert (await client.describe_topic("orders")).is_compacted
+        await fill_in(page, "Delete topic", "Delete", name="order")
+        await expect(dialog.get_by_role("alert")).to_be_visible()
+        await dialog.locator("[name=name]").fill("orders")
+        await page.keyboard.press("Enter")
+        await expect(page).to_have_url(re.compile("/topics$"))
+        assert [each.name for each in await client.list_topics()] == ["default"]
+
+    at_follower(make_cluster(), story)
+
+
+def test_search_groups_and_transactions_on_a_phone(make_cluster):
+    cluster = make_cluster()
+
+    async def story(page, client):
+        async def fits() -> None:
+            assert await page.evaluate("document.documentElement.scrollWidth") <= 375
+
+        await client.create_topic("words", partition_count=3)
+        for partition in range(3):
+            words = [f"{HTML if each % 20 == 0 else 'hay'} {each}" for each in range(1000)]
+            await write(client, "words", partition, words)
+        await page.goto("/search")
+        await page.get_by_label("Topic").fill("words")
+        await page.get_by_label("Find").fill(HTML)
+        await page.keyboard.press("Enter")
+        await shows(page, "100 matches in")
+        await press(page, "Continue")
+        await shows(page, "150 matches in 3,000 of 3,000 offsets")
+        await shows(page, "partition 0: 0 to 999; partition 1: 0 to 999; partition 2: 0 to 999.")
+        await expect(page.locator(".opens")).to_have_count(150)
+        await fits()
+
+        await client.reset_group(GROUP, topic="words", to="latest")
+        await follow(page, "Groups")
+        await follow(page, GROUP)
+        await page.reload()
+        await shows(page, "no members")
+        await fill_in(page, "Reset offsets", "Reset")
+        await expect(page.get_by_role("dialog")).to_contain_text("words:2  1,000 → 0")
+        assert (await client.describe_group(GROUP)).lag == 0
+        await press(page.get_by_role("dialog"), "Reset")
+        await expect(page.locator(".legend b")).to_have_text("3K")
+        await fits()
+
+        def begin() -> Producer:
+            producer = Producer({"bootstrap.servers": cluster["n1"].kafka_address, "transactional.id": HTML, "log_level": 0})
+            producer.init_transactions(30)
+            producer.begin_transaction()
+            producer.produce("words", b"open", partition=1)
+            producer.flush(30)
+            return producer
+
+        producer = await asyncio.to_thread(begin)
+        await follow(page, "Transactions")
+        await shows(page, HTML)
+        await shows(page, "words:1")
+        await fits()
+        await asyncio.to_thread(producer.abort_transaction, 30)
+        await shows(page, "No open transactions")
+
+    at_follower(cluster, story, viewport={"width": 375, "height": 700}, color_scheme="dark")
+
+
+def test_console_follows_the_death_of_the_leader(make_cluster):
+    cluster = make_cluster()
+
+    async def story(page, client):
+        values = page.locator(".opens td:last-child")
+        await page.goto("/topics/default?live=1")
+        await client.produce(b"before")
+        await expect(values).to_have_text(["before"])
+        dead = await cluster.leader()
+        cluster.kill(dead)
+        await client.produce(b"after")
+        await expect(values).to_have_text(["after", "before"])
+
+        await follow(page, "Cluster")
+        await expect(page.get_by_role("row").filter(has_text=dead)).to_contain_text("down")
+        await expect(page.locator(".notice").filter(has_text=dead)).to_be_visible()
+        await expect(page.locator(".legend b").first).to_have_text(re.compile(r"\d"))
+        old = await cluster.leader()
+        await fill_in(page, "Transfer leadership", "Transfer")
+        await expect(page.get_by_role("dialog")).to_have_count(0)
+        assert await cluster.leader() != old
+        cluster.kill()
+        await shows(page, "does not answer")
+
+    at_follower(cluster, story)
+
+
+def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
+    async def story(page, client):
+        await client.create_topic("secrets")
+        await client.set_user("alice", "a secret")
+        rules = [("*", "*", "*"), ("alice", "default", "consume"), ("alice", "default", "describe")]
+        await client.change_policy(add=[Rule(*each) for each in rules])
+        await page.goto("/access")
+        await shows(page, "SCRAM-SHA-256")
+        await shows(page, "consume")
+        await client.change_policy(remove=[Rule(*rules[0])], add=[Rule("root", "*", "*")], force=True)
+
+        await page.goto("/topics")
+        await press(page.locator("#sidebar"), "Log in")
+        await page.keyboard.type("alice\twrong\n")
+        await expect(page.get_by_role("alert")).to_be_visible()
+        await page.get_by_label("Password").fill("a secret")
+        await page.keyboard.press("Enter")
+        await expect(page.locator("td a")).to_have_text(["default"])
+        assert await page.evaluate("document.cookie") == ""
+        await follow(page, "default")
+        await fill_in(page, "Write a record", "Write", value="no")
+        await expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("produce")
+        await page.keyboard.press("Escape")
+        await press(page, "Log out")
+        await expect(page.locator("#sidebar")).not_to_contain_text("alice")
+
+    at_follower(make_cluster(), story)
