@@ -14,6 +14,8 @@ INSTALL := PYTHONWARNINGS=ignore $(BIN)/python -m pip install --quiet --disable-
 UV := $(VENV)/uv/bin/uv
 RESOLVE := UV_PYTHON_DOWNLOADS=never $(UV) --quiet pip compile pyproject.toml --extra dev --universal --python-version 3.11 \
     --generate-hashes --custom-compile-command 'make lock' --output-file
+# The linter and the type checker of the console's page.  `make check-page WRITE=--write` formats it.
+PAGE_TOOLS := $(VENV)/page/node_modules/.bin
 
 # The nodes that `make up` starts.
 PROCFILE ?= Procfile
@@ -38,7 +40,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-clients test-newest check fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-clients test-newest check check-page fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@sed -n 's/^\([a-z0-9 -]*\):.*## /\1: /p' $(MAKEFILE_LIST)
@@ -83,6 +85,12 @@ check: $(VENV)/installed-dev ## check style, types and generated code; changes n
 	mypy
 	python proto/generate.py --check
 	python proto/kafka_messages.py --check
+
+check-page: $(VENV)/installed-dev $(PAGE_TOOLS) ## lint the console's page, and check its types against the HTTP API; needs Node.js
+	$(PAGE_TOOLS)/biome check --config-path tests/page/biome.json $(WRITE) distlog/server/http/page
+	python -m tests.page.description >$(VENV)/page/api.json
+	$(PAGE_TOOLS)/openapi-typescript $(VENV)/page/api.json --output $(VENV)/page/api.d.ts
+	$(PAGE_TOOLS)/tsc --project tests/page
 
 fix: $(VENV)/installed-dev ## format the code and apply the linter's fixes
 	ruff check --fix
@@ -191,6 +199,11 @@ $(VENV)/installed-dev: pyproject.toml $(LOCK) $(VENV)/setuptools
 	@$(INSTALL) --require-hashes --requirement $(LOCK)
 	@$(INSTALL) --no-deps --editable .
 	@touch $(VENV)/installed $@
+
+$(PAGE_TOOLS): tests/page/package.json | $(BIN)/python
+	@mkdir -p $(VENV)/page && cp $< $(VENV)/page
+	@npm install --prefix $(VENV)/page --silent --ignore-scripts --no-audit --no-fund
+	@touch $@
 
 $(UV): | $(BIN)/python
 	@$(INSTALL) --target $(VENV)/uv 'uv>=0.13,<0.14'

@@ -19,7 +19,7 @@ from tests.support import counted, overdue, sample
 from tests.support.crash_tally import CrashTally
 
 # Real and simulated clusters take most of the time of a run.
-LONG = ("tests/system/", "tests/simulation/")
+LONG = ("tests/system/", "tests/simulation/", "tests/page/")
 # These install other programs, and have targets of their own.
 collect_ignore = ["clients", "applications"]
 

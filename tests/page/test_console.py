@@ -11,7 +11,7 @@ from playwright.async_api import expect
 
 from distlog.client import Client, Rule
 from tests.page.browser import console, needs_chromium
-from tests.support.process_cluster import ProcessCluster, free_ports
+from tests.support.process_cluster import NODE_IDS, ProcessCluster
 
 pytestmark = needs_chromium
 
@@ -21,13 +21,11 @@ GROUP = f"a/b?{HTML}"
 
 def at_follower(cluster: ProcessCluster, story, **options) -> None:
     async def run() -> None:
-        ports = {node.node_id: f"{node.host}:{free_ports(node.host, 1)[0]}" for node in cluster}
-        for node in cluster:
-            node.arguments += ["--console-listen", ports[node.node_id], "--insecure-passwords"]
+        cluster.serve_console()
         cluster.serve_kafka()
         cluster.start()
         leader = await cluster.leader()
-        url = next(f"http://{address}" for name, address in ports.items() if name != leader)
+        url = next(node.console_url for node in cluster if node.node_id != leader)
         async with Client(cluster.addresses) as client, console(url, **options) as page:
             await story(page, client)
             assert await page.locator("#injected, img[src=x]").count() == 0
@@ -69,11 +67,15 @@ def test_life_of_a_topic(make_cluster):
         await fill_in(page, "Create topic", "Create", name="default")
         await expect(dialog.get_by_role("alert")).to_contain_text("exists")
         await page.keyboard.press("Escape")
-        await fill_in(page, "Create topic", "Create", name="orders", partitions="2", retention_age_ms="7")
+        await fill_in(
+            page, "Create topic", "Create", name="orders", partitions="2", retention_age_ms="7"
+        )
         await shows(page, "7 d")
 
         document = json.dumps({"id": 2**63 - 1, "note": HTML})
-        await fill_in(page, "Write a record", "Write", key=HTML, value=document, headers=f"{HTML}: a:b")
+        await fill_in(
+            page, "Write a record", "Write", key=HTML, value=document, headers=f"{HTML}: a:b"
+        )
         await values.click()
         await expect(page.locator(".record pre").last).to_contain_text('"id": 9223372036854775807,')
         (stored,) = [each async for each in client.consume("orders", end="latest")]
@@ -147,13 +149,19 @@ def test_search_groups_and_transactions_on_a_phone(make_cluster):
         await shows(page, "no members")
         await fill_in(page, "Reset offsets", "Reset")
         await expect(page.get_by_role("dialog")).to_contain_text("words:2  1,000 → 0")
-        assert (await client.describe_group(GROUP)).lag == 0
+        assert [each.lag for each in await client.list_groups()] == [0]
         await press(page.get_by_role("dialog"), "Reset")
         await expect(page.locator(".legend b")).to_have_text("3K")
         await fits()
 
         def begin() -> Producer:
-            producer = Producer({"bootstrap.servers": cluster["n1"].kafka_address, "transactional.id": HTML, "log_level": 0})
+            producer = Producer(
+                {
+                    "bootstrap.servers": cluster["n1"].kafka_address,
+                    "transactional.id": HTML,
+                    "log_level": 0,
+                }
+            )
             producer.init_transactions(30)
             producer.begin_transaction()
             producer.produce("words", b"open", partition=1)
@@ -192,7 +200,7 @@ def test_console_follows_the_death_of_the_leader(make_cluster):
         await fill_in(page, "Transfer leadership", "Transfer")
         await expect(page.get_by_role("dialog")).to_have_count(0)
         assert await cluster.leader() != old
-        cluster.kill()
+        cluster.kill(*(name for name in NODE_IDS if name != dead))
         await shows(page, "does not answer")
 
     at_follower(cluster, story)
@@ -207,11 +215,15 @@ def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
         await page.goto("/access")
         await shows(page, "SCRAM-SHA-256")
         await shows(page, "consume")
-        await client.change_policy(remove=[Rule(*rules[0])], add=[Rule("root", "*", "*")], force=True)
+        await client.change_policy(
+            remove=[Rule(*rules[0])], add=[Rule("root", "*", "*")], force=True
+        )
 
         await page.goto("/topics")
         await press(page.locator("#sidebar"), "Log in")
-        await page.keyboard.type("alice\twrong\n")
+        await page.keyboard.type("alice")
+        await page.keyboard.press("Tab")
+        await page.keyboard.type("wrong\n")
         await expect(page.get_by_role("alert")).to_be_visible()
         await page.get_by_label("Password").fill("a secret")
         await page.keyboard.press("Enter")
@@ -224,4 +236,4 @@ def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
         await press(page, "Log out")
         await expect(page.locator("#sidebar")).not_to_contain_text("alice")
 
-    at_follower(make_cluster(), story)
+    at_follower(make_cluster(NODE_IDS, "--insecure-passwords"), story)

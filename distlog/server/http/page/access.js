@@ -9,13 +9,21 @@ export function accessView({ root, signal }) {
   /** @template T @param {Promise<T>} loading @param {(result: T) => import("./dom.js").Child} draw */
   const once = (loading, draw) => {
     const region = h("div", { class: "stack" });
-    loading.then((result) => patch(region, draw(result)), (error) => patch(region, problem(error)));
+    loading.then(
+      (result) => patch(region, draw(result)),
+      (error) => patch(region, problem(error)),
+    );
     return region;
   };
   const users = once(get("/v1/users", {}, signal), ({ users }) =>
     users.length
-      ? table(users, { Name: (each) => h("strong", {}, each.name), Passwords: (each) => each.mechanisms.map((name) => badge(name)) }, "users")
-      : empty("No users", "A user logs in with a password. Clients with a certificate need none.", "distlog user add alice"));
+      ? table(
+          users,
+          { Name: (each) => h("strong", {}, each.name), Passwords: (each) => each.mechanisms.map((name) => badge(name)) },
+          "users",
+        )
+      : empty("No users", "A user logs in with a password. Clients with a certificate need none.", "distlog user add alice"),
+  );
   const rules = once(get("/v1/rules", {}, signal), ({ rules }) =>
     rules.length
       ? table(rules, {
@@ -23,7 +31,8 @@ export function accessView({ root, signal }) {
           May: (each) => (each.role ? "act as" : badge(each.action === "*" ? "everything" : each.action)),
           Resource: (each) => h("code", {}, each.role || each.resource),
         })
-      : empty("No rules", "Everybody who gets in may do everything. Begin with a rule for yourself.", "distlog acl add alice '*' '*'"));
+      : empty("No rules", "Everybody who gets in may do everything. Begin with a rule for yourself.", "distlog acl add alice '*' '*'"),
+  );
   root.append(heading("Access", "Who gets in, and what they may do"), section("Users", users), section("Rules", rules));
 }
 

@@ -45,18 +45,32 @@ function currentPlace() {
 function drawSidebar() {
   const current = currentPlace().section;
   const links = SECTIONS.map((each) =>
-    h("a", { href: `/${each.path}`, "aria-current": each === current && "page" }, svg("svg", { viewBox: "0 0 20 20", "aria-hidden": "true" }, svg("path", { d: each.icon })), each.label));
+    h(
+      "a",
+      { href: `/${each.path}`, "aria-current": each === current && "page" },
+      svg("svg", { viewBox: "0 0 20 20", "aria-hidden": "true" }, svg("path", { d: each.icon })),
+      each.label,
+    ),
+  );
   const logOut = () => send("delete", "/v1/session").finally(() => location.reload());
-  patch(sidebar,
+  patch(
+    sidebar,
     h("a", { class: "brand", href: "/" }, h("img", { src: "/page/icon.svg", alt: "" }), "distlog"),
     h("nav", { "aria-label": "Sections", hidden: session.must_log_in }, links),
-    h("div", { class: "about" },
+    h(
+      "div",
+      { class: "about" },
       h("a", { class: `health ${health.tone}`, href: "/cluster", hidden: !health.text }, health.text),
       muted([session.subject && `${session.subject} · `, `${session.node_id} · ${session.version}`]),
-      h("div", { class: "row" },
+      h(
+        "div",
+        { class: "row" },
         button("Theme", switchTheme, "plain"),
         session.login === "password" && button("Log out", logOut, "plain"),
-        session.login === "none" && session.can_log_in && !session.must_log_in && button("Log in", () => show(true), "plain"))));
+        session.login === "none" && session.can_log_in && !session.must_log_in && button("Log in", () => show(true), "plain"),
+      ),
+    ),
+  );
 }
 
 function switchTheme() {
@@ -73,7 +87,9 @@ async function checkHealth() {
   try {
     const { leader_id, nodes } = await sampleCluster();
     const up = nodes.filter((each) => each.is_up).length;
-    health = leader_id ? { tone: up < nodes.length ? "warning" : "good", text: `${up} of ${nodes.length} up` } : { tone: "error", text: "No leader" };
+    health = leader_id
+      ? { tone: up < nodes.length ? "warning" : "good", text: `${up} of ${nodes.length} up` }
+      : { tone: "error", text: "No leader" };
   } catch (error) {
     // Each further request would add a denial to the audit log.
     const isDenied = error instanceof Failure && error.reason === "NOT_AUTHORIZED";

@@ -17,7 +17,6 @@ const TAIL_DRAW_MS = 250;
 const MERGED_MAX = 8;
 const NOWHERE = { offset: null, before: null, time_ms: null, live: null, key: null };
 
-
 /** @param {Topic} topic @returns {[string, string][]} */
 export const partitionChoices = (topic) => topic.partitions.map(({ partition }) => [String(partition), `Partition ${partition}`]);
 
@@ -27,14 +26,23 @@ export function browse(topic, { query, signal }) {
   const browsing = { topic, query, signal, table, status: h("div", { class: "stack" }), footer: h("div") };
   const isLive = query.has("live");
   const partition = query.get("partition") ?? (topic.partition_count > 1 ? "" : "0");
-  const onchange = (/** @type {{target: HTMLSelectElement}} */ { target }) => go(withQuery({ ...NOWHERE, partition: target.value, live: query.get("live") }));
-  const toolbar = h("div", { class: "toolbar" },
-    topic.partition_count > 1 && select("partition", [["", "All partitions"], ...partitionChoices(topic)], partition, { "aria-label": "Partition", onchange }),
-    h("a", { class: `button ${isLive ? "on" : ""}`, href: withQuery({ ...NOWHERE, live: isLive ? null : 1 }) }, isLive ? "Stop the tail" : "Live tail"),
+  const onchange = (/** @type {{target: HTMLSelectElement}} */ { target }) =>
+    go(withQuery({ ...NOWHERE, partition: target.value, live: query.get("live") }));
+  const toolbar = h(
+    "div",
+    { class: "toolbar" },
+    topic.partition_count > 1 &&
+      select("partition", [["", "All partitions"], ...partitionChoices(topic)], partition, { "aria-label": "Partition", onchange }),
+    h(
+      "a",
+      { class: `button ${isLive ? "on" : ""}`, href: withQuery({ ...NOWHERE, live: isLive ? null : 1 }) },
+      isLive ? "Stop the tail" : "Live tail",
+    ),
     button("Jump to…", () => jump(topic, partition || "0")),
     button("Look up a key", askForKey),
     h("a", { class: "button", href: url("/search", { topic: topic.name }) }, "Search"),
-    table.formats);
+    table.formats,
+  );
   const show = query.has("key") ? showLatest : isLive ? showTail : partition ? showPage : showNewest;
   show(browsing, partition).catch((error) => patch(browsing.status, problem(error)));
   return [toolbar, browsing.status, table.element, browsing.footer];
@@ -42,7 +50,11 @@ export function browse(topic, { query, signal }) {
 
 /** @param {Topic} topic */
 function noRecords(topic) {
-  return empty("No records here", "Write one with the button above, or from a terminal.", `curl -d hello ${location.origin}/v1/topics/${topic.name}/records`);
+  return empty(
+    "No records here",
+    "Write one with the button above, or from a terminal.",
+    `curl -d hello ${location.origin}/v1/topics/${topic.name}/records`,
+  );
 }
 
 /** @param {Browsing} browsing @param {string} partition */
@@ -56,12 +68,15 @@ async function showPage({ topic, query, signal, table, status, footer }, partiti
   patch(status, !page.records.length && empty("No records at this place", "Go to an older or a newer page."));
   const [hasOlder, hasNewer] = [page.from_offset !== page.start_offset, page.to_offset !== page.end_offset];
   const kept = `offsets ${count(page.start_offset)} to ${count(BigInt(page.end_offset) - 1n)}`;
-  patch(footer, pager(`${plural(page.records.length, "record")}, ${before ? "newest" : "oldest"} first. The partition has the ${kept}.`, {
-    Oldest: hasOlder && withQuery({ ...NOWHERE, offset: page.start_offset }),
-    Older: hasOlder && withQuery({ ...NOWHERE, before: page.from_offset }),
-    Newer: hasNewer && withQuery({ ...NOWHERE, offset: page.to_offset }),
-    Newest: withQuery(NOWHERE),
-  }));
+  patch(
+    footer,
+    pager(`${plural(page.records.length, "record")}, ${before ? "newest" : "oldest"} first. The partition has the ${kept}.`, {
+      Oldest: hasOlder && withQuery({ ...NOWHERE, offset: page.start_offset }),
+      Older: hasOlder && withQuery({ ...NOWHERE, before: page.from_offset }),
+      Newer: hasNewer && withQuery({ ...NOWHERE, offset: page.to_offset }),
+      Newest: withQuery(NOWHERE),
+    }),
+  );
 }
 
 /** @param {Browsing} browsing */
@@ -125,9 +140,14 @@ async function showLatest({ topic, query, signal, table, status }) {
     step = await get("/v1/topics/{topic}/latest", { ...values, cursor: step.cursor }, signal);
   }
   const record = step.record && (await complete(topic.name, step.record));
-  const draw = () => patch(status,
-    h("div", { class: "row" }, h("h2", {}, `Latest value of ${values.key}`), h("a", { href: withQuery(NOWHERE) }, "Back to all records")),
-    record ? h("div", { class: "card padded" }, recordDetail(topic.name, record)) : empty("No record has this key", "All partitions were searched."));
+  const draw = () =>
+    patch(
+      status,
+      h("div", { class: "row" }, h("h2", {}, `Latest value of ${values.key}`), h("a", { href: withQuery(NOWHERE) }, "Back to all records")),
+      record
+        ? h("div", { class: "card padded" }, recordDetail(topic.name, record))
+        : empty("No record has this key", "All partitions were searched."),
+    );
   table.formats.addEventListener("click", draw);
   draw();
 }
@@ -147,7 +167,20 @@ function jump(topic, partition) {
 }
 
 function askForKey() {
-  const content = [field("Key", h("input", { name: "key", required: true })), field("Written as", select("encoding", [["", "Text"], ["hex", "Hex"]], ""))];
+  const content = [
+    field("Key", h("input", { name: "key", required: true })),
+    field(
+      "Written as",
+      select(
+        "encoding",
+        [
+          ["", "Text"],
+          ["hex", "Hex"],
+        ],
+        "",
+      ),
+    ),
+  ];
   ask("Look up the latest value of a key", content, "Look up", async ({ key, encoding }) => {
     go(withQuery({ ...NOWHERE, key, encoding }));
     return "";

@@ -22,7 +22,7 @@ function scales(all) {
   const points = all.flat();
   const end = Math.max(0, ...points.map(([at]) => at));
   const span = Math.max(SPAN_MIN_MS, end - Math.min(end, ...points.map(([at]) => at)));
-  const highest = Math.max(0, ...points.map(([, value]) => value ?? 0)) || 1;
+  const highest = Math.max(0, ...points.map(([, value]) => value ?? 0)) || 2;
   return { end, span, highest };
 }
 
@@ -35,15 +35,22 @@ function plot(series, end, span, top, number) {
     if (value !== null) runs[runs.length - 1].push([100 - (100 * (end - at)) / span, 100 - (100 * value) / top]);
   });
   const drawn = runs.filter((run) => run.length);
-  return svg("g", { class: `series-${number}` },
+  return svg(
+    "g",
+    { class: `series-${number}` },
     svg("path", { class: "area", d: drawn.map((run) => `M${run[0][0]},100L${run.join(" ")}V100Z`).join("") }),
-    svg("path", { class: "line", d: drawn.map((run) => `M${run.join(" ")}h0`).join("") }));
+    svg("path", { class: "line", d: drawn.map((run) => `M${run.join(" ")}h0`).join("") }),
+  );
 }
 
 /** @param {Series} series */
 export function sparkline(series) {
   const { end, span, highest } = scales([series]);
-  return svg("svg", { class: "sparkline", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" }, plot(series, end, span, highest, 0));
+  return svg(
+    "svg",
+    { class: "sparkline", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" },
+    plot(series, end, span, highest, 0),
+  );
 }
 
 /**
@@ -66,18 +73,37 @@ export function chart(title, lines, show, base = 10) {
     const { left, width } = currentTarget.getBoundingClientRect();
     const share = type === "pointerleave" ? 1 : (clientX - left) / width;
     currentTarget.querySelector(".cursor")?.setAttribute("d", share < 1 ? `M${100 * share},0V100` : "");
-    currentTarget.closest("figure")?.querySelectorAll("b").forEach((each, number) => {
-      each.textContent = valueAt(all[number], end - span * (1 - share));
-    });
+    currentTarget
+      .closest("figure")
+      ?.querySelectorAll("b")
+      .forEach((each, number) => {
+        each.textContent = valueAt(all[number], end - span * (1 - share));
+      });
   };
-  const legend = Object.entries(lines).map(([name, series], number) => h("span", { class: `legend series-${number}` }, name, h("b", {}, valueAt(series, end))));
-  const drawing = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true", onpointermove: point, onpointerleave: point },
+  const legend = Object.entries(lines).map(([name, series], number) =>
+    h("span", { class: `legend series-${number}` }, name, h("b", {}, valueAt(series, end))),
+  );
+  const drawing = svg(
+    "svg",
+    { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true", onpointermove: point, onpointerleave: point },
     svg("path", { class: "grid", d: "M0,0H100M0,50H100M0,100H100" }),
     all.map((series, number) => plot(series, end, span, top, number)).reverse(),
-    svg("path", { class: "cursor" }));
-  return h("figure", { class: "card chart" },
-    h("figcaption", {}, h("h3", {}, title), h("div", { class: "row" }, legend)),
-    h("div", { class: "axis y" }, [top, top / 2, 0].map((value) => h("span", {}, show(value)))),
+    svg("path", { class: "cursor" }),
+  );
+  return h(
+    "figure",
+    { class: "card chart" },
+    h("figcaption", {}, h("h2", {}, title), h("div", { class: "row" }, legend)),
+    h(
+      "div",
+      { class: "axis y" },
+      [top, top / 2, 0].map((value) => h("span", {}, show(value))),
+    ),
     drawing,
-    h("div", { class: "axis x" }, [end - span, end].map((at) => h("span", {}, end ? time(at).slice(11, 19) : "–"))));
+    h(
+      "div",
+      { class: "axis x" },
+      [end - span, end].map((at) => h("span", {}, end ? time(at).slice(11, 19) : "–")),
+    ),
+  );
 }

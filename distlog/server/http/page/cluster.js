@@ -56,22 +56,37 @@ function quantileMs(bounds, counts, share) {
 
 /** Suggest the first command, with this node's address. */
 export function firstSteps() {
-  return empty("No records yet", "Write one from a terminal. Kafka clients and `distlog produce FILE` work, too.", `curl -d hello ${location.origin}/v1/topics/default/records`);
+  return empty(
+    "No records yet",
+    "Write one from a terminal. Kafka clients and `distlog produce FILE` work, too.",
+    `curl -d hello ${location.origin}/v1/topics/default/records`,
+  );
 }
 
 /** @param {import("./parts.js").Place} place */
 export function clusterView({ root, signal }) {
   const findings = live(signal, () => get("/v1/cluster/findings", {}, signal), drawFindings, FINDINGS_PAUSE_MS);
-  const unused = live(signal, () => get("/v1/topics", {}, signal),
-    ({ topics }) => topics.length === 1 && topics[0].name === "default" && !topics[0].last_timestamp_ms && firstSteps(), FINDINGS_PAUSE_MS);
+  const unused = live(
+    signal,
+    () => get("/v1/topics", {}, signal),
+    ({ topics }) => topics.length === 1 && topics[0].name === "default" && !topics[0].last_timestamp_ms && firstSteps(),
+    FINDINGS_PAUSE_MS,
+  );
   const state = live(signal, () => latest, drawCluster, 500);
-  root.append(heading("Cluster", "Health and traffic of all nodes", button("Transfer leadership", transfer)), findings.element, unused.element, state.element);
+  root.append(
+    heading("Cluster", "Health and traffic of all nodes", button("Transfer leadership", transfer)),
+    findings.element,
+    unused.element,
+    state.element,
+  );
 }
 
 /** @param {import("./api.js").Got<"/v1/cluster/findings">} result */
 function drawFindings({ findings }) {
   if (!findings.length) return h("div", { class: "notice good" }, "All checks pass.");
-  return findings.map((each) => h("div", { class: `notice ${each.severity}` }, h("strong", {}, withCode(each.problem)), h("p", {}, withCode(each.remedy))));
+  return findings.map((each) =>
+    h("div", { class: `notice ${each.severity}` }, h("strong", {}, withCode(each.problem)), h("p", {}, withCode(each.remedy))),
+  );
 }
 
 /** @param {Cluster} cluster */
@@ -83,20 +98,26 @@ function drawCluster({ leader_id, nodes, term, node_id }) {
       Voters: nodes.filter((each) => each.is_voter).length,
       Term: count(term),
     }),
-    h("div", { class: "charts" },
+    h(
+      "div",
+      { class: "charts" },
       chart("Records per second", { Written: history.records_written, Read: history.records_read }, short),
       chart("Bytes per second", { Written: history.bytes_written, Read: history.bytes_read }, size, 2),
-      chart("Write latency", { Median: history.median, p99: history.tail }, duration)),
-    section("Nodes", table(nodes, {
-      Node: (node) => [h("strong", {}, node.node_id), node.node_id === node_id && muted(" this one")],
-      Role: (node) => (node.is_up ? badge(node.role, node.role === "leader" ? "accent" : "") : badge("down", "error")),
-      "#Lag": (node) => (node.lag == null ? muted("–") : `${count(node.lag)} ${node.lag === 1 ? "entry" : "entries"}`),
-      Disk: ({ disk_free, disk_size }) =>
-        disk_free == null ? muted("–") : [!!disk_size && meter(1 - disk_free / disk_size, "Disk in use"), `${size(disk_free)} free`],
-      Version: (node) => node.version || muted("–"),
-      gRPC: (node) => h("code", {}, node.client_address),
-      Kafka: (node) => node.kafka_address.split(",").map((each) => h("div", {}, h("code", {}, each))),
-    })),
+      chart("Write latency", { Median: history.median, p99: history.tail }, duration),
+    ),
+    section(
+      "Nodes",
+      table(nodes, {
+        Node: (node) => [h("strong", {}, node.node_id), node.node_id === node_id && muted(" this one")],
+        Role: (node) => (node.is_up ? badge(node.role, node.role === "leader" ? "accent" : "") : badge("down", "error")),
+        "#Lag": (node) => (node.lag == null ? muted("–") : `${count(node.lag)} ${node.lag === 1 ? "entry" : "entries"}`),
+        Disk: ({ disk_free, disk_size }) =>
+          disk_free == null ? muted("–") : [!!disk_size && meter(1 - disk_free / disk_size, "Disk in use"), `${size(disk_free)} free`],
+        Version: (node) => node.version || muted("–"),
+        gRPC: (node) => h("code", {}, node.client_address),
+        Kafka: (node) => node.kafka_address.split(",").map((each) => h("div", {}, h("code", {}, each))),
+      }),
+    ),
   ];
 }
 
@@ -109,5 +130,10 @@ async function transfer() {
     h("p", {}, `Writes pause for a moment, and none fails. ${plural(others.length, "voter")} can take over.`),
     field("New leader", select("node_id", [["", "The best candidate"], ...choices], "")),
   ];
-  ask("Transfer leadership", content, "Transfer", async ({ node_id }) => `${(await send("post", "/v1/cluster/leader", {}, { node_id })).leader_id} leads now.`);
+  ask(
+    "Transfer leadership",
+    content,
+    "Transfer",
+    async ({ node_id }) => `${(await send("post", "/v1/cluster/leader", {}, { node_id })).leader_id} leads now.`,
+  );
 }

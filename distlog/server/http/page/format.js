@@ -5,9 +5,21 @@
 /** @typedef {[name: string, factor: number][]} Units */
 
 /** @type {Units} */
-export const SIZES = [["B", 1], ["KiB", 2 ** 10], ["MiB", 2 ** 20], ["GiB", 2 ** 30], ["TiB", 2 ** 40]];
+export const SIZES = [
+  ["B", 1],
+  ["KiB", 2 ** 10],
+  ["MiB", 2 ** 20],
+  ["GiB", 2 ** 30],
+  ["TiB", 2 ** 40],
+];
 /** @type {Units} */
-export const DURATIONS = [["ms", 1], ["s", 1000], ["min", 60_000], ["h", 3_600_000], ["d", 86_400_000]];
+export const DURATIONS = [
+  ["ms", 1],
+  ["s", 1000],
+  ["min", 60_000],
+  ["h", 3_600_000],
+  ["d", 86_400_000],
+];
 const WHOLE = new Intl.NumberFormat("en");
 const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const ROUNDED = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, maximumFractionDigits: 2, roundingPriority: "lessPrecision" });
@@ -79,4 +91,15 @@ export function indentedJson(text) {
     if ("}]".includes(token)) return line() + token;
     return token === ":" ? ": " : token.trim();
   });
+}
+
+/** Split each line into a name and a value. @param {string} text @param {string} separator @returns {[string, string][]} */
+export function pairs(text, separator) {
+  return text
+    .split("\n")
+    .filter((line) => line.trim())
+    .map((line) => {
+      const [name, ...rest] = line.split(separator);
+      return [name.trim(), rest.join(separator).trim()];
+    });
 }

@@ -24,7 +24,8 @@ const stateBadge = (state) => badge(state, /stable/i.test(state) ? "good" : /emp
 /** @param {string} topic */
 const topicLink = (topic) => h("a", { href: url("/topics/{topic}", { topic }) }, topic);
 /** @param {string[]} names */
-export const some = (names) => names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${count(names.length - NAMED_MAX)} more` : "");
+export const some = (names) =>
+  names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${count(names.length - NAMED_MAX)} more` : "");
 
 /** @param {import("./parts.js").Place} place */
 export function groupsView({ root, signal }) {
@@ -34,14 +35,15 @@ export function groupsView({ root, signal }) {
     return groups;
   };
   const list = live(signal, load, (groups) => {
-    if (!groups.length) return empty("No consumer groups", "A group appears when its first member joins.", "distlog consume --group workers");
+    if (!groups.length)
+      return empty("No consumer groups", "A group appears when its first member joins.", "distlog consume --group workers");
     return table(filtered(groups), {
       Name: (each) => h("a", { href: url("/groups/{group}", { group: each.name }) }, each.name),
       State: (each) => stateBadge(each.state),
-      "#Members": (each) => count(each.member_count),
-      Topics: (each) => some(each.topics),
       "#Lag": (each) => count(each.lag),
       Trend: (each) => sparkline(lags.get(each.name) ?? []),
+      "#Members": (each) => count(each.member_count),
+      Topics: (each) => some(each.topics),
     });
   });
   root.append(heading("Groups", "Consumers that share the work on topics"), filterBox("Filter groups", list.redraw), list.element);
@@ -57,7 +59,14 @@ export function groupView({ root, name, signal }) {
     return group;
   };
   const state = live(signal, load, drawGroup);
-  root.append(heading(name, h("a", { href: "/groups" }, "All groups"), button("Reset offsets", () => group && reset(group, state.refresh))), state.element);
+  root.append(
+    heading(
+      name,
+      h("a", { href: "/groups" }, "All groups"),
+      button("Reset offsets", () => group && reset(group, state.refresh)),
+    ),
+    state.element,
+  );
 }
 
 /** @param {Group} group */
@@ -65,21 +74,35 @@ function drawGroup({ name, state, protocol, lag, members, partitions }) {
   return [
     stats({ State: stateBadge(state), Members: count(members.length), Lag: count(lag), Protocol: protocol || "–" }),
     chart("Lag", { Records: lags.get(name) ?? [] }, short),
-    section("Members", !members.length ? muted("The group has no members now.") : table(members, {
-      Member: (each) => h("code", {}, each.member_id),
-      Client: (each) => each.client_id,
-      Host: (each) => each.host,
-      Partitions: (each) => some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) || muted("none"),
-    }, "members")),
-    section("Offsets", table(partitions, {
-      Topic: (each) => topicLink(each.topic),
-      "#Partition": (each) => each.partition,
-      "#Committed": ({ topic, partition, offset }) =>
-        offset == null ? muted("none") : h("a", { href: url("/topics/{topic}", { topic, partition, offset: offset[0] === "-" ? null : offset }) }, count(offset)),
-      "#End": (each) => count(each.high_watermark),
-      "#Lag": (each) => count(each.lag),
-      Member: (each) => (each.member_id ? h("code", {}, each.member_id) : muted("–")),
-    })),
+    section(
+      "Members",
+      !members.length
+        ? muted("The group has no members now.")
+        : table(
+            members,
+            {
+              Member: (each) => h("code", {}, each.member_id),
+              Client: (each) => each.client_id,
+              Host: (each) => each.host,
+              Partitions: (each) => some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) || muted("none"),
+            },
+            "members",
+          ),
+    ),
+    section(
+      "Offsets",
+      table(partitions, {
+        Topic: (each) => topicLink(each.topic),
+        "#Partition": (each) => each.partition,
+        "#Committed": ({ topic, partition, offset }) =>
+          offset == null
+            ? muted("none")
+            : h("a", { href: url("/topics/{topic}", { topic, partition, offset: offset[0] === "-" ? null : offset }) }, count(offset)),
+        "#End": (each) => count(each.high_watermark),
+        "#Lag": (each) => count(each.lag),
+        Member: (each) => (each.member_id ? h("code", {}, each.member_id) : muted("–")),
+      }),
+    ),
   ];
 }
 
@@ -88,7 +111,16 @@ function reset({ name, partitions, members }, refresh) {
   const topics = [...new Set(partitions.map((each) => each.topic))];
   const offset = field("Offset", h("input", { name: "offset", inputmode: "numeric", pattern: "[0-9]+" }));
   const time = field("Time", h("input", { name: "time", type: "datetime-local", step: 1 }), "In your time zone.");
-  const to = select("to", [["earliest", "The oldest record"], ["latest", "The end"], ["time", "A time"], ["offset", "An offset"]], "earliest");
+  const to = select(
+    "to",
+    [
+      ["earliest", "The oldest record"],
+      ["latest", "The end"],
+      ["time", "A time"],
+      ["offset", "An offset"],
+    ],
+    "earliest",
+  );
   const preview = h("div", { class: "stack preview", role: "status" });
   const onchange = () => {
     [offset.hidden, time.hidden] = [to.value !== "offset", to.value !== "time"];
@@ -97,22 +129,47 @@ function reset({ name, partitions, members }, refresh) {
   onchange();
   const content = [
     members.length > 0 && h("div", { class: "notice warning" }, `Stop the group's ${plural(members.length, "member")} first.`),
-    field("Topic", select("topic", [["", "All topics of the group"], ...topics.map((each) => /** @type {[string, string]} */ ([each, each]))], "")),
-    field("Continue at", to), offset, time, preview,
+    field(
+      "Topic",
+      select("topic", [["", "All topics of the group"], ...topics.map((each) => /** @type {[string, string]} */ ([each, each]))], ""),
+    ),
+    field("Continue at", to),
+    offset,
+    time,
+    preview,
   ];
   let previewed = "";
-  ask(`Reset ${name}`, content, "Reset", async (values) => {
-    if (values[values.to] === "") throw new Error(`Give the ${values.to}.`);
-    const place = values.to === "time" ? { time_ms: new Date(values.time).getTime() } : values.to === "offset" ? { offset: values.offset } : {};
-    const dry_run = previewed !== JSON.stringify(values);
-    const { resets } = await send("post", "/v1/groups/{group}/reset", { group: name }, { to: values.to, topic: values.topic, ...place, dry_run });
-    if (!dry_run) {
-      refresh();
-      return `Reset ${plural(resets.length, "partition")}.`;
-    }
-    previewed = JSON.stringify(values);
-    const moves = resets.map((each) => `${each.topic}:${each.partition}  ${each.old_offset == null ? "none" : count(each.old_offset)} → ${count(each.new_offset)}`);
-    patch(preview, h("pre", { tabindex: 0 }, moves.join("\n")), h("strong", {}, "The group will repeat or skip these records. Press Reset again to confirm."));
-    return null;
-  }, "danger");
+  ask(
+    `Reset ${name}`,
+    content,
+    "Reset",
+    async (values) => {
+      if (values[values.to] === "") throw new Error(`Give the ${values.to}.`);
+      const place =
+        values.to === "time" ? { time_ms: new Date(values.time).getTime() } : values.to === "offset" ? { offset: values.offset } : {};
+      const dry_run = previewed !== JSON.stringify(values);
+      const { resets } = await send(
+        "post",
+        "/v1/groups/{group}/reset",
+        { group: name },
+        { to: values.to, topic: values.topic, ...place, dry_run },
+      );
+      if (!dry_run) {
+        refresh();
+        return `Reset ${plural(resets.length, "partition")}.`;
+      }
+      previewed = JSON.stringify(values);
+      const moves = resets.map(
+        (each) =>
+          `${each.topic}:${each.partition}  ${each.old_offset == null ? "none" : count(each.old_offset)} → ${count(each.new_offset)}`,
+      );
+      patch(
+        preview,
+        h("pre", { tabindex: 0 }, moves.join("\n")),
+        h("strong", {}, "The group will repeat or skip these records. Press Reset again to confirm."),
+      );
+      return null;
+    },
+    "danger",
+  );
 }

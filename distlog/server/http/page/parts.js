@@ -38,7 +38,8 @@ export const muted = (text) => h("span", { class: "muted" }, text);
 /** @param {string} title @param {Child[]} content */
 export const section = (title, ...content) => h("section", {}, h("h2", {}, title), ...content);
 /** @param {Child} label @param {Node} control */
-export const field = (label, control, hint = "") => h("div", { class: "field" }, h("label", {}, h("span", {}, label), control), !!hint && h("small", {}, hint));
+export const field = (label, control, hint = "") =>
+  h("div", { class: "field" }, h("label", {}, h("span", {}, label), control), !!hint && h("small", {}, hint));
 /** Show the words between backticks as code. @param {string} text */
 export const withCode = (text) => text.split("`").map((part, position) => (position % 2 ? h("code", {}, part) : part));
 /** @param {number} share from 0 to 1 @param {string} label */
@@ -46,12 +47,22 @@ export const meter = (share, label) => h("progress", { value: share, max: 1, "ar
 
 /** @param {Record<string, Child>} figures */
 export function stats(figures) {
-  return h("dl", { class: "card stats" }, Object.entries(figures).map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, value))));
+  return h(
+    "dl",
+    { class: "card stats" },
+    Object.entries(figures).map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, value))),
+  );
 }
 
 /** @param {string} title @param {string} advice */
 export function empty(title, advice, command = "") {
-  return h("div", { class: "card empty" }, h("strong", {}, title), h("p", {}, withCode(advice)), !!command && h("pre", { tabindex: 0 }, command));
+  return h(
+    "div",
+    { class: "card empty" },
+    h("strong", {}, title),
+    h("p", {}, withCode(advice)),
+    !!command && h("pre", { tabindex: 0 }, command),
+  );
 }
 
 /** @param {unknown} error */
@@ -60,14 +71,22 @@ export function problem(error) {
   return h("div", { class: "notice error", role: "alert" }, withCode(message.charAt(0).toUpperCase() + message.slice(1)));
 }
 
-/** @param {string} name @param {[value: string, label: string][]} options @param {string} chosen @param {import("./dom.js").Attributes} more */
+/** @param {string} name @param {[value: string, label: string][]} options @param {string | null} chosen @param {import("./dom.js").Attributes} more */
 export function select(name, options, chosen, more = {}) {
-  return h("select", { name, ...more }, options.map(([value, label]) => h("option", { value, selected: value === chosen }, label)));
+  return h(
+    "select",
+    { name, ...more },
+    options.map(([value, label]) => h("option", { value, selected: value === chosen }, label)),
+  );
 }
 
 /** @param {string} label @param {[label: string, target: string, isCurrent: boolean][]} links */
 export function tabs(label, links, kind = "tabs") {
-  return h("nav", { class: kind, "aria-label": label }, links.map(([text, href, isCurrent]) => h("a", { href, "aria-current": isCurrent && "page" }, text)));
+  return h(
+    "nav",
+    { class: kind, "aria-label": label },
+    links.map(([text, href, isCurrent]) => h("a", { href, "aria-current": isCurrent && "page" }, text)),
+  );
 }
 
 /** A title that begins with # marks a column of numbers. @param {string[]} titles @param {Child[]} rows */
@@ -87,7 +106,16 @@ export function table(rows, columns, key = "page") {
   const shown = rows.slice(first, first + PAGE_SIZE);
   const cells = Object.entries(columns);
   return [
-    frame(Object.keys(columns), shown.map((row) => h("tr", {}, cells.map(([title, cell]) => h("td", { class: title[0] === "#" && "number" }, cell(row)))))),
+    frame(
+      Object.keys(columns),
+      shown.map((row) =>
+        h(
+          "tr",
+          {},
+          cells.map(([title, cell]) => h("td", { class: title[0] === "#" && "number" }, cell(row))),
+        ),
+      ),
+    ),
     last > 1 &&
       pager(`${count(first + 1)} to ${count(first + shown.length)} of ${count(rows.length)}`, {
         Previous: page > 1 && withQuery({ [key]: page - 1 }),
@@ -113,18 +141,22 @@ export function live(signal, load, draw, pauseMs) {
   let result;
   const redraw = () => patch(content, result !== undefined && draw(result));
   const denied = new AbortController();
-  const refresh = poll(async () => {
-    try {
-      result = await load();
-      patch(notice);
-    } catch (error) {
-      patch(notice, problem(error));
-      // Each further request would add a denial to the audit log.
-      if (error instanceof Failure && error.reason === "NOT_AUTHORIZED") denied.abort();
-    }
-    content.classList.toggle("stale", notice.hasChildNodes());
-    if (!signal.aborted) redraw();
-  }, AbortSignal.any([signal, denied.signal]), pauseMs);
+  const refresh = poll(
+    async () => {
+      try {
+        result = await load();
+        patch(notice);
+      } catch (error) {
+        patch(notice, problem(error));
+        // Each further request would add a denial to the audit log.
+        if (error instanceof Failure && error.reason === "NOT_AUTHORIZED") denied.abort();
+      }
+      content.classList.toggle("stale", notice.hasChildNodes());
+      if (!signal.aborted) redraw();
+    },
+    AbortSignal.any([signal, denied.signal]),
+    pauseMs,
+  );
   return { element: h("div", { class: "stack" }, notice, content), refresh, redraw };
 }
 
@@ -180,14 +212,18 @@ export function form(content, buttons, submit, kind = "stack") {
  * @param {string} title @param {Child} content @param {string} action @param {(values: Record<string, string>) => Promise<string | null>} submit
  */
 export function ask(title, content, action, submit, kind = "primary") {
-  const dialog = h("dialog", { "aria-label": title, onclose: () => dialog.remove() });
+  const dialog = h("dialog", { "aria-label": title });
+  dialog.onclose = () => dialog.remove();
   const buttons = [button("Cancel", () => dialog.close()), h("button", { class: kind }, action)];
-  dialog.append(h("h2", {}, title), form(content, buttons, async (values) => {
-    const message = await submit(values);
-    if (message === null) return;
-    toast(message);
-    dialog.close();
-  }));
+  dialog.append(
+    h("h2", {}, title),
+    form(content, buttons, async (values) => {
+      const message = await submit(values);
+      if (message === null) return;
+      toast(message);
+      dialog.close();
+    }),
+  );
   document.body.append(dialog);
   dialog.showModal();
 }

@@ -11,7 +11,11 @@ import { badge, frame, muted, problem, tabs, withQuery } from "./parts.js";
 // Bytes of each key and value that a row loads, and that an open row loads.
 export const PREVIEW_SIZE = 512;
 const DETAIL_SIZE = 256 * 1024;
-const FORMATS = [["text", "Text"], ["json", "JSON"], ["hex", "Hex"]];
+const FORMATS = [
+  ["text", "Text"],
+  ["json", "JSON"],
+  ["hex", "Hex"],
+];
 
 const chosenFormat = () => new URLSearchParams(location.search).get("format") ?? "json";
 
@@ -19,27 +23,41 @@ const chosenFormat = () => new URLSearchParams(location.search).get("format") ??
 function preview(data, missing) {
   if (!data) return muted(missing);
   if (!data.size) return muted("empty");
-  return data.text != null && chosenFormat() !== "hex" ? data.text : [data.text == null && badge("binary"), hex(bytesOf(data).subarray(0, 64))];
+  return data.text != null && chosenFormat() !== "hex"
+    ? data.text
+    : [data.text == null && badge("binary"), hex(bytesOf(data).subarray(0, 64))];
 }
 
 /** @param {string} title @param {Data | null | undefined} data @param {string} missing */
 function whole(title, data, missing) {
-  if (!data) return h("div", {}, h("h3", {}, title), muted(missing));
+  if (!data) return h("div", {}, h("h2", {}, title), muted(missing));
   const format = chosenFormat();
-  const text = data.text == null || format === "hex" ? hexDump(bytesOf(data)) : ((format === "json" && indentedJson(data.text)) || data.text);
+  const text = data.text == null || format === "hex" ? hexDump(bytesOf(data)) : (format === "json" && indentedJson(data.text)) || data.text;
   const cut = data.truncated ? `; only the first ${size(bytesOf(data).length)} are shown` : "";
-  return h("div", {}, h("h3", {}, title, muted(` ${size(data.size)}${cut}`)), h("pre", { tabindex: 0 }, text));
+  return h("div", {}, h("h2", {}, title, muted(` ${size(data.size)}${cut}`)), h("pre", { tabindex: 0 }, text));
 }
 
 /** Everything about one record. @param {string} topic @param {LogRecord} record */
 export function recordDetail(topic, { key, value, headers, partition, offset, timestamp_ms }) {
   const link = url("/topics/{topic}", { topic, partition, offset });
-  return h("div", { class: "record" },
+  return h(
+    "div",
+    { class: "record" },
     h("p", {}, h("a", { href: link }, `Partition ${partition}, offset ${count(offset)}`), muted(` · ${time(timestamp_ms)}`)),
     key && whole("Key", key, ""),
     whole("Value", value, "A tombstone: it deletes the key."),
-    headers.length > 0 && h("div", {}, h("h3", {}, "Headers"),
-      h("dl", {}, headers.map((each) => [h("dt", {}, each.name), h("dd", {}, preview(each.value, "null"))]))));
+    headers.length > 0 &&
+      h(
+        "div",
+        {},
+        h("h2", {}, "Headers"),
+        h(
+          "dl",
+          {},
+          headers.map((each) => [h("dt", {}, each.name), h("dd", {}, preview(each.value, "null"))]),
+        ),
+      ),
+  );
 }
 
 /** Load a record that a row has only in part. @param {string} topic @param {LogRecord} record */
@@ -74,22 +92,42 @@ export class RecordTable {
   show(records = this.records) {
     this.records = records;
     for (const record of this.opened.keys()) if (!records.includes(record)) this.opened.delete(record);
-    patch(this.formats, tabs("Format", FORMATS.map(([format, label]) => [label, withQuery({ format }), format === chosenFormat()]), "switch"));
-    patch(this.element, records.length > 0 && frame(["Offset", "#Partition", "Time", "Key", "Value"], records.flatMap((each) => this.rows(each))));
+    patch(
+      this.formats,
+      tabs(
+        "Format",
+        FORMATS.map(([format, label]) => [label, withQuery({ format }), format === chosenFormat()]),
+        "switch",
+      ),
+    );
+    patch(
+      this.element,
+      records.length > 0 &&
+        frame(
+          ["Offset", "#Partition", "Time", "Key", "Value"],
+          records.flatMap((each) => this.rows(each)),
+        ),
+    );
   }
 
   /** @param {LogRecord} record */
   rows(record) {
     const detail = this.opened.get(record);
     const onclick = () => getSelection()?.type === "Range" || this.toggle(record);
-    const row = h("tr", { class: "opens", onclick },
+    const row = h(
+      "tr",
+      { class: "opens", onclick },
       h("td", {}, h("button", { type: "button", class: "disclosure", "aria-expanded": String(!!detail) }, count(record.offset))),
       h("td", { class: "number" }, record.partition),
       h("td", { class: "muted" }, time(record.timestamp_ms)),
       h("td", { class: "data key" }, preview(record.key, "–")),
-      h("td", { class: "data" }, preview(record.value, "tombstone")));
+      h("td", { class: "data" }, preview(record.value, "tombstone")),
+    );
     if (!detail) return [row];
-    return [row, h("tr", { class: "detail" }, h("td", { colspan: 5 }, detail instanceof Error ? problem(detail) : recordDetail(this.topic, detail)))];
+    return [
+      row,
+      h("tr", { class: "detail" }, h("td", { colspan: 5 }, detail instanceof Error ? problem(detail) : recordDetail(this.topic, detail))),
+    ];
   }
 
   /** @param {LogRecord} record */

@@ -15,17 +15,55 @@ const PARAMETERS = ["topic", "q", "in", "order", "exact", "ignore_case", "encodi
 
 /** @param {import("./parts.js").Place} place */
 export function searchView({ root, query, signal }) {
+  if (!query.has("order")) query.set("order", "newest");
   const names = h("datalist", { id: "topic-names" });
   // The names only help with typing, so the form also works without them.
-  get("/v1/topics", {}, signal).then(({ topics }) => patch(names, topics.map((each) => h("option", { value: each.name }))), () => {});
+  get("/v1/topics", {}, signal).then(
+    ({ topics }) =>
+      patch(
+        names,
+        topics.map((each) => h("option", { value: each.name })),
+      ),
+    () => {},
+  );
   /** @param {string} name @param {string} label */
-  const option = (name, label, value = "true") => h("label", { class: "check" }, h("input", { type: "checkbox", name, value, checked: query.has(name) }), label);
+  const option = (name, label, value = "true") =>
+    h("label", { class: "check" }, h("input", { type: "checkbox", name, value, checked: query.has(name) }), label);
   const fields = [
     field("Topic", h("input", { name: "topic", required: true, list: names.id, autocomplete: "off", value: query.get("topic") })),
     field("Find", h("input", { name: "q", required: true, type: "search", value: query.get("q") })),
-    field("In", select("in", [["", "Anywhere"], ["key", "Key"], ["value", "Value"], ["headers", "Headers"]], query.get("in") ?? "")),
-    field("Begin with", select("order", [["newest", "The newest"], ["oldest", "The oldest"]], query.get("order") ?? "newest")),
-    h("div", { class: "row options" }, option("ignore_case", "Ignore case"), option("exact", "Whole field"), option("encoding", "Hex", "hex"), names),
+    field(
+      "In",
+      select(
+        "in",
+        [
+          ["", "Anywhere"],
+          ["key", "Key"],
+          ["value", "Value"],
+          ["headers", "Headers"],
+        ],
+        query.get("in") ?? "",
+      ),
+    ),
+    field(
+      "Begin with",
+      select(
+        "order",
+        [
+          ["newest", "The newest"],
+          ["oldest", "The oldest"],
+        ],
+        query.get("order"),
+      ),
+    ),
+    h(
+      "div",
+      { class: "row options" },
+      option("ignore_case", "Ignore case"),
+      option("exact", "Whole field"),
+      option("encoding", "Hex", "hex"),
+      names,
+    ),
   ];
   const asking = form(fields, h("button", { class: "primary" }, "Search"), (values) => go(url("/search", values)), "card padded search");
   root.append(heading("Search", "Find records by key or content, in all partitions"), asking);
@@ -92,14 +130,26 @@ class Search {
     const total = this.scanned + this.remaining;
     const state = isDone ? badge("complete", "good") : this.running ? badge("searching", "accent") : badge("stopped", "warning");
     const found = `${count(this.matchCount)} ${this.matchCount === 1 ? "match" : "matches"} in ${count(this.scanned)} of ${plural(total, "offset")}`;
-    const ranges = [...this.covered].sort(([a], [b]) => a - b).map(([partition, { from, to }]) => `partition ${partition}: ${count(from)} to ${count(to - 1n)}`);
-    patch(this.status,
-      h("div", { class: "spread" },
+    const ranges = [...this.covered]
+      .sort(([a], [b]) => a - b)
+      .map(([partition, { from, to }]) => `partition ${partition}: ${count(from)} to ${count(to - 1n)}`);
+    patch(
+      this.status,
+      h(
+        "div",
+        { class: "spread" },
         h("div", { class: "row" }, state, h("strong", {}, found)),
-        !isDone && (this.running ? button("Stop", () => this.running?.abort()) : button("Continue", () => this.run(), "primary"))),
+        !isDone && (this.running ? button("Stop", () => this.running?.abort()) : button("Continue", () => this.run(), "primary")),
+      ),
       meter(isDone ? 1 : this.scanned / (total || 1), "Progress of the search"),
-      h("p", { class: "muted covered", tabindex: 0 }, `Covered: ${ranges.join("; ") || "nothing yet"}.`, isDone && " Records that arrived after the search began are not included."),
+      h(
+        "p",
+        { class: "muted covered", tabindex: 0 },
+        `Covered: ${ranges.join("; ") || "nothing yet"}.`,
+        isDone && " Later offsets did not exist yet.",
+      ),
       this.matchCount > SHOWN_MAX && muted(`The table shows the last ${count(SHOWN_MAX)} matches that were found.`),
-      this.error ? problem(this.error) : null);
+      this.error ? problem(this.error) : null,
+    );
   }
 }

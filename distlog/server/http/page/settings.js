@@ -1,7 +1,7 @@
 // The settings of a topic, as text and as a form.
 
 import { h } from "./dom.js";
-import { DURATIONS, inUnits, SIZES } from "./format.js";
+import { DURATIONS, inUnits, pairs, SIZES } from "./format.js";
 import { field, select } from "./parts.js";
 
 /** @typedef {import("./api.js").Got<"/v1/topics/{topic}">["settings"]} Settings */
@@ -21,29 +21,71 @@ const POLICIES = [
 ];
 
 /** @param {Settings} settings */
-export function retentionText({ cleanup_policy, retention_age_ms, retention_size }) {
-  const limits = [[retention_age_ms, DURATIONS], [retention_size, SIZES]].flatMap(([value, units]) =>
-    Number(value) && cleanup_policy?.includes("delete") ? inUnits(Number(value), /** @type {typeof SIZES} */ (units)) : []);
-  return [...(cleanup_policy?.includes("compact") ? ["latest of each key"] : []), ...limits].join(", ") || "everything";
+const policyOf = (settings) => settings.configs?.["cleanup.policy"] ?? "delete";
+
+/** @param {Settings} settings */
+export function retentionText(settings) {
+  const [policy, { retention_age_ms, retention_size }] = [policyOf(settings), settings];
+  const limits = [
+    [retention_age_ms, DURATIONS],
+    [retention_size, SIZES],
+  ].flatMap(([value, units]) =>
+    Number(value) && policy.includes("delete") ? inUnits(Number(value), /** @type {typeof SIZES} */ (units)) : [],
+  );
+  return [...(policy.includes("compact") ? ["latest of each key"] : []), ...limits].join(", ") || "everything";
 }
 
 /** @param {Partial<Settings>} settings */
 export function settingsFields(settings) {
-  const policy = settings.cleanup_policy ?? "delete";
-  const policies = POLICIES.some(([each]) => each === policy) ? POLICIES : [...POLICIES, /** @type {[string, string]} */ ([policy, policy || "None"])];
+  const policy = policyOf(settings);
+  const policies = POLICIES.some(([each]) => each === policy)
+    ? POLICIES
+    : [...POLICIES, /** @type {[string, string]} */ ([policy, policy || "None"])];
   const amounts = AMOUNTS.map(([name, label, units, placeholder]) => {
     const value = BigInt(settings[name] ?? 0);
     const [, factor] = (value ? units.findLast(([, each]) => value % BigInt(each) === 0n) : units[units === SIZES ? 2 : 4]) ?? units[0];
-    return h("div", { class: "amount" },
-      field(label, h("input", { name, placeholder, inputmode: "numeric", pattern: "[0-9]+", title: "A whole number", value: value ? String(value / BigInt(factor)) : "" })),
-      select(`${name}_unit`, units.map(([text, each]) => [String(each), text]), String(factor), { "aria-label": `Unit of: ${label}` }));
+    return h(
+      "div",
+      { class: "amount" },
+      field(
+        label,
+        h("input", {
+          name,
+          placeholder,
+          inputmode: "numeric",
+          pattern: "[0-9]+",
+          title: "A whole number",
+          value: value ? String(value / BigInt(factor)) : "",
+        }),
+      ),
+      select(
+        `${name}_unit`,
+        units.map(([text, each]) => [String(each), text]),
+        String(factor),
+        { "aria-label": `Unit of: ${label}` },
+      ),
+    );
   });
-  return [field("Cleanup", select("cleanup_policy", policies, policy)), h("div", { class: "columns" }, amounts)];
+  const others = Object.entries(settings.configs ?? {}).filter(([name]) => name !== "cleanup.policy");
+  const lines = h(
+    "textarea",
+    { name: "configs", rows: 2, placeholder: "delete.retention.ms=86400000" },
+    others.map((each) => each.join("=")).join("\n"),
+  );
+  return [
+    field("Cleanup", select("cleanup_policy", policies, policy)),
+    h("div", { class: "columns" }, amounts),
+    field("Further settings", lines, "By Kafka's names, one in each line."),
+  ];
 }
 
 /** Return only what the user has changed in the form. @param {Record<string, string>} values @param {Partial<Settings>} old */
 export function changedSettings(values, old) {
   const amounts = AMOUNTS.map(([name]) => [name, String(BigInt(values[name]) * BigInt(values[`${name}_unit`])), old[name] ?? "0"]);
-  const all = [["cleanup_policy", values.cleanup_policy, old.cleanup_policy ?? "delete"], ...amounts];
-  return Object.fromEntries(all.filter(([, value, before]) => value !== before).map(([name, value]) => [name, value]));
+  const changes = Object.fromEntries(amounts.filter(([, value, before]) => value !== before));
+  const wanted = new Map([...pairs(values.configs, "="), ["cleanup.policy", values.cleanup_policy]]);
+  const before = new Map(Object.entries({ ...old.configs, "cleanup.policy": policyOf(old) }));
+  const configs = [...new Set([...wanted.keys(), ...before.keys()])].filter((name) => wanted.get(name) !== before.get(name));
+  if (configs.length) changes.configs = Object.fromEntries(configs.map((name) => [name, wanted.get(name) ?? null]));
+  return changes;
 }

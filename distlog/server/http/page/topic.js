@@ -3,20 +3,27 @@
 import { get, send, url } from "./api.js";
 import { browse, partitionChoices } from "./browse.js";
 import { h } from "./dom.js";
-import { ago, count, plural, size } from "./format.js";
-import { ask, button, field, form, go, heading, live, muted, section, select, stats, table, tabs } from "./parts.js";
+import { ago, count, pairs, plural, size } from "./format.js";
+import { ask, button, field, form, go, heading, live, muted, select, stats, table, tabs } from "./parts.js";
 import { changedSettings, retentionText, settingsFields } from "./settings.js";
 import { Rates } from "./topics.js";
 
 /** @typedef {import("./browse.js").Topic} Topic */
 
-const TABS = [["", "Records"], ["partitions", "Partitions"], ["settings", "Settings"]];
+const TABS = [
+  ["", "Records"],
+  ["partitions", "Partitions"],
+  ["settings", "Settings"],
+];
 const rates = new Rates();
 
 /** @param {import("./parts.js").Place} place */
 export function topicView(place) {
   const { root, name, tab, signal } = place;
-  const links = tabs("Topic", TABS.map(([each, label]) => [label, url("/topics/{topic}", { topic: name }) + (each && `/${each}`), each === tab]));
+  const links = tabs(
+    "Topic",
+    TABS.map(([each, label]) => [label, url("/topics/{topic}", { topic: name }) + (each && `/${each}`), each === tab]),
+  );
   const content = h("div", { class: "stack" });
   /** @type {Topic | undefined} */
   let topic;
@@ -39,7 +46,15 @@ export function topicView(place) {
     ...(tab === "partitions" ? partitions(each) : []),
   ]);
   const back = h("a", { href: "/topics" }, "All topics");
-  root.append(heading(name, back, button("Write a record", () => topic && write(topic), "primary")), figures.element, content);
+  root.append(
+    heading(
+      name,
+      back,
+      button("Write a record", () => topic && write(topic), "primary"),
+    ),
+    figures.element,
+    content,
+  );
 }
 
 /** @param {Topic} topic */
@@ -55,15 +70,26 @@ function partitions({ name, partitions, time_ms }) {
 
 /** @param {Topic} topic */
 function settings(topic) {
-  const partitionCount = h("input", { name: "partitions", type: "number", required: true, min: topic.partition_count, value: topic.partition_count });
+  const partitionCount = h("input", {
+    name: "partitions",
+    type: "number",
+    required: true,
+    min: topic.partition_count,
+    value: topic.partition_count,
+  });
   const fields = [field("Partitions", partitionCount, "Partitions can only be added."), ...settingsFields(topic.settings)];
-  const others = Object.entries(topic.settings.configs ?? {});
   return [
-    h("div", { class: "card padded narrow" }, form(fields, h("button", { class: "primary" }, "Save"), (values) => save(topic, values))),
-    ...(others.length ? [section("Kafka's settings", table(others, { Name: ([name]) => h("code", {}, name), Value: ([, value]) => value }))] : []),
-    h("div", { class: "card padded narrow spread" },
+    h(
+      "div",
+      { class: "card padded narrow" },
+      form(fields, h("button", { class: "primary" }, "Save"), (values) => save(topic, values)),
+    ),
+    h(
+      "div",
+      { class: "card padded narrow spread" },
       h("div", {}, h("strong", {}, "Delete this topic"), h("p", { class: "muted" }, "Its records are removed from all nodes.")),
-      button("Delete topic", () => remove(topic), "danger")),
+      button("Delete topic", () => remove(topic), "danger"),
+    ),
   ];
 }
 
@@ -74,11 +100,22 @@ function save(topic, values) {
   const isChanged = Object.keys(changes).length > 0;
   if (!grown && !isChanged) throw new Error("Nothing was changed.");
   const content = [
-    isChanged && h("p", {}, `The topic will keep: ${retentionText({ ...topic.settings, ...changes })}. Other records are removed for good.`),
-    !!grown && h("p", {}, `It will have ${plural(grown, "partition")}. New records of a key can then go to another partition than its old ones.`),
+    isChanged &&
+      h(
+        "p",
+        {},
+        `The topic will keep: ${retentionText({ ...topic.settings, ...changes, configs: { "cleanup.policy": values.cleanup_policy } })}. Other records are removed for good.`,
+      ),
+    !!grown &&
+      h("p", {}, `It will have ${plural(grown, "partition")}. New records of a key can then go to another partition than its old ones.`),
   ];
   ask(`Change ${topic.name}?`, content, "Change", async () => {
-    await send("patch", "/v1/topics/{topic}", { topic: topic.name }, { partition_count: grown, settings: isChanged ? changes : undefined });
+    await send(
+      "patch",
+      "/v1/topics/{topic}",
+      { topic: topic.name },
+      { partition_count: grown, settings: isChanged ? changes : undefined, force: true },
+    );
     go(location.pathname);
     return "Saved.";
   });
@@ -90,12 +127,18 @@ function remove({ name, topic_id, size: bytes }) {
     h("p", {}, `This removes ${size(bytes)} of records, and the offsets of all groups in this topic. It cannot be undone.`),
     field("Type the topic's name", h("input", { name: "name", required: true, autocomplete: "off" })),
   ];
-  ask(`Delete ${name}?`, content, "Delete", async (values) => {
-    if (values.name !== name) throw new Error(`The name is ${name}.`);
-    await send("delete", "/v1/topics/{topic}", { topic: name, topic_id });
-    go("/topics");
-    return `Deleted ${name}.`;
-  }, "danger");
+  ask(
+    `Delete ${name}?`,
+    content,
+    "Delete",
+    async (values) => {
+      if (values.name !== name) throw new Error(`The name is ${name}.`);
+      await send("delete", "/v1/topics/{topic}", { topic: name, topic_id });
+      go("/topics");
+      return `Deleted ${name}.`;
+    },
+    "danger",
+  );
 }
 
 /** @param {Topic} topic */
@@ -110,14 +153,14 @@ function write(topic) {
   // If a response is lost and the user sends the same record again, it is written once.
   let [sent, idempotencyKey] = ["", ""];
   ask(`Write to ${topic.name}`, content, "Write", async (values) => {
-    if (sent !== JSON.stringify(values)) [sent, idempotencyKey] = [JSON.stringify(values), crypto.getRandomValues(new Uint32Array(4)).join("-")];
-    const headers = values.headers.split("\n").filter((line) => line.trim()).map((line) => {
-      const [name, ...rest] = line.split(":");
-      return { name: name.trim(), value: { text: rest.join(":").trim() } };
-    });
+    if (sent !== JSON.stringify(values))
+      [sent, idempotencyKey] = [JSON.stringify(values), crypto.getRandomValues(new Uint32Array(4)).join("-")];
+    const headers = pairs(values.headers, ":").map(([name, text]) => ({ name, value: { text } }));
     const record = { key: values.key ? { text: values.key } : null, value: values.tombstone ? null : { text: values.value }, headers };
     const body = { partition: values.partition ? Number(values.partition) : undefined, records: [record] };
-    const { partition, offset } = await send("post", "/v1/topics/{topic}/batches", { topic: topic.name }, body, { "Idempotency-Key": idempotencyKey });
+    const { partition, offset } = await send("post", "/v1/topics/{topic}/batches", { topic: topic.name }, body, {
+      "Idempotency-Key": idempotencyKey,
+    });
     if (!new URLSearchParams(location.search).has("live")) go(url("/topics/{topic}", { topic: topic.name }));
     return `Written to partition ${partition} at offset ${count(offset)}.`;
   });

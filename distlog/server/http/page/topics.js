@@ -14,11 +14,13 @@ export class Rates {
 
   /** @param {{topic_id: string, records_written: number | string}[]} topics @param {number} timeMs */
   note(topics, timeMs) {
-    this.samples = new Map(topics.map(({ topic_id, records_written }) => {
-      const [old, written] = [this.samples.get(topic_id), Number(records_written)];
-      if (old && old.timeMs >= timeMs) return [topic_id, old];
-      return [topic_id, { timeMs, written, rate: old ? Math.max(0, (1000 * (written - old.written)) / (timeMs - old.timeMs)) : null }];
-    }));
+    this.samples = new Map(
+      topics.map(({ topic_id, records_written }) => {
+        const [old, written] = [this.samples.get(topic_id), Number(records_written)];
+        if (old && old.timeMs >= timeMs) return [topic_id, old];
+        return [topic_id, { timeMs, written, rate: old ? Math.max(0, (1000 * (written - old.written)) / (timeMs - old.timeMs)) : null }];
+      }),
+    );
   }
 
   /** @param {string} topicId */
@@ -39,7 +41,10 @@ export function topicsView({ root, signal }) {
   };
   const list = live(signal, load, ({ topics, time_ms }) => {
     const shown = filtered(topics);
-    if (!shown.length) return topics.length ? empty("No topic has such a name", "Change the filter.") : empty("No topics", "Create one, or ask for the permission to describe one.");
+    if (!shown.length)
+      return topics.length
+        ? empty("No topic has such a name", "Change the filter.")
+        : empty("No topics", "Create one, or ask for the permission to describe one.");
     return [
       ...table(shown, {
         Name: (each) => h("a", { href: url("/topics/{topic}", { topic: each.name }) }, each.name),
@@ -53,13 +58,24 @@ export function topicsView({ root, signal }) {
       topics.length === 1 && topics[0].name === "default" && !topics[0].last_timestamp_ms && firstSteps(),
     ];
   });
-  root.append(heading("Topics", "Named logs of records", button("Create topic", create, "primary")), filterBox("Filter topics", list.redraw), list.element);
+  root.append(
+    heading("Topics", "Named logs of records", button("Create topic", create, "primary")),
+    filterBox("Filter topics", list.redraw),
+    list.element,
+  );
 }
 
 function create() {
   const content = [
-    field("Name", h("input", { name: "name", required: true, maxlength: 249, pattern: "[A-Za-z0-9._\\-]+", title: "Letters, digits, . _ and -" })),
-    field("Partitions", h("input", { name: "partitions", type: "number", min: 1, placeholder: "the default" }), "Records keep their order within a partition."),
+    field(
+      "Name",
+      h("input", { name: "name", required: true, maxlength: 249, pattern: "[A-Za-z0-9._\\-]+", title: "Letters, digits, . _ and -" }),
+    ),
+    field(
+      "Partitions",
+      h("input", { name: "partitions", type: "number", min: 1, placeholder: "the default" }),
+      "Records keep their order within a partition.",
+    ),
     ...settingsFields({}),
   ];
   ask("Create a topic", content, "Create", async (values) => {
