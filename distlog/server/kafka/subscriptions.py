@@ -47,7 +47,7 @@ async def _matches(
                 del searches[next(iter(searches))]
         return searches[key]
 
-    search = searches.get(key) or await context.turns.run(begin)
+    search = searches[key] if key in searches else await context.turns.run(begin)
     allows = (lambda _name: True) if access is None else access.allows
     while not search.is_complete:
         await context.turns.run(partial(search.step, context.clock, allows))
