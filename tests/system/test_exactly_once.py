@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import subprocess
 import sys
 from collections import Counter
@@ -59,6 +60,13 @@ class Pipeline:
         worker.kill()
         worker.wait()
 
+    def restart_hung(self) -> None:
+        for name, worker in tuple(self.workers.items()):
+            if worker.poll() is not None:
+                assert worker.returncode == -signal.SIGALRM, f"worker {name} has failed"
+                print(f"worker {name} hung in send_offsets_to_transaction")
+                self.start(name)
+
     async def add_inputs(self) -> None:
         values = [b"%d" % (len(self.inputs) + number) for number in range(INPUTS_PER_ROUND)]
         async with self._client.transaction() as transaction:
@@ -72,9 +80,14 @@ class Pipeline:
 
     async def has_results(self, count: int) -> None:
         async def reached() -> bool:
+            self.restart_hung()
             return len(set(self.results)) >= count
 
-        await until(reached, f"{count} inputs have results")
+        await until(reached, f"{count} inputs have results", describe=self.describe)
+
+    async def describe(self) -> str:
+        group = await self._client.describe_group("workers")
+        return f"{len(self.results)} have; {await self._client.list_transactions()}; {group}"
 
 
 async def kill(what: str, cluster: ProcessCluster, pipeline: Pipeline) -> None:
@@ -102,6 +115,7 @@ def test_each_input_has_exactly_one_result(cluster: ProcessCluster, rounds: int)
         await pipeline.has_results(len(pipeline.inputs))
 
         async def is_finished() -> bool:
+            pipeline.restart_hung()
             group = await client.describe_group("workers")
             return sum(each.offset or 0 for each in group.partitions) == len(pipeline.inputs)
 

@@ -8,14 +8,22 @@ Like a real worker, it starts again from the committed offsets after any error. 
 from __future__ import annotations
 
 import contextlib
+import signal
 import sys
 from itertools import count
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 TIMEOUT_S = 60
+# librdkafka hangs in `send_offsets_to_transaction`, beyond its timeout, if Metadata has left out its coordinator
+# (docs/use/transactions.md).  SIGALRM then ends the worker, and the test starts it again.
+HANG_S = 5
 BATCH_COUNT, ABORT_INTERVAL = 10, 5
-QUICK = {"reconnect.backoff.max.ms": 200, "retry.backoff.max.ms": 200, "log_level": 0}
+QUICK = {
+    "reconnect.backoff.max.ms": 200,
+    "retry.backoff.max.ms": 200,
+    "log_level": 0,
+}
 
 
 def work(consumer: Consumer, producer: Producer) -> None:
@@ -42,9 +50,11 @@ def work(consumer: Consumer, producer: Producer) -> None:
             producer.begin_transaction()
             for each in inputs:
                 producer.produce("results", each.value(), key=each.value())
+            signal.alarm(HANG_S)
             producer.send_offsets_to_transaction(
                 positions, consumer.consumer_group_metadata(), TIMEOUT_S
             )
+            signal.alarm(0)
             producer.flush(TIMEOUT_S)
             (producer.commit_transaction if commits else producer.abort_transaction)(TIMEOUT_S)
 
