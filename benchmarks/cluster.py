@@ -69,13 +69,16 @@ class BenchCluster:
         program: Callable[[str], Sequence[str]] = lambda name: DISTLOG,
         variables: Mapping[str, str] | None = None,
         with_tls: bool = False,
+        protocols: Sequence[str] = ("peer", "kafka", "http", "console"),
     ) -> None:
         """formation: the flag that forms the cluster: "peers", "bootstrap" or "expect".
 
         program(name): the arguments of Python that run distlog as this node.  variables: added to each node's environment.
+        protocols: the ports beside gRPC's.  Released versions have no console.
         """
         self.root = root
         self._settings = settings
+        self._protocols = protocols
         self._formation = formation
         self._program = program
         # The caller's own settings for tracing must not reach the nodes.
@@ -113,7 +116,7 @@ class BenchCluster:
         """Start a node."""
         command = [sys.executable, *self._program(name), "serve", "--node-id", name]
         command += ["--data-dir", str(self.root / name), "--listen", self.address(name)]
-        for protocol in ("peer", "kafka", "http", "console"):
+        for protocol in self._protocols:
             command += [f"--{protocol}-listen", self.address(name, protocol)]
         command += [*self._formation_flags(name), *self._tls_flags(name), *self._settings]
         with (self.root / f"{name}.out").open("ab") as output:

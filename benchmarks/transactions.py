@@ -130,7 +130,9 @@ def commits(bench: Bench) -> list[Figure]:
 def reading(bench: Bench) -> list[Figure]:
     """Measure what the filter for aborted records costs where there are none."""
     source = RELEASES[RELEASE].unpack(bench.directory / "release")
-    with running_cluster(bench.directory, variables=variables(source)) as released:
+    with running_cluster(
+        bench.directory, variables=variables(source), protocols=("peer", "kafka", "http")
+    ) as released:
         name = next(NAMES)
         new, old = (
             KafkaTopicRecords(each.addresses("kafka"), name) for each in (bench.cluster, released)
