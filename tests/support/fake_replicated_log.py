@@ -241,7 +241,7 @@ class FakeReplicatedLog:
         return self.stored_groups.transactions
 
     def open_transaction(self, transactional_id: str, topic: str) -> None:
-        """Replace all transactions by an open one.  If the topic exists, it has its first record, and an offset of a group.
+        """Replace all transactions by an open one with an offset of a group.  If the topic exists, it has its first record.
 
         It began in the future, so its age stays 0.
         """
@@ -251,7 +251,8 @@ class FakeReplicatedLog:
         table.apply(BeginTransaction(TransactionalProducer(transactional_id, 7, 0)), 1 << 42)
         if found := self.topics.get(topic):
             table.partitions.appended(found.topic_id, 7, 0, 1)
-            table.staged.stage(transactional_id, "stagers", [CommittedOffset(found.topic_id, 1, 0)])
+        offset = CommittedOffset(self.topics["default"].topic_id, 0, 0)
+        table.staged.stage(transactional_id, "stagers", [offset])
 
     def add_group(self, name: str) -> None:
         """Create an empty consumer group, unless it exists."""

@@ -76,4 +76,8 @@ def test_transactions_run_without_kafka(bench: Bench, monkeypatch: pytest.Monkey
 def test_request_growth_prints_each_request(capsys: pytest.CaptureFixture[str]) -> None:
     request_growth.main(["--count", "2", "--only", "Commit"])
     rows = capsys.readouterr().out.splitlines()[2:]
-    assert [row.split()[1] for row in rows] == ["OffsetCommit", "log.v1.Groups.CommitOffsets"]
+    assert [row.split()[1] for row in rows] == [
+        "OffsetCommit",
+        "TxnOffsetCommit",
+        "log.v1.Groups.CommitOffsets",
+    ]

@@ -232,6 +232,7 @@ def test_reflection_lists_services_and_proto_file() -> None:
             "GetServers",
             "OffsetForTime",
             "OpenProducer",
+            "Transact",
         ]
 
     serve(body)
