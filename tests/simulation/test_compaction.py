@@ -266,6 +266,58 @@ def test_aborted_records_replace_nothing(is_spilled: bool) -> None:
     simulated(story)
 
 
+async def with_nested_spills(cluster: SimulatedCluster) -> ReplicatedLog:
+    """Write: 0 aborted, 1 its spill, 2 committed, 3 aborted, 4 its spill, 5 a spill of both pointers."""
+    log, producer = await created(cluster, TopicSettings()), TransactionalProducer("writer", 7, 0)
+    partition_id = partition_of(log).partition_id
+    aborted = partial(log._state.transactions.partitions.aborted, partition_id)
+    await log._propose(OpenTransactionalProducer(TransactionalProducer("writer"), 60_000, 7))
+    for sequence in range(2):
+        await log._propose(BeginTransaction(producer))
+        block = kafka_block([keyed(b"a", b"aborted")], producer=(7, 0, sequence))
+        await log.propose_append(USERS, block, ProducerStamp(7, 0, sequence, True, True))
+        await log._propose(EndTransaction(producer, is_commit=False))
+        await log._propose(SpillAborted(partition_id, b"".join(aborted().ranges)))
+        if not sequence:
+            await put(log, "a")
+    await log._propose(SpillAborted(partition_id, b"".join(aborted().pointers)))
+    return log
+
+
+def test_clean_log_needs_no_spill_that_a_pass_has_removed() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await with_nested_spills(cluster)
+        await log.change_settings("users", SettingsChange(configs=EAGER.configs.pairs))
+        await cluster.wait_until(is_compacted(cluster), "all nodes have the clean log")
+        for machine in cluster.machines.values():
+            assert [each.offset for each in await read(log_of(machine))] == [2]
+
+    simulated(story)
+
+
+def test_pass_needs_no_spill_that_a_trim_has_removed() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await with_nested_spills(cluster)
+        # The pass has chosen its range before the trim.
+        await log.trim_topic(USERS, 2)
+        aborted = await log.aborted(partition_of(log), 0, 6)
+        assert aborted.covers(7, 3)
+
+    simulated(story)
+
+
+def test_search_by_time_holds_no_files_afterwards() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster)
+        await put(log, "aa", time_ms=100)
+        assert await offsets_after(log) == [1]
+        await put(log, "b", time_ms=200)
+        assert (await log.offset_for_time(USERS, 50)).offset == 1
+        assert not any(each.readers for each in partition_of(log).log.frozen_segments())
+
+    simulated(story)
+
+
 # --- Faults ---
 
 

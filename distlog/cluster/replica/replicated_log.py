@@ -672,11 +672,16 @@ class ReplicatedLog:
     async def _search_time(self, partition: TopicPartition, timestamp_ms: int) -> OffsetAtTime:
         # Plan both at once: a compaction may move records from one log to the other while the first search waits.
         logs = self._partition(partition).logs
-        for search in [log.plan_time_search(timestamp_ms) for log in logs]:
-            found = await self._finish(search.step, search.blocking)
-            if found.found:
-                break
-        return found
+        searches = [log.plan_time_search(timestamp_ms) for log in logs]
+        try:
+            while True:
+                search = searches.pop(0)
+                found = await self._finish(search.step, search.blocking)
+                if found.found or not searches:
+                    return found
+        finally:
+            for unused in searches:
+                unused.release()
 
     async def _finish(self, step: Callable[[], FoundRecord | None], blocking: bool) -> OffsetAtTime:
         found = None
@@ -726,7 +731,9 @@ class ReplicatedLog:
         plan = found.log_at(offset).plan_read(offset, size_max)
         # Take the ranges before the read: a trim or a compaction may drop them while it waits.
         ranges = self._state.transactions.partitions.aborted(found.partition_id)
-        is_filtered = not uncommitted and (ranges is not None or end < found.log.next_offset)
+        # A clean log has only committed records, and the spills for its offsets may be gone.
+        may_hide = not uncommitted and offset >= found.log.start_offset
+        is_filtered = may_hide and (ranges is not None or end < found.log.next_offset)
         batches = await self._run(plan.run, plan.blocking)
         if is_filtered:
             aborted = Aborted(ranges, batches[0].base_offset, batches[-1].next_offset)
@@ -742,7 +749,8 @@ class ReplicatedLog:
         """Return the aborted ranges between two offsets below the stable offset.  Raises CorruptBatch."""
         while True:
             ranges = self._state.transactions.partitions.aborted(partition.partition_id)
-            aborted = Aborted(ranges, first, end)
+            # A trim may have passed `first`, and removed a spill to which a later spill still points.
+            aborted = Aborted(ranges, max(first, partition.log.start_offset), end)
             if await self._spills.complete(partition, aborted):
                 return aborted
 
