@@ -52,7 +52,7 @@ CASES = (
             "tls.secretName=distlog-tls",
             *CERTIFICATES_OF_EACH,
             "replicas=5",
-            "consoleListen=127.0.0.1:8405",
+            "consoleListen=0.0.0.0:8405",
             "kafkaExternalAddress=$(NODE_ID).kafka.example.com:9094",
             "image.repository=registry.example.com/distlog",
             "image.tag=1.2.3",

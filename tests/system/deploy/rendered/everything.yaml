@@ -180,7 +180,7 @@ spec:
             - --listen=0.0.0.0:8400
             - --peer-listen=0.0.0.0:8401
             - --http-listen=0.0.0.0:8404
-            - --console-listen=127.0.0.1:8405
+            - --console-listen=0.0.0.0:8405
             - --kafka-listen=0.0.0.0:9092,0.0.0.0:9094
             - --kafka-advertise=$(NODE_ID).distlog-nodes.default.svc:9092,$(NODE_ID).kafka.example.com:9094
             - --advertise=$(NODE_ID).distlog-nodes.default.svc:8400
