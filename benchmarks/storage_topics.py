@@ -19,7 +19,10 @@ from benchmarks.figures import Figure
 from distlog.base.disk import RealDisk
 from distlog.cluster.replica.checkpoints import SYNCS_PER_STEP
 from distlog.records.block import Block
+from distlog.state.checkpoint import CheckpointImage, PartitionImage
+from distlog.state.configuration import Configuration
 from distlog.state.topics import Partition, Topics
+from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.segment_files import SegmentLimits
 
 LIMITS = SegmentLimits()
@@ -92,7 +95,7 @@ def main(path: str, count: int, files: int) -> None:
             sync()
     sync_s = time.perf_counter() - begin
     begin = time.perf_counter()
-    unlink = topics.checkpointed(last, images)
+    unlink = topics.checkpointed(_image(last, images))
     checkpointed = time.perf_counter() - begin
     unlink()
     for partition in topics.partitions.values():
@@ -125,11 +128,16 @@ def _append(topics: Topics, partition: Partition, index: int) -> None:
     topics.append(partition, RECORD, timestamp_ms=1, raft_index=index, term=1)
 
 
+def _image(raft_index: int, partitions: tuple[PartitionImage, ...]) -> CheckpointImage:
+    entry = JournalEntry(b"", raft_index, 1)
+    return CheckpointImage(entry, entry, Configuration("bench", {}), 0, 0, partitions, ())
+
+
 def _checkpoint(topics: Topics, index: int) -> None:
     images, syncs = topics.capture()
     for begin_sync in syncs:
         begin_sync()()
-    topics.checkpointed(index, images)()
+    topics.checkpointed(_image(index, images))()
 
 
 def _timed(action: Callable[[], object]) -> float:
