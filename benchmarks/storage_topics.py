@@ -101,7 +101,7 @@ def main(path: str, count: int, files: int) -> None:
     for partition in topics.partitions.values():
         partition.log.discard()
     begin = time.perf_counter()
-    Topics(disk, path).restore(images)
+    Topics(disk, path).restore(_image(last, images))
     restore = time.perf_counter() - begin
     creates.sort()
     appends.sort()
