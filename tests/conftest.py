@@ -12,11 +12,13 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Generator
+from pathlib import Path
 
 import pytest
 
 from tests.support import counted, overdue, sample
 from tests.support.crash_tally import CrashTally
+from tests.support.stores import new_store_url
 
 # Real and simulated clusters take most of the time of a run.
 LONG = ("tests/system/", "tests/simulation/", "tests/page/")
@@ -80,6 +82,7 @@ def pytest_configure(config: pytest.Config) -> None:
     sample.configure_hypothesis(config)
     config.pluginmanager.register(counted)
     config.pluginmanager.register(overdue)
+    config.addinivalue_line("markers", "store: takes `store_url`, so `make test-s3` runs it")
     config.addinivalue_line("markers", "slow: a unit test that `make test-fast` leaves out")
     config.addinivalue_line(
         "markers", "seeds(count): the test's full number of seeds (default: 20)"
@@ -118,6 +121,17 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """With workers, run the longest tests first, so that no worker finishes long after the others."""
     if "PYTEST_XDIST_WORKER" in os.environ:
         items.sort(key=lambda item: not item.nodeid.startswith(LONG))
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if "store_url" in getattr(item, "fixturenames", ()):
+        item.add_marker("store")
+
+
+@pytest.fixture
+def store_url(tmp_path: Path) -> str:
+    """The URL of an empty object store."""
+    return new_store_url(tmp_path / "store")
 
 
 def names_of(mark: pytest.Mark) -> list[str]:

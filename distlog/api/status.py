@@ -45,6 +45,7 @@ CODES: dict[type[DistlogError], grpc.StatusCode] = {
     errors.Overloaded: grpc.StatusCode.RESOURCE_EXHAUSTED,
     errors.StorageFull: grpc.StatusCode.RESOURCE_EXHAUSTED,
     errors.DescriptorsExhausted: grpc.StatusCode.RESOURCE_EXHAUSTED,
+    errors.ObjectStoreFailed: grpc.StatusCode.UNAVAILABLE,
     errors.UpgradeNeeded: grpc.StatusCode.FAILED_PRECONDITION,
     errors.OutcomeUnknown: grpc.StatusCode.ABORTED,
     errors.OutOfSequence: grpc.StatusCode.FAILED_PRECONDITION,

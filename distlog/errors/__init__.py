@@ -167,6 +167,20 @@ class StorageFull(DistlogError):
 
 
 @dataclass(eq=False)
+class ObjectStoreFailed(DistlogError):
+    """The object store did not complete a request. Clients retry; an operator corrects the cause.
+
+    The cause is `credentials`, `no_bucket`, `missing`, `damaged` or `unavailable`.
+    """
+
+    reason = "OBJECT_STORE_FAILED"
+    text = "object store {url}: {problem}"
+    url: str
+    cause: str
+    problem: str
+
+
+@dataclass(eq=False)
 class DescriptorsExhausted(DistlogError):
     """The node has reached its limit of open files.
 

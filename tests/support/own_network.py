@@ -55,10 +55,14 @@ def run_in_own_network(function: Callable[[], None], directory: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def main() -> None:
-    """Bring loopback up, and run the named function."""
+def bring_loopback_up() -> None:
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sh", b"lo", IFF_UP))
+
+
+def main() -> None:
+    """Run the named function."""
+    bring_loopback_up()
     module, name = sys.argv[1:]
     getattr(importlib.import_module(module), name)()
 

@@ -153,6 +153,7 @@ CODES: dict[type[DistlogError], ErrorRow] = {
     errors.Overloaded: TRY_LATER,
     errors.StorageFull: DISK,
     errors.DescriptorsExhausted: DISK,
+    errors.ObjectStoreFailed: DISK,
     errors.UpgradeNeeded: TRY_LATER,
     # The record may exist.  An idempotent producer sends it again with the same sequence.
     errors.OutcomeUnknown: ErrorRow(

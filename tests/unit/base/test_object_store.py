@@ -1,0 +1,197 @@
+"""The contract of object stores, their URLs and their errors.  `make test-s3` runs the tests with `store_url` against S3."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import threading
+import traceback
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from distlog.base.disk import RealDisk
+from distlog.base.object_store.directory import DirectoryStore
+from distlog.base.object_store.interface import ObjectStore, read_chunks
+from distlog.base.object_store.s3 import PART_SIZE, S3Store
+from distlog.base.object_store.urls import Bucket, open_store, parse_url, s3_config
+from distlog.errors import DiskFailed, InvalidRequest, ObjectStoreFailed
+from tests.support.faulty_store import FaultyStore
+from tests.support.simulated_disk import SimulatedDisk
+from tests.support.stores import ENDPOINT_VARIABLE, KEYS, s3_url, store_at
+
+SECRET = KEYS["AWS_SECRET_ACCESS_KEY"]
+
+
+@pytest.fixture
+def store(store_url: str) -> ObjectStore:
+    return store_at(store_url)
+
+
+def test_put_get_copy_list_delete(store: ObjectStore) -> None:
+    store.put("a/b/one", [b"old"])
+    store.put("a/b/one", [b"hel", b"", b"lo"])
+    store.put("empty", [])
+    store.copy("a/b/one", "ab/two")
+    assert store.get("ab/two", 1, 3) == b"ell"
+    assert sorted(store.list("")) == [("a/b/one", 5), ("ab/two", 5), ("empty", 0)]
+    assert list(store.list("a/")) == [("a/b/one", 5)]
+    store.delete("a/b/one")
+    store.delete("a/b/one")
+    assert list(store.list("a/")) == list(store.list("never/")) == []
+
+
+def test_object_of_several_parts(store: ObjectStore) -> None:
+    chunks = [Random(number).randbytes(1_000_003) for number in range(18)]
+    store.put("large", iter(chunks))
+    assert b"".join(read_chunks(store, "large", 18_000_054)) == b"".join(chunks)
+
+
+@pytest.mark.parametrize("size", [10, PART_SIZE + 1])
+def test_failing_source_writes_nothing(store: ObjectStore, size: int) -> None:
+    def chunks() -> Iterator[bytes]:
+        yield bytes(size)
+        raise DiskFailed("source", "read", "broken")
+
+    with pytest.raises(DiskFailed, match="source"):
+        store.put("key", chunks())
+    assert list(store.list("")) == []
+
+
+def test_missing_and_short_objects_are_named(store: ObjectStore) -> None:
+    store.put("short", [b"12345"])
+    with pytest.raises(ObjectStoreFailed, match="the object absent is missing"):
+        store.get("absent", 0, 1)
+    with pytest.raises(ObjectStoreFailed, match="the object absent is missing"):
+        store.copy("absent", "other")
+    for position in (3, 7):
+        with pytest.raises(
+            ObjectStoreFailed, match=f"short is damaged: it ends before byte {position + 4}"
+        ):
+            store.get("short", position, 4)
+
+
+def test_missing_bucket_is_no_missing_object(store_url: str) -> None:
+    endpoint = os.environ.get(ENDPOINT_VARIABLE)
+    store = store_at(s3_url(endpoint, "absent") if endpoint else f"{store_url}/absent")
+    for call in (lambda: store.get("key", 0, 1), lambda: store.delete("key")):
+        with pytest.raises(ObjectStoreFailed, match=r"(bucket absent|directory) does not exist"):
+            call()
+
+
+@contextlib.contextmanager
+def answering(status: int, code: str) -> Iterator[str]:
+    """Serve one error, which repeats the credentials as the errors of S3 do."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            body = f"<Error><Code>{code}</Code><Message>{KEYS}</Message></Error>".encode()
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "cause"),
+    [
+        (403, "InvalidAccessKeyId", "credentials"),
+        (400, "ExpiredToken", "credentials"),
+        (404, "NoSuchBucket", "no_bucket"),
+        (400, "Strange", "unavailable"),
+    ],
+)
+def test_s3_errors_have_a_cause_and_no_credentials(status: int, code: str, cause: str) -> None:
+    with answering(status, code) as endpoint:
+        store = store_at(s3_url(endpoint))
+        for call in (lambda: store.get("key", 0, 1), lambda: list(store.list(""))):
+            with pytest.raises(ObjectStoreFailed) as raised:
+                call()
+            assert raised.value.cause == cause
+            printed = "".join(traceback.format_exception(raised.value))
+            assert not any(value in printed for value in KEYS.values())
+
+
+def test_wrong_secret_is_named(store_url: str) -> None:
+    with answering(403, "SignatureDoesNotMatch") as endpoint:
+        url = store_url if store_url.startswith("s3:") else s3_url(endpoint)
+        store = open_store(url, RealDisk(), {**KEYS, "AWS_SECRET_ACCESS_KEY": "wrong"})
+        with pytest.raises(ObjectStoreFailed, match=r"refused the credentials \(403 Signature"):
+            store.get("key", 0, 1)
+
+
+def test_silent_server_times_out() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        bucket = parse_url(s3_url(f"http://127.0.0.1:{server.getsockname()[1]}"))
+        assert isinstance(bucket, Bucket)
+        store = S3Store(bucket.url, s3_config(bucket, KEYS), "", timeout_s=0.05)
+        with pytest.raises(ObjectStoreFailed, match="timed out"):
+            store.get("key", 0, 1)
+
+
+def test_machine_credentials_need_the_option() -> None:
+    # Only options are computed here.  No client exists that could send a request.
+    with pytest.raises(ObjectStoreFailed, match="AWS_ACCESS_KEY_ID is not set"):
+        s3_config(Bucket("logs", "", {}), {})
+    allowed = Bucket("logs", "", {"credentials": "machine"})
+    assert s3_config(allowed, {}) == {"bucket": "logs", "region": "us-east-1"}
+
+
+def test_urls() -> None:
+    assert parse_url("file:///a%20b") == "/a b"
+    assert parse_url("backups/today") == "backups/today"
+    assert parse_url("s3://logs/a/b/?region=eu-1") == Bucket("logs", "a/b", {"region": "eu-1"})
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "",
+        "gs://logs",
+        "s3:/logs",
+        "s3://logs/../a",
+        f"s3://key:{SECRET}@logs/a",
+        f"s3://logs?secret={SECRET}",
+        f"s3://logs?endpoint=http://key:{SECRET}@127.0.0.1",
+    ],
+)
+def test_invalid_url_is_refused_and_not_quoted(url: str) -> None:
+    with pytest.raises(InvalidRequest) as raised:
+        parse_url(url)
+    assert SECRET not in str(raised.value)
+
+
+def test_directory_is_created_only_on_request(tmp_path: Path) -> None:
+    with pytest.raises(ObjectStoreFailed, match="does not exist"):
+        open_store(f"{tmp_path}/new", RealDisk(), {}).put("key", [b"x"])
+    open_store(f"{tmp_path}/new", RealDisk(), {}, create=True).put("key", [b"x"])
+
+
+def test_put_survives_a_power_cut(seed: int) -> None:
+    disk = SimulatedDisk()
+    disk.make_directory("/store")
+    DirectoryStore(disk, "/store").put("a/key", [b"one", b"two"])
+    assert DirectoryStore(disk.crash(Random(seed)), "/store").get("a/key", 0, 6) == b"onetwo"
+
+
+def test_faults_differ_in_their_effect() -> None:
+    store = FaultyStore()
+    for store.fault in ("fail", "lose", "stall"):
+        with pytest.raises(ObjectStoreFailed):
+            store.put(store.fault, [b"x"])
+    assert [each.key for each in store.inner.list("")] == ["lose"]
+    store.release()
+    assert [each.key for each in store.inner.list("")] == ["lose", "stall"]
