@@ -28,6 +28,14 @@ from distlog.state.access import (
     encode_removal,
     encode_user,
 )
+from distlog.state.archive import (
+    ARCHIVE_KINDS,
+    ArchiveCommand,
+    ArchiveSegment,
+    TrimLocal,
+    decode_archive_command,
+    encode_archive_command,
+)
 from distlog.state.cleaning_commands import (
     CLEANING_KINDS,
     AbandonCleaning,
@@ -147,6 +155,7 @@ FLAGS = {
     SET_TOPIC_SETTINGS: FLAG_RETENTION | FLAG_PARTITIONS | FLAG_CREATION | FLAG_CONFIGS,
     EXPIRE_GROUPS: 0,
     SET_OFFSET_LIFETIME: 0,
+    **dict.fromkeys(ARCHIVE_KINDS, 0),
     **dict.fromkeys(CLEANING_KINDS, 0),
     **dict.fromkeys(TRANSACTION_KINDS, 0),
 }
@@ -374,6 +383,7 @@ OtherCommand = (
     | SetTopicSettings
     | ChangePolicy
     | SmallCommand
+    | ArchiveCommand
     | CleaningCommand
     | GroupCommand
     | UserCommand
@@ -489,6 +499,9 @@ def _encode_body(command: Atomic | OtherCommand) -> tuple[int, int, bytes]:
         case BeginCleaning() | AppendCleaned() | FinishCleaning() | AbandonCleaning():
             kind, body = encode_cleaning(command)
             return kind, 0, body
+        case ArchiveSegment() | TrimLocal():
+            kind, body = encode_archive_command(command)
+            return kind, 0, body
         case SetUser(user):
             return SET_USER, 0, encode_user(user)
         case RemoveUser(name, mechanisms):
@@ -572,6 +585,8 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
         return ChangePolicy(*decode_change(payload[body:end], body), may_open=bool(flags)), end
     if kind in (COMMIT_OFFSETS, STORE_GROUP, DELETE_OFFSETS, EXPIRE_GROUPS, SET_OFFSET_LIFETIME):
         return _decode_group_command(kind, flags, payload[body:end], body), end
+    if kind in ARCHIVE_KINDS:
+        return decode_archive_command(kind, payload[body:end], body), end
     if kind in CLEANING_KINDS:
         return decode_cleaning(kind, payload[body:end], body), end
     if kind in TRANSACTION_KINDS:

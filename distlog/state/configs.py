@@ -32,6 +32,8 @@ COMPACTION_CONFIGS = {
     "dirty_ratio": "min.cleanable.dirty.ratio",
     "segment_ms": "segment.ms",
 }
+REMOTE_STORAGE = "remote.storage.enable"
+LOCAL_RETENTION_SIZE, LOCAL_RETENTION_AGE = "local.retention.bytes", "local.retention.ms"
 TIMESTAMP_BEFORE = "message.timestamp.before.max.ms"
 TIMESTAMP_AFTER = "message.timestamp.after.max.ms"
 TIMESTAMP_DIFFERENCE = "message.timestamp.difference.max.ms"
@@ -52,6 +54,13 @@ class Compaction(NamedTuple):
     # A pass is due when this share of a partition's bytes is not compacted yet, or the oldest of them is `segment_ms` old.
     dirty_ratio: float = 0.5
     segment_ms: int = 7 * DAY_MS
+
+
+class Tiering(NamedTuple):
+    """How much of a tiered partition the nodes keep on their own disks.  A negative value sets no limit beyond the retention."""
+
+    local_size: int = -2
+    local_age_ms: int = -2
 
 
 class TimestampLimits(NamedTuple):
@@ -89,6 +98,14 @@ class TopicConfigs:
         return Compaction(
             **{key: self._number(name, defaults[key]) for key, name in COMPACTION_CONFIGS.items()}
         )
+
+    @cached_property
+    def tiering(self) -> Tiering | None:
+        """None unless remote storage is enabled."""
+        if self._values.get(REMOTE_STORAGE) != "true":
+            return None
+        names = LOCAL_RETENTION_SIZE, LOCAL_RETENTION_AGE
+        return Tiering(*map(self._number, names, Tiering()))
 
     @cached_property
     def timestamp_limits(self) -> TimestampLimits:

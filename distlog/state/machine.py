@@ -43,7 +43,15 @@ from distlog.records.kafka.control import control_batch
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, RULE_COUNT_MAX, Policy, problem_of
 from distlog.state.access import UserTable
+from distlog.state.archive import ArchiveSegment, TrimLocal, encode_archives
+from distlog.state.archiving import (
+    apply_archiving,
+    check_archiving,
+    check_settings,
+    restore_archives,
+)
 from distlog.state.checkpoint import (
+    ARCHIVES,
     COMMITTED_OFFSETS,
     GROUPS,
     OFFSET_LIFETIME,
@@ -262,10 +270,14 @@ class StateMachine:
             topics.restore_settings(decode_settings_rows(image.sections.get(TOPIC_SETTINGS, ())))
         except (struct.error, ValueError, EntryUnknown) as error:
             raise CorruptCheckpoint(topics_path, f"settings of topics: {error}") from error
-        try:
-            restore_tombstones(topics, image.sections.get(TOMBSTONES, ()))
-        except (struct.error, ValueError) as error:
-            raise CorruptCheckpoint(topics_path, f"tombstones: {error}") from error
+        for name, kind, restore in (
+            ("tombstones", TOMBSTONES, restore_tombstones),
+            ("archives", ARCHIVES, restore_archives),
+        ):
+            try:
+                restore(topics, image.sections.get(kind, ()))
+            except (struct.error, ValueError) as error:
+                raise CorruptCheckpoint(topics_path, f"{name}: {error}") from error
         machine = cls(topics, producers, kafka_producers, groups)
         try:
             machine.users = UserTable(image.sections.get(USERS, ()))
@@ -323,7 +335,7 @@ class StateMachine:
         """Return the last stable offset: the first record of any open transaction, or else the high watermark."""
         first, log = self.transactions.partitions.first_open(partition.partition_id), partition.log
         # A trim may pass an open transaction.
-        return log.next_offset if first is None else max(first, log.start_offset)
+        return log.next_offset if first is None else max(first, partition.uncompacted_offset)
 
     # --- Check -----------------------------------------------------------------------------------
 
@@ -350,7 +362,7 @@ class StateMachine:
                 return self._check_configure(command)
             case SetTopicSettings(topic_id, change):
                 topic = self.topic_by_id(topic_id)
-                return change.check(topic.settings.configs) if topic else self._not_found(topic_id)
+                return check_settings(topic, change) if topic else self._not_found(topic_id)
             case ChangePolicy():
                 return check_change(self.policy, command)
             case TrimTopic(partition_id, start_offset):
@@ -375,6 +387,8 @@ class StateMachine:
                 return self.groups.check_lifetime(lifetime_ms)
             case BeginCleaning() | AppendCleaned() | FinishCleaning() | AbandonCleaning():
                 return check_cleaning(self._topics, command, self.stable_offset)
+            case ArchiveSegment() | TrimLocal():
+                return check_archiving(self._topics, command)
             case SetUser(user):
                 return self.users.check_set(user)
             case RemoveUser(name, mechanisms):
@@ -701,10 +715,12 @@ class StateMachine:
             case TrimTopic(partition_id, start_offset):
                 partition = self._topics.partitions[partition_id]
                 self._topics.trim(partition, start_offset, self.last_applied_index)
-                self.transactions.partitions.trimmed(partition_id, partition.log.start_offset)
+                self.transactions.partitions.trimmed(partition_id, partition.uncompacted_offset)
                 return TopicTrimmed(partition.start_offset)
             case BeginCleaning() | AppendCleaned() | FinishCleaning() | AbandonCleaning():
                 return self._apply_cleaning(command)
+            case ArchiveSegment() | TrimLocal():
+                return apply_archiving(self._topics, command, self.last_applied_index)
             case DeleteTopic(topic_id):
                 for partition in self._topics.by_id[topic_id].partitions:
                     self.transactions.partitions.deleted(partition.partition_id)
@@ -748,8 +764,8 @@ class StateMachine:
             now_ms=self.producers.now_ms,
             new_id=lambda: self._new_ids(1)[0],
         )
-        log = self._topics.partitions[command.partition_id].log
-        self.transactions.partitions.trimmed(command.partition_id, log.start_offset)
+        partition = self._topics.partitions[command.partition_id]
+        self.transactions.partitions.trimmed(command.partition_id, partition.uncompacted_offset)
         return result
 
     def _apply_spill(self, command: SpillAborted) -> TransactionChanged:
@@ -882,6 +898,7 @@ class StateMachine:
             TOPIC_SETTINGS: self._topics.settings_rows(),
             OFFSET_LIFETIME: self.groups.setting_rows(),
             TOMBSTONES: tombstone_rows(self._topics),
+            ARCHIVES: encode_archives(self._topics.archives()),
             **self.transactions.capture(),
         }
         return CheckpointImage(

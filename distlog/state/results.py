@@ -126,8 +126,14 @@ class Cleaned:
     log_id: int
 
 
+@dataclass(frozen=True, slots=True)
+class Archived:
+    """A segment was added to an archive, or its local copies were dropped."""
+
+
 Result = (
     AppendResult
+    | Archived
     | AtomicResult
     | Cleaned
     | TopicCreated

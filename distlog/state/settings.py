@@ -23,6 +23,7 @@ from distlog.state.configs import (
     NO_CONFIGS,
     Compaction,
     ConfigChanges,
+    Tiering,
     TopicConfigs,
     configs_size,
     decode_configs,
@@ -89,6 +90,11 @@ class TopicSettings(NamedTuple):
     def compaction(self) -> Compaction | None:
         """None if the topic is not compacted."""
         return self.configs.compaction if COMPACT in self.configs.cleanup_policy else None
+
+    @property
+    def tiering(self) -> Tiering | None:
+        """None if the topic's segments stay on the nodes.  Those of a compacted topic always do."""
+        return self.configs.tiering if self.compaction is None else None
 
     @property
     def retention_deletes(self) -> bool:

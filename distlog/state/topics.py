@@ -21,6 +21,7 @@ from typing import NamedTuple
 from distlog.base.disk import Disk
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
+from distlog.state.archive import Archive
 from distlog.state.checkpoint import CheckpointImage, HiddenLogImage, PartitionImage, Role
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -82,6 +83,8 @@ class Partition:
     hidden: dict[Role, HiddenLog] = field(default_factory=dict)
     # Empty unless there is a clean log.
     tombstones: Tombstones = NO_TOMBSTONES
+    # None unless segments are in the object store.
+    archive: Archive | None = None
 
     @property
     def clean(self) -> Log | None:
@@ -91,21 +94,35 @@ class Partition:
 
     @property
     def logs(self) -> tuple[Log, ...]:
-        """The logs that clients read, in the order of their offsets."""
+        """The local logs that clients read, in the order of their offsets."""
         return (self.log,) if self.clean is None else (self.clean, self.log)
 
     @property
     def start_offset(self) -> int:
         """The first offset that clients can read."""
-        return (self.clean or self.log).start_offset
+        return (self.archive or self.clean or self.log).start_offset
+
+    @property
+    def uncompacted_offset(self) -> int:
+        """The first offset that neither a trim nor compaction has passed.  Aborted batches may exist from here on."""
+        return (self.archive or self.log).start_offset
+
+    @property
+    def remote_size(self) -> int:
+        """Bytes of store that only the object store has."""
+        return 0 if self.archive is None else self.archive.size_below(self.log.start_offset)
 
     @property
     def size(self) -> int:
-        """Bytes of store in `logs`."""
-        return self.log.size + (0 if self.clean is None else self.clean.size)
+        """Bytes of store in `logs` and in the object store, each counted once."""
+        return self.log.size + (self.remote_size if self.clean is None else self.clean.size)
+
+    def is_remote(self, offset: int) -> bool:
+        """Tell whether only the object store has an offset."""
+        return self.archive is not None and self.start_offset <= offset < self.log.start_offset
 
     def log_at(self, offset: int) -> Log:
-        """Return the log that holds an offset."""
+        """Return the log that holds an offset that is not remote."""
         return self.log if offset >= self.log.start_offset else self.clean or self.log
 
 
@@ -241,6 +258,14 @@ class Topics:
         elif clean is not None:
             self.delete_hidden(clean, raft_index)
             partition.tombstones = NO_TOMBSTONES
+        if partition.archive is not None and start_offset < partition.archive.end_offset:
+            partition.archive.trim(start_offset)
+        else:
+            partition.archive = None
+        self.trim_local(partition, start_offset, raft_index)
+
+    def trim_local(self, partition: Partition, start_offset: int, raft_index: int) -> None:
+        """Move the start of a partition's own log."""
         if partition.log.next_offset:
             partition.log.trim(start_offset)
             self._changed(partition, raft_index)
@@ -248,6 +273,15 @@ class Topics:
     def _changed(self, partition: Partition, raft_index: int) -> None:
         partition.image = None
         self._dirty[partition.partition_id] = raft_index
+
+    def archives(self) -> dict[int, Archive]:
+        """Return the archives, by partition id."""
+        return {key: each.archive for key, each in self.partitions.items() if each.archive}
+
+    @property
+    def archived_count(self) -> int:
+        """The archived segments of all partitions."""
+        return sum([len(each.segments) for each in self.archives().values()])
 
     def restore_settings(self, settings: Mapping[int, TopicSettings]) -> None:
         """Restore the settings from a checkpoint, by topic id.  Raises ValueError if a topic does not exist."""

@@ -1,0 +1,171 @@
+"""The archive of a partition: which of its segments are in the object store.  Also the two commands that change it.
+
+    start_offset              log.start_offset           end_offset          next_offset
+    |  only in the object store  |  there and on the nodes  |  only on the nodes  |
+
+The replicated state says what is archived, never a listing of the store.  Nothing here calls the store.
+
+Invariants: an archive has at least one segment, and no gaps.  Its first segment holds the partition's start offset.  The local log starts
+at or before its end.  A partition with an archive has no hidden log, and its topic is not compacted.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from distlog.errors import EntryCorrupt
+from distlog.storage.listing import SegmentListing
+
+ARCHIVE_KINDS = ARCHIVE_SEGMENT, TRIM_LOCAL = 33, 34
+# The archived segments of all partitions.  Every checkpoint writes about 90 bytes for each.
+ARCHIVED_COUNT_MAX = 100_000
+# The fields of the listing, last_ms, latest_ms, ahead_s, and the size of the cluster id, which follows.
+SEGMENT = struct.Struct("<QQQQIQqqHB")
+PARTITION_ID = struct.Struct("<Q")
+# partition_id, start_offset
+PARTITION_START = struct.Struct("<QQ")
+
+
+class ArchivedSegment(NamedTuple):
+    """One object.  Retention and searches choose among these rows without a request to the store."""
+
+    listing: SegmentListing
+    # The time at which the leader took the last batch, and the greatest timestamp of any record.
+    last_ms: int
+    latest_ms: int
+    # As in the last row of the batch table.
+    ahead_s: int
+    # The cluster that uploaded it.  `distlog recover` gives a cluster a new id, but leaves the objects where they are.
+    cluster_id: str
+
+
+class Archive:
+    """The archived segments of one partition, in the order of their offsets."""
+
+    def __init__(self, start_offset: int, segments: Iterable[ArchivedSegment] = ()) -> None:
+        self.start_offset = start_offset
+        self.segments: list[ArchivedSegment] = []
+        # Bytes of store in all segments.
+        self.size = 0
+        # The encoded segments, so that a checkpoint only joins them.
+        self._rows: list[bytes] = []
+        for segment in segments:
+            self.add(segment)
+
+    @property
+    def end_offset(self) -> int:
+        return self.segments[-1].listing.next_offset
+
+    def number_at(self, offset: int) -> int:
+        """Return how many segments lie wholly below `offset`."""
+        return bisect_right(self.segments, offset, key=lambda each: each.listing.next_offset)
+
+    def size_below(self, offset: int) -> int:
+        """Return the bytes of store of the segments that lie wholly below `offset`."""
+        above = self.segments[self.number_at(offset) :]
+        return self.size - sum([each.listing.store_size for each in above])
+
+    def add(self, segment: ArchivedSegment) -> None:
+        self.segments.append(segment)
+        self._rows.append(_encode_segment(segment))
+        self.size += segment.listing.store_size
+
+    def trim(self, start_offset: int) -> None:
+        """Drop the records below an offset that is before `end_offset`."""
+        self.start_offset = max(self.start_offset, start_offset)
+        count = self.number_at(start_offset)
+        self.size -= sum([each.listing.store_size for each in self.segments[:count]])
+        del self.segments[:count], self._rows[:count]
+
+    def row(self, partition_id: int) -> bytes:
+        """Return the row for the checkpoint."""
+        return PARTITION_START.pack(partition_id, self.start_offset) + b"".join(self._rows)
+
+
+def encode_archives(archives: Mapping[int, Archive]) -> list[bytes]:
+    """Return the rows of the checkpoint's section, for archives by partition id."""
+    return [archive.row(partition_id) for partition_id, archive in archives.items()]
+
+
+def decode_archives(rows: Iterable[bytes]) -> dict[int, Archive]:
+    """Return the archives by partition id.  Raises struct.error or ValueError."""
+    found = {}
+    for row in rows:
+        partition_id, start_offset = PARTITION_START.unpack_from(row)
+        archive, position = Archive(start_offset), PARTITION_START.size
+        while position < len(row) or not archive.segments:
+            segment, position = _decode_segment(row, position)
+            if not continues(archive, segment.listing):
+                raise ValueError(f"the archive of partition {partition_id} has a gap")
+            archive.add(segment)
+        found[partition_id] = archive
+    return found
+
+
+def continues(archive: Archive, listing: SegmentListing) -> bool:
+    """Tell whether a segment is the next one of an archive, or the first one of an empty archive."""
+    if archive.segments:
+        return archive.end_offset == listing.base_offset < listing.next_offset
+    return listing.base_offset <= archive.start_offset < listing.next_offset
+
+
+def _encode_segment(segment: ArchivedSegment) -> bytes:
+    cluster_id = segment.cluster_id.encode()
+    return SEGMENT.pack(*segment.listing, *segment[1:4], len(cluster_id)) + cluster_id
+
+
+def _decode_segment(data: bytes, position: int) -> tuple[ArchivedSegment, int]:
+    *listing, last_ms, latest_ms, ahead_s, size = SEGMENT.unpack_from(data, position)
+    end = position + SEGMENT.size + size
+    if end > len(data):
+        raise ValueError("an archived segment is truncated")
+    cluster_id = sys.intern(data[end - size : end].decode())
+    return ArchivedSegment(SegmentListing(*listing), last_ms, latest_ms, ahead_s, cluster_id), end
+
+
+# --- Commands ---
+
+
+@dataclass(frozen=True, slots=True)
+class ArchiveSegment:
+    """Add a sealed segment to a partition's archive.  The leader has uploaded it, and read it back."""
+
+    partition_id: int
+    segment: ArchivedSegment
+
+
+@dataclass(frozen=True, slots=True)
+class TrimLocal:
+    """Drop the nodes' copies of the archived records below `local_offset`.  Clients can still read them."""
+
+    partition_id: int
+    local_offset: int
+
+
+ArchiveCommand = ArchiveSegment | TrimLocal
+
+
+def encode_archive_command(command: ArchiveCommand) -> tuple[int, bytes]:
+    """Return kind and body."""
+    if isinstance(command, TrimLocal):
+        return TRIM_LOCAL, PARTITION_START.pack(command.partition_id, command.local_offset)
+    body = PARTITION_ID.pack(command.partition_id) + _encode_segment(command.segment)
+    return ARCHIVE_SEGMENT, body
+
+
+def decode_archive_command(kind: int, body: bytes, position: int) -> ArchiveCommand:
+    """Parse the body of a command that begins at `position` in its entry.  Raises EntryCorrupt."""
+    try:
+        if kind == TRIM_LOCAL:
+            return TrimLocal(*PARTITION_START.unpack(body))
+        segment, end = _decode_segment(body, PARTITION_ID.size)
+        if end != len(body):
+            raise ValueError("bytes after the segment")
+        return ArchiveSegment(PARTITION_ID.unpack_from(body)[0], segment)
+    except (struct.error, ValueError) as error:
+        raise EntryCorrupt(position=position, problem=f"archive: {error}") from error
