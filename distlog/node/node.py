@@ -19,6 +19,7 @@ from distlog.base.reserve import Reserve, ReservedDisk, SpareDescriptors
 from distlog.base.runtime import Worker
 from distlog.cluster.raft.messages import Message
 from distlog.cluster.raft.rules import Rules, complete_rules
+from distlog.cluster.replica.archiver import PROBE, ArchiveInterfaces
 from distlog.cluster.replica.checkpoints import Recovered
 from distlog.cluster.replica.compaction import CompactionInterfaces, LocalCleaner
 from distlog.cluster.replica.formation import Formation
@@ -134,7 +135,14 @@ class Node:
                 make_worker=lambda: self._worker("cleaner"),
                 free_size=lambda: self.disk_free_size() - settings.reserve_size // 4,
             ),
+            archive=ArchiveInterfaces(
+                store=interfaces.object_store,
+                disk=self._disk,
+                make_worker=lambda: interfaces.make_worker(f"{settings.node_id}-object-store"),
+                ask=self.relay.ask,
+            ),
         )
+        self.relay.own_calls[PROBE] = log.archiver.probe
         log.invite = self._known_peers.invite
         log.kafka_address_of = self._known_peers.kafka_address_of
         log.lost_kafka_address_of = self._known_peers.lost_kafka_address_of
@@ -221,6 +229,8 @@ class Node:
 
     def close_files(self) -> None:
         """Close the data directory and its files, and stop the threads.  `stop` includes this; call it after `abandon`."""
+        self.replicated_log.archiver.workers.close()
+        self.replicated_log.remote.workers.close()
         for worker in self._workers:
             worker.close()
         try:

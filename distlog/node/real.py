@@ -141,6 +141,7 @@ def node_settings(config: ServeConfig) -> NodeSettings:
                 Retention(config.default_retention_size, config.default_retention_age),
             ),
             compaction_rate_max=config.compaction_rate_max,
+            sweep_interval_s=config.object_store_sweep_interval_s,
         ),
         copy_rate_max=config.copy_rate_max,
         scrub=ScrubSettings(config.scrub_interval_s, config.scrub_rate_max),

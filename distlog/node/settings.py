@@ -8,6 +8,7 @@ from random import Random
 from typing import NamedTuple
 
 from distlog.base.disk import Disk
+from distlog.base.object_store.interface import ObjectStore
 from distlog.base.programs import Programs
 from distlog.base.runtime import Clock, Network, Worker
 from distlog.base.tracing.spans import NO_TRACER, Tracer
@@ -133,6 +134,8 @@ class NodeInterfaces:
     random_bytes: Callable[[int], bytes] = bytes
     # Runs compaction passes; None: in a worker.
     cleaner: Cleaner | None = None
+    # Holds the archived segments of tiered topics.
+    object_store: ObjectStore | None = None
     # Records traces of requests.
     tracer: Tracer = NO_TRACER
 

@@ -319,6 +319,11 @@ class StateMachine:
         """A value that changes whenever the set of partitions changes."""
         return len(self._topics.partitions), next(reversed(self._topics.partitions), 0)
 
+    @property
+    def archived_count(self) -> int:
+        """The archived segments of all partitions."""
+        return self._topics.archived_count
+
     def topic_by_id(self, topic_id: int) -> Topic | None:
         return self._topics.by_id.get(topic_id)
 

@@ -117,6 +117,11 @@ class Partition:
         """Bytes of store in `logs` and in the object store, each counted once."""
         return self.log.size + (self.remote_size if self.clean is None else self.clean.size)
 
+    @property
+    def uncleaned_offset(self) -> int:
+        """The first offset that is not in the clean log.  Records from here on may be aborted."""
+        return self.log.start_offset if self.archive is None else self.start_offset
+
     def is_remote(self, offset: int) -> bool:
         """Tell whether only the object store has an offset."""
         return self.archive is not None and self.start_offset <= offset < self.log.start_offset

@@ -357,6 +357,11 @@ class Log:
         kept = [each for each in self._kept_segments() if isinstance(each, Segment)]
         return [each.frozen() if each is self._active else each for each in kept]
 
+    def sealed_above(self, offset: int) -> list[Segment]:
+        """Return the sealed segments that have records from `offset` on."""
+        first = bisect_right(self._segments, offset, key=lambda segment: segment.next_offset)
+        return [each for each in self._segments[first:-1] if isinstance(each, Segment)]
+
     @property
     def size(self) -> int:
         """Bytes of store of the segments that are kept."""

@@ -528,6 +528,7 @@ class FakeReplicatedLog:
         size_max: int,
         consistency: Consistency = Consistency.LINEARIZABLE,
         uncommitted: bool = False,
+        waits: bool = True,
     ) -> Sequence[StoredBatch]:
         self._ask("read")
         found = self._partition(partition)

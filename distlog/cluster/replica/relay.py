@@ -1,4 +1,4 @@
-"""Carries calls of the HTTP API from one member to another, over their peer connection.
+"""Carries calls of the HTTP API and of the archiver from one member to another, over their peer connection.
 
     asking node   Ask(number, call) ->  the other node   runs `serve`
                   <- Reply(number, response or error)
@@ -83,6 +83,8 @@ class Relay:
         self._takes_calls = takes_calls
         # serve(sender, call) returns the response; None: this node takes no calls.
         self.serve: Callable[[str, RelayedCall], Awaitable[bytes]] | None = None
+        # The same for the calls that nodes make for themselves, by method.
+        self.own_calls: dict[str, Callable[[str, RelayedCall], Awaitable[bytes]]] = {}
         self._number = 0
         # By the node that was asked, and the number of the call.
         self._asked: dict[tuple[str, int], asyncio.Future[Reply | None]] = {}
@@ -123,7 +125,7 @@ class Relay:
             future = self._asked.get((sender, message.number))
             if future is not None and not future.done():
                 future.set_result(message)
-        elif self.serve is None or self._takes_calls(sender) is None:
+        elif self.own_calls.get(message.call.method, self.serve) is None or self._takes_calls(sender) is None:
             self._refuse(sender, message, no_leader(f"{sender} is not a member"))
         elif len(self._tasks) >= COUNT_MAX:
             self._refuse(sender, message, Overloaded("calls for other nodes", COUNT_MAX))
@@ -142,9 +144,10 @@ class Relay:
                 task.cancel()
 
     async def _answer(self, sender: str, ask: Ask) -> None:
-        assert self.serve is not None
+        serve = self.own_calls.get(ask.call.method, self.serve)
+        assert serve is not None
         try:
-            response = await self.serve(sender, ask.call)
+            response = await serve(sender, ask.call)
         except DistlogError as error:
             self._refuse(sender, ask, error)
         except Exception:

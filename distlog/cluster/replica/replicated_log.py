@@ -22,6 +22,10 @@ from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX
 from distlog.cluster.replica.access import ReplicatedPolicy, ReplicatedUsers
+from distlog.cluster.replica.archiver import ArchiveInterfaces, Archiver
+from distlog.cluster.replica.remote_reads import Downloading, RemoteReads
+from distlog.cluster.replica.searches import Searches
+from distlog.cluster.replica.served_reads import ServedReads
 from distlog.cluster.replica.compaction import CompactionInterfaces, Compactor
 from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
@@ -100,7 +104,6 @@ from distlog.storage.log import FoundRecord, StoredBatch
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
-Response = TypeVar("Response")
 # A stopping node has exited or restarted after about this long.  Other nodes can answer at once.
 STOP_RETRY_DELAY_S = 1.0
 # The appends of an atomic command must fit one entry.
@@ -130,6 +133,7 @@ class ReplicatedLog:
         waiting_for: Callable[[], Sequence[str]],
         durability: Durability,
         compaction: CompactionInterfaces,
+        archive: ArchiveInterfaces,
     ) -> None:
         """Create a detached log, which refuses requests with NoLeader until `attach`.
 
@@ -175,10 +179,18 @@ class ReplicatedLog:
             learn=self.confirm,
         )
         self.transactions = self._new_transaction_coordinator()
-        self._spills = Spills(read_worker)
+        self._begin_tiering(archive)
         self.compactor = self._make_compactor(compaction)
         # A progress message while this node opens its files; otherwise "".
         self.opening = ""
+
+    def _begin_tiering(self, interfaces: ArchiveInterfaces) -> None:
+        self.has_object_store = interfaces.store is not None
+        self.remote = RemoteReads(interfaces.store, interfaces.make_worker, self.clock)
+        self._spills = Spills(self._read_worker, self.remote)
+        self._searches = Searches(self._read_worker, self.remote)
+        intervals_s = self._settings.retention_interval_s, self._settings.sweep_interval_s
+        self.archiver = Archiver(interfaces, self.clock, self._propose_as_leader, *intervals_s)
 
     def _make_compactor(self, interfaces: CompactionInterfaces) -> Compactor:
         return Compactor(
@@ -232,6 +244,7 @@ class ReplicatedLog:
     def detach(self, why: str) -> None:
         """Refuse everything with NoLeader, and say why, until the next `attach`."""
         self.compactor.stop()
+        self.archiver.stop()
         self.proposals.abandon(why, self._refusal)
         self.groups.abandon(no_leader(why))
         # The group must not call back while it stops.
@@ -518,6 +531,7 @@ class ReplicatedLog:
     def ticked(self) -> None:
         """Run the periodic work of retention and consumer groups."""
         self._trimmer.tick()
+        self.archiver.tick(self._replica, is_leader=self.is_leader)
         if self.is_leader:
             self.compactor.tick(self._state)
             self.groups.tick()
@@ -568,6 +582,7 @@ class ReplicatedLog:
         """Fail pending proposals and group requests if this node no longer leads, and call the `on_role_change` callbacks."""
         if not self._replica.raft.is_leader:
             self.compactor.stop()
+            self.archiver.stop()
             cause = "leadership was lost before the append was committed"
             self.proposals.abandon(cause, self._refusal)
             self.groups.abandon(self._refusal())
@@ -582,7 +597,10 @@ class ReplicatedLog:
         """Return the readable range of a partition as this node has applied it.  Raises TopicNotFound."""
         found = self._partition(partition)
         first_open = self._state.transactions.partitions.first_open(found.partition_id)
-        return LogExtent(found.start_offset, found.log.next_offset, found.partition_id, first_open)
+        extent = LogExtent(found.start_offset, found.log.next_offset, found.partition_id, first_open)
+        if found.archive is None:
+            return extent
+        return extent._replace(archived_end=found.archive.end_offset, remote_end=found.log.start_offset)
 
     def settings(self, name: str) -> TopicSettings:
         """Return the settings that writes to a topic are checked against; the defaults if it does not exist."""
@@ -662,41 +680,19 @@ class ReplicatedLog:
         """
         if self._state.partition_by_name(partition) is not None:
             # The first local match is the first on every node: a lagging log lacks only later records.
-            position = await self._search_time(partition, timestamp_ms)
+            position = await self._searches.first_at(self._partition(partition), timestamp_ms)
             if position.found or consistency is Consistency.LOCAL:
                 return position
         if consistency is Consistency.LINEARIZABLE:
             await self._replica.reads.wait()
-        return await self._search_time(partition, timestamp_ms)
-
-    async def _search_time(self, partition: TopicPartition, timestamp_ms: int) -> OffsetAtTime:
-        # Plan both at once: a compaction may move records from one log to the other while the first search waits.
-        logs = self._partition(partition).logs
-        searches = [log.plan_time_search(timestamp_ms) for log in logs]
-        try:
-            while True:
-                search = searches.pop(0)
-                found = await self._finish(search.step, search.blocking)
-                if found.found or not searches:
-                    return found
-        finally:
-            for unused in searches:
-                unused.release()
-
-    async def _finish(self, step: Callable[[], FoundRecord | None], blocking: bool) -> OffsetAtTime:
-        found = None
-        while found is None:
-            found = await self._run(step, blocking)
-        return OffsetAtTime(found.offset, found.timestamp_ms is not None, found.timestamp_ms)
+        return await self._searches.first_at(self._partition(partition), timestamp_ms)
 
     async def latest_record(self, partition: TopicPartition) -> OffsetAtTime:
         """Find the record with the highest timestamp among those that this node has applied.
 
         Raises TopicNotFound, CorruptBatch.  The caller must set a timeout: the search may cover days of records with old timestamps.
         """
-        searches = [log.plan_latest_search() for log in self._partition(partition).logs]
-        found = [await self._finish(search.step, blocking=True) for search in searches]
-        return max(found, key=lambda each: (each.found, each.timestamp_ms or 0))
+        return await self._searches.latest(self._partition(partition))
 
     async def read(
         self,
@@ -706,10 +702,12 @@ class ReplicatedLog:
         size_max: int,
         consistency: Consistency = Consistency.LINEARIZABLE,
         uncommitted: bool = False,
+        waits: bool = True,
     ) -> list[StoredBatch]:
         """Return whole batches, starting with the one that holds `offset`: at least one, and about `size_max` bytes.
 
-        Control batches replace aborted ones, unless `uncommitted` is set.
+        Control batches replace aborted ones, unless `uncommitted` is set.  Unless `waits` is set, a read that needs the object store raises
+        Downloading.  Any read of it may raise ObjectStoreFailed.
         Unless `consistency` is LOCAL, a read index confirms that the topic or the offset does not exist yet.  Raises OffsetOutOfRange,
         TopicNotFound, CorruptBatch, and NoLeader if no leader can confirm the read.  The caller must set a timeout.
         """
@@ -718,31 +716,39 @@ class ReplicatedLog:
             found is None or offset >= self._end(found, uncommitted)
         ):
             await self._replica.reads.wait()
-            found = self._state.partition_by_name(partition)
-        if found is None:
-            raise not_found(partition)
+        while True:
+            try:
+                if batches := await self._read(partition, offset, size_max, uncommitted):
+                    self.served.add(batches)
+                    return batches
+            except Downloading as downloading:
+                if not waits:
+                    raise
+                await downloading.wait()
+
+    async def _read(
+        self, partition: TopicPartition, offset: int, size_max: int, uncommitted: bool
+    ) -> list[StoredBatch]:
+        """Return nothing if the read must be repeated."""
+        found = self._partition(partition)
         end = self._end(found, uncommitted)
         if offset < found.start_offset or offset >= end:
-            raise OffsetOutOfRange(
-                offset=offset,
-                start_offset=found.start_offset,
-                high_watermark=end,
-            )
-        plan = found.log_at(offset).plan_read(offset, size_max)
+            raise OffsetOutOfRange(offset, found.start_offset, end)
         # Take the ranges before the read: a trim or a compaction may drop them while it waits.
         ranges = self._state.transactions.partitions.aborted(found.partition_id)
         # A clean log has only committed records, and the spills for its offsets may be gone.
-        may_hide = not uncommitted and offset >= found.log.start_offset
+        may_hide = not uncommitted and offset >= found.uncleaned_offset
         is_filtered = may_hide and (ranges is not None or end < found.log.next_offset)
-        batches = await self._run(plan.run, plan.blocking)
+        if found.is_remote(offset):
+            batches = self.remote.read(found, offset, size_max)
+        else:
+            plan = found.log_at(offset).plan_read(offset, size_max)
+            batches = await self._read_worker.submit(plan.run) if plan.blocking else plan.run()
         if is_filtered:
             aborted = Aborted(ranges, batches[0].base_offset, batches[-1].next_offset)
             if not await self._spills.complete(found, aborted):
-                return await self.read(
-                    partition, offset, size_max=size_max, consistency=consistency
-                )
+                return []
             batches = committed_batches(batches, aborted, end)
-        self.served.add(batches)
         return batches
 
     async def aborted(self, partition: Partition, first: int, end: int) -> Aborted:
@@ -750,15 +756,12 @@ class ReplicatedLog:
         while True:
             ranges = self._state.transactions.partitions.aborted(partition.partition_id)
             # A trim may have passed `first`, and removed a spill to which a later spill still points.
-            aborted = Aborted(ranges, max(first, partition.log.start_offset), end)
+            aborted = Aborted(ranges, max(first, partition.uncleaned_offset), end)
             if await self._spills.complete(partition, aborted):
                 return aborted
 
     def _end(self, partition: Partition, uncommitted: bool) -> int:
         return partition.log.next_offset if uncommitted else self._state.stable_offset(partition)
-
-    async def _run(self, run: Callable[[], Response], blocking: bool) -> Response:
-        return await self._read_worker.submit(run) if blocking else run()
 
     async def wait_for(self, partition: TopicPartition, offset: int) -> None:
         """Wait until the stable offset of the log exceeds `offset`.  Waiting uses no CPU.
@@ -932,6 +935,7 @@ class ReplicatedLog:
         """Refuse new writes and waits, and fail waiting readers and group requests.  Writes in flight continue."""
         self._closing = True
         self.compactor.stop()
+        self.archiver.stop()
         self.tails.fail(ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S))
         self.groups.abandon(ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S))
         for callback in self._role_callbacks:
@@ -966,22 +970,5 @@ class ReplicatedLogSettings:
     topic_defaults: TopicDefaults = TopicDefaults()  # noqa: RUF009 (its values are immutable)
     # The bytes a second that compaction may write.
     compaction_rate_max: int = 32 << 20
-
-
-# --- Read counters --------------------------------------------------------------------------------
-#
-# These count the reads that a node serves to its clients.  Records and bytes are counted in whole batches, as they are read.
-
-
-class ServedReads:
-    """The reads, records and bytes served since the node started."""
-
-    def __init__(self) -> None:
-        self.read_count = self.record_count = self.size = 0
-
-    def add(self, batches: Sequence[StoredBatch]) -> None:
-        """Count one read and the batches that it returned."""
-        self.read_count += 1
-        for batch in batches:
-            self.record_count += batch.record_count
-            self.size += len(batch.frames)
+    # An object stays for at least this long after its records were trimmed or deleted.
+    sweep_interval_s: float = 3600.0

@@ -16,6 +16,8 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
 from typing import Any, NamedTuple
 
 from distlog.base.runtime import Clock, Worker
@@ -71,6 +73,25 @@ def plan_partitions(partitions: Sequence[Partition], clock: LeaderClock) -> list
                 whole = [each for each in log.describe() if each.base_offset >= log.start_offset]
                 size = max(1, size - sum(each.store_size for each in whole))
     return planned
+
+
+def remote_trims(partitions: Sequence[Partition], clock: LeaderClock) -> list[Answered]:
+    """Return the trims within the segments that only the object store has.  These go whole, and the archive's rows decide."""
+    answered = []
+    for partition in partitions:
+        archive, retention = partition.archive, partition.topic.retention
+        if archive is None or not _is_limited(partition):
+            continue
+        before_ms = clock.cutoff_ms(retention.age_ms) if retention.age_ms else None
+        size, start_offset = partition.size, 0
+        for each in islice(archive.segments, archive.number_at(partition.log.start_offset)):
+            size -= each.listing.store_size
+            is_old = before_ms is not None and each.last_ms < before_ms
+            if not is_old and not 0 < retention.size <= size:
+                break
+            start_offset = each.listing.next_offset
+        answered.append(Answered(partition.partition_id, start_offset))
+    return answered
 
 
 def _is_limited(partition: Partition) -> bool:
@@ -149,16 +170,18 @@ class Trimmer:
             if partition is not None and partition.partition_id not in self._in_flight
         ]
         planned = plan_partitions(partitions, self._clock)
+        remote = remote_trims(partitions, self._clock)
         if any(each.plan.blocking for each in planned):
             self._is_asking = True
-            self._worker.submit(answer_plans, planned).add_done_callback(self._answered)
+            self._worker.submit(answer_plans, planned).add_done_callback(partial(self._answered, remote))
         else:
-            self._trim(answer_plans(planned))
+            self._trim([*answer_plans(planned), *remote])
 
-    def _answered(self, done: Any) -> None:
+    def _answered(self, remote: Sequence[Answered], done: Any) -> None:
         self._is_asking = False
         if not done.cancelled():
-            self._trim(done.result())
+            # A local trim goes further, so it comes first.
+            self._trim([*done.result(), *remote])
 
     def _trim(self, answered: Sequence[Answered]) -> None:
         for partition_id, start_offset in answered:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from distlog.base.runtime import Worker
+from distlog.cluster.replica.remote_reads import RemoteReads
 from distlog.state.topics import Partition
 from distlog.state.transactions.aborted import Aborted, AbortedRanges, spilled_ranges
 
@@ -17,13 +18,14 @@ ONE_BATCH = 1
 class Spills:
     """Reads spilled ranges, and keeps the most recently used."""
 
-    def __init__(self, worker: Worker) -> None:
+    def __init__(self, worker: Worker, remote: RemoteReads) -> None:
+        self._remote = remote
         self._worker = worker
         # By partition id and offset.
         self._kept: OrderedDict[tuple[int, int], AbortedRanges] = OrderedDict()
 
     async def complete(self, partition: Partition, aborted: Aborted) -> bool:
-        """Add the spills that `aborted` lacks.  Raises CorruptBatch.
+        """Add the spills that `aborted` lacks.  Raises CorruptBatch, and as `RemoteReads.read` does.
 
         Returns False if a trim or a compaction has removed one meanwhile.  It has also removed the batches that the spill describes.
         """
@@ -32,10 +34,13 @@ class Spills:
             key = partition.partition_id, offset
             ranges = self._kept.pop(key, None)
             if ranges is None:
-                if offset < partition.log.start_offset:
+                if offset < partition.uncompacted_offset:
                     return False
-                plan = partition.log.plan_read(offset, ONE_BATCH)
-                batches = await self._worker.submit(plan.run) if plan.blocking else plan.run()
+                if partition.is_remote(offset):
+                    batches = self._remote.read(partition, offset, ONE_BATCH)
+                else:
+                    plan = partition.log.plan_read(offset, ONE_BATCH)
+                    batches = await self._worker.submit(plan.run) if plan.blocking else plan.run()
                 ranges = await self._worker.submit(spilled_ranges, batches[0], offset)
             self._kept[key] = ranges
             if len(self._kept) > KEPT_COUNT_MAX:

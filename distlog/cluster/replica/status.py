@@ -104,6 +104,9 @@ class LogExtent(NamedTuple):
     partition_id: int
     # The first offset of any open transaction; None if there is none.
     first_open: int | None = None
+    # The end of the offsets that are in the object store, and of those that are only there; 0 if there are none.
+    archived_end: int = 0
+    remote_end: int = 0
 
     @property
     def stable_offset(self) -> int:

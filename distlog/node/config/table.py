@@ -26,6 +26,7 @@ from distlog.node.config.kinds import (
     NAMES,
     NODE,
     NUMBER,
+    OBJECT_STORE,
     PATH,
     PEER_NAME_KIND,
     PEERS,
@@ -393,6 +394,18 @@ class ServeConfig:
         "bytes per second that compaction writes while this node leads",
         minimum=64 * KIB,
         maximum=1024 * GIB,
+    )
+    object_store: str | None = setting(
+        OBJECT_STORE,
+        None,
+        "where tiered topics keep old records: a directory that all nodes share, or s3://BUCKET/PREFIX",
+    )
+    object_store_sweep_interval_s: float = setting(
+        SECONDS,
+        3600.0,
+        "time between two searches for objects to delete; an object stays at least this long after its records were removed",
+        minimum=0.1,
+        maximum=604800,
     )
     copy_rate_max: int = setting(
         BYTES,

@@ -25,7 +25,10 @@ from distlog.state.configs import (
     COMPACTION_CONFIGS,
     CONFIGS_SIZE_MAX,
     DELETE,
+    LOCAL_RETENTION_AGE,
+    LOCAL_RETENTION_SIZE,
     LONG_MAX,
+    REMOTE_STORAGE,
     TIMESTAMP_AFTER,
     TIMESTAMP_BEFORE,
     TIMESTAMP_DIFFERENCE,
@@ -60,6 +63,7 @@ class ClusterFacts(NamedTuple):
     batch_size_max: int
     voter_count: int
     defaults: TopicDefaults
+    has_object_store: bool = False
 
     @property
     def majority(self) -> int:
@@ -69,7 +73,7 @@ class ClusterFacts(NamedTuple):
 def facts_of(log: ReplicatedLog, batch_size_max: int) -> ClusterFacts:
     """Return these facts as this node knows them."""
     voter_count = sum(member.is_voter for member in log.status(with_topics=False).members)
-    return ClusterFacts(batch_size_max, max(1, voter_count), log.topic_defaults)
+    return ClusterFacts(batch_size_max, max(1, voter_count), log.topic_defaults, log.has_object_store)
 
 
 class ConfigKind(IntEnum):
@@ -191,9 +195,6 @@ CODEC = _matching(
 TIMESTAMP_TYPE = _matching(
     ConfigKind.STRING, "CreateTime", "can only be CreateTime, since records keep their own time"
 )
-TIERED = _matching(
-    ConfigKind.BOOLEAN, "false", "can only be false, since there is no tiered storage"
-)
 REPLICAS = _matching(ConfigKind.LIST, r"|\*|\d+:\d+(,\d+:\d+)*", "is * or PARTITION:NODE,...")
 FORMAT = _matching(ConfigKind.STRING, r"[0-4](\.\d+)+(-IV\d)?", "is a version such as 3.0-IV1")
 USUAL_COMPACTION, NO_LIMIT = Compaction(), str(LONG_MAX)
@@ -243,6 +244,19 @@ EFFECTIVE = (
         str(USUAL_COMPACTION.segment_ms),
         "Acts like max.compaction.lag.ms.",
     ),
+    Config(
+        LOCAL_RETENTION_SIZE,
+        _long(-2),
+        "-2",
+        "With remote storage, the nodes keep the newest records of each partition up to this size; negative: no limit of its own.",
+    ),
+    Config(
+        LOCAL_RETENTION_AGE,
+        _long(-2),
+        "-2",
+        "With remote storage, the nodes keep records younger than this; negative: no limit of its own.",
+    ),
+    Config(REMOTE_STORAGE, BOOLEAN, "false", "Sealed segments are copied to the object store."),
     Config(
         "max.message.bytes",
         _int(0),
@@ -331,8 +345,6 @@ WITHOUT_EFFECT = (
     Config("index.interval.bytes", _int(0), "4096"),
     Config("internal.segment.bytes", _int(-INT_MAX - 1), None),
     Config("leader.replication.throttled.replicas", REPLICAS, ""),
-    Config("local.retention.bytes", _long(-2), "-2"),
-    Config("local.retention.ms", _long(-2), "-2"),
     Config("max.decompressed.message.bytes", _int(1, INT_MAX - 8), str(INT_MAX - 8)),
     Config("message.downconversion.enable", BOOLEAN, None),
     Config("message.format.version", FORMAT, None),
@@ -341,7 +353,6 @@ WITHOUT_EFFECT = (
     Config("remote.copy.lag.ms", _long(-1), "0"),
     Config("remote.log.copy.disable", BOOLEAN, "false"),
     Config("remote.log.delete.on.disable", BOOLEAN, "false"),
-    Config("remote.storage.enable", TIERED, "false"),
     Config("segment.index.bytes", _int(4), "10485760"),
     Config("segment.jitter.ms", _long(0), "0"),
     Config("unclean.leader.election.enable", BOOLEAN, "false"),
@@ -434,7 +445,12 @@ def _check(change: SettingsChange, topic: TopicConfiguration, cluster: ClusterFa
         return
     if refused := change.check(topic.settings.configs):
         raise refused
-    compaction = topic.settings.configs.changed(change.configs).compaction
+    configs = topic.settings.configs.changed(change.configs)
+    if (REMOTE_STORAGE, "true") in change.configs and not cluster.has_object_store:
+        raise InvalidRequest(REMOTE_STORAGE, "can only be false, since there is no tiered storage: start the nodes with --object-store")
+    if configs.tiering is not None and COMPACT in configs.cleanup_policy:
+        raise InvalidRequest(REMOTE_STORAGE, "must be false for a compacted topic, which stays on the nodes")
+    compaction = configs.compaction
     if compaction.min_lag_ms > compaction.max_lag_ms:
         problem = f"is above max.compaction.lag.ms, which is {compaction.max_lag_ms}"
         raise InvalidRequest(COMPACTION_CONFIGS["min_lag_ms"], problem)

@@ -35,6 +35,7 @@ from google.protobuf.message import DecodeError
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
+from distlog.cluster.replica.remote_reads import Downloading
 from distlog.cluster.replica.replicated_log import ReplicatedLog, not_found
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import InvalidRequest, OffsetInGap, OffsetOutOfRange, TopicNotFound
@@ -245,7 +246,16 @@ async def tail_rendered(
             await (log.wait_for(name, offset) if wait is None else wait(offset))
             continue
         await reader.room_for(expected_size)
-        batches = await log.read(name, offset, size_max=size_max, consistency=Consistency.LOCAL)
+        try:
+            batches = await log.read(name, offset, size_max=size_max, consistency=Consistency.LOCAL, waits=False)
+        except Downloading as downloading:
+            # The other tails of the connection must not wait for the object store.
+            reader.release()
+            await downloading.wait()
+            continue
+        if offset < extent.remote_end:
+            # A read from the cache never waits, and a write need not.
+            await asyncio.sleep(0)
         rendered = await render(batches, offset)
         size = rendered.size
         if reader.has_read(size):

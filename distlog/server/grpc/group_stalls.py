@@ -38,6 +38,10 @@ async def stalled_ms(log: ReplicatedLog, view: GroupView, topics: Collection[str
     for committed_ms, name, offset in sorted(behind)[:PARTITION_COUNT_MAX]:
         # Behind an open transaction, there is nothing that the group could read.
         with contextlib.suppress(OffsetOutOfRange, TopicNotFound):
+            if offset < log.extent(name).remote_end:
+                # Records in the object store are not worth a download: they have waited for long.
+                since_ms = min(since_ms, committed_ms)
+                continue
             batches = await log.read(
                 name, offset, size_max=READ_SIZE, consistency=Consistency.LOCAL
             )

@@ -25,7 +25,7 @@ from distlog.server.common.topic_configs import (
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, TopicRefused
 from distlog.state.commands import TOPIC_CONFIGS_LEVEL
-from distlog.state.configs import CLEANUP_POLICY
+from distlog.state.configs import CLEANUP_POLICY, REMOTE_STORAGE
 from distlog.state.settings import SettingsChange, TopicConfiguration
 
 logger = logging.getLogger("distlog.kafka.configs")
@@ -141,6 +141,8 @@ def storable(context: KafkaContext, topic: str, change: SettingsChange) -> Setti
     names = [name for name, _ in change.configs]
     if CLEANUP_POLICY in names:
         raise UpgradeNeeded("Compacted topics", lacking)
+    if (REMOTE_STORAGE, "true") in change.configs:
+        raise UpgradeNeeded("Tiered topics", lacking)
     logger.warning(
         "settings of a topic are not stored: upgrade all nodes, then set them again topic=%s settings=%s nodes=%r",
         topic,

@@ -2,6 +2,7 @@
 
     offset below the end -> read -> batches with their offsets written in
     offset at the end    -> wait for all such partitions together, without any work meanwhile
+    offset in the object store -> start the download, and answer with the other partitions unless it arrives first
     offset elsewhere     -> "out of range", but only after the cluster has confirmed that this node still leads
 
 After "out of range", a client jumps to the start or the end of the log.  So only the leader sends that.  Other nodes send "not leader",
@@ -18,6 +19,7 @@ import struct
 from collections.abc import Sequence
 from functools import partial
 
+from distlog.cluster.replica.remote_reads import Downloading
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import DistlogError, OffsetOutOfRange, Overloaded
 from distlog.records.block import ATTRIBUTE_KAFKA
@@ -25,7 +27,7 @@ from distlog.records.kafka.fetching import kafka_frames
 from distlog.records.kafka.header import PREFIX_SIZE
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import RefusalConfirmer
+from distlog.server.common.deadlines import RefusalConfirmer, expire_now
 from distlog.server.common.gate import Access
 from distlog.server.kafka.codec import INT32, INT64, size_writer, string_writer
 from distlog.server.kafka.context import KafkaContext
@@ -62,6 +64,7 @@ class PartitionRead:
 
     __slots__ = (
         "code",
+        "download",
         "has_more",
         "high_watermark",
         "is_committed",
@@ -83,6 +86,8 @@ class PartitionRead:
         self.offset = item.fetch_offset
         self.size_max = item.partition_max_bytes
         self.code = 0
+        # The download that the last read lacked.
+        self.download: asyncio.Future[bytes] | None = None
         # There are more records than fit into this response.
         self.has_more = False
         self.high_watermark = self.stable_offset = self.start_offset = -1
@@ -154,11 +159,13 @@ async def _read(context: KafkaContext, wanted: Sequence[PartitionRead], size_max
     async for each in paced(wanted):
         if each.code:
             continue
-        before = each.size
+        before, each.download = each.size, None
         is_full = dropped_size > max(DROPPED_SIZE_MIN, size * DROPPED_PART_MAX)
         try:
             size_left = 0 if is_full else size_max - size
             dropped_size += await _read_one(context, each, size_left, is_first=not size)
+        except Downloading as downloading:
+            each.download, each.has_more = downloading.done, False
         except DistlogError as error:
             each.code = code_of(await refusals.confirmed(error))
         size += each.size - before
@@ -194,6 +201,7 @@ async def _read_one(
         size_max=size_max,
         consistency=Consistency.LOCAL,
         uncommitted=not wanted.is_committed,
+        waits=False,
     )
     for number, batch in enumerate(batches):
         # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first one may exceed that.
@@ -232,12 +240,22 @@ async def _frames_of(
 async def _wait(context: KafkaContext, wanted: Sequence[PartitionRead], deadline_s: float) -> None:
     """Return when a partition may have more, this node has lost leadership, or the time is over."""
     scope = asyncio.timeout_at(deadline_s)
+    downloads = [each.download for each in wanted if each.download is not None]
+    if any(download.done() for download in downloads):
+        return
+
+    def arrived(_download: object) -> None:
+        if scope in context.fetch_waits:
+            expire_now(scope)
+
     try:
         async with scope:
             context.fetch_waits.add(scope)
+            for download in downloads:
+                download.add_done_callback(arrived)
             try:
                 await context.log.wait_for_any(
-                    {each.log: each.offset for each in wanted},
+                    {each.log: each.offset for each in wanted if each.download is None},
                     uncommitted=not any(each.is_committed for each in wanted),
                 )
             except Overloaded:
@@ -251,6 +269,8 @@ async def _wait(context: KafkaContext, wanted: Sequence[PartitionRead], deadline
         pass
     finally:
         context.fetch_waits.discard(scope)
+        for download in downloads:
+            download.remove_done_callback(arrived)
 
 
 def end_of(parts: Parts) -> int:

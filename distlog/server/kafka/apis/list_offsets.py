@@ -27,8 +27,8 @@ from distlog.server.kafka.request import Api, Request
 
 # Special values instead of a time: the end, the start, the record with the greatest time, and the first record on the nodes' own disks.
 END, START, LATEST, LOCAL_START = -1, -2, -3, -4
-# The same for records in other storage, of which distlog has none.
-ELSEWHERE = (-5, -6)
+# The last record in the object store, and the first one that waits for its upload.
+LAST_ARCHIVED, FIRST_UNARCHIVED = -5, -6
 UNKNOWN = -1
 READ_COMMITTED = 1
 # Enough for one batch: a read returns at least one.
@@ -84,15 +84,21 @@ async def _find(
     end = extent.high_watermark if uncommitted else extent.stable_offset
     if timestamp == END:
         return 0, UNKNOWN, end
-    if timestamp in (START, LOCAL_START):
+    if timestamp == START:
         return 0, UNKNOWN, extent.start_offset
+    if timestamp == LOCAL_START:
+        return 0, UNKNOWN, max(extent.start_offset, extent.remote_end)
+    if timestamp == LAST_ARCHIVED:
+        return 0, UNKNOWN, extent.archived_end - 1
+    if timestamp == FIRST_UNARCHIVED:
+        return 0, UNKNOWN, extent.archived_end or UNKNOWN
     if timestamp == LATEST:
         latest = await context.log.latest_record(log)
         if latest.timestamp_ms is None or (not uncommitted and latest.offset >= end):
             return 0, UNKNOWN, UNKNOWN
         return 0, latest.timestamp_ms, latest.offset
     if timestamp < 0:
-        return 0 if timestamp in ELSEWHERE else Code.UNSUPPORTED_VERSION, UNKNOWN, UNKNOWN
+        return Code.UNSUPPORTED_VERSION, UNKNOWN, UNKNOWN
     return 0, *await _first_record_at(context, log, timestamp, end, uncommitted=uncommitted)
 
 

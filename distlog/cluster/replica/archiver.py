@@ -1,0 +1,375 @@
+"""Tiered storage on the leader: archives sealed segments, drops their local copies, and deletes objects that nobody needs.
+
+    sealed segment -> [worker] check, upload, read back -> ArchiveSegment
+    beyond the local retention -> every connected member reads from the object -> TrimLocal
+    sweep: list the cluster's objects -> delete those that were already trimmed or deleted at the previous sweep
+
+Writes never wait for any of this.  After a failure the next round begins again from the replicated state, so a lost answer or a deposed
+leader does no harm (docs/decisions/0048-tiered-storage.md).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import google_crc32c
+
+from distlog.base.disk import Disk
+from distlog.base.object_store.interface import DAMAGED, KEY, UNAVAILABLE, ObjectStore, read_chunks
+from distlog.base.runtime import Worker
+from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.replica.relay import RelayedCall
+from distlog.cluster.replica.remote_reads import no_store
+from distlog.cluster.replica.replica import Replica
+from distlog.cluster.replica.store_workers import StoreWorkers
+from distlog.errors import (
+    CorruptBatch,
+    DiskFailed,
+    DistlogError,
+    InvalidRequest,
+    ObjectStoreFailed,
+)
+from distlog.state.archive import ARCHIVED_COUNT_MAX, ArchivedSegment, ArchiveSegment, TrimLocal
+from distlog.state.archiving import is_tiered
+from distlog.state.commands import Command
+from distlog.state.machine import PARTITION_ID_SHIFT, StateMachine
+from distlog.state.topics import Partition
+from distlog.storage.listing import SegmentListing, checksum_of, first_fault
+from distlog.storage.read_plan import LatestSearch
+from distlog.storage.segment import Segment
+from distlog.storage.segment_files import TABLE, segment_path
+from distlog.storage.segment_object import cluster_prefix, object_chunks, object_key, parse_key
+
+logger = logging.getLogger("distlog.consensus.archive")
+
+# The relayed call with which the leader asks a member to read the last byte of an object: its size, then its key.
+PROBE, PROBE_HEAD = "archive.probe", struct.Struct("<Q")
+PROBE_TIMEOUT_S = 10.0
+# The segments of one partition whose local copies one command drops.
+TRIMMED_COUNT_MAX = 16
+PARTITIONS_PER_STEP = 256
+# A round ends after so many failures of the store, so that an outage costs few requests.
+FAILURE_COUNT_MAX = 3
+WARN_INTERVAL_S = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class ArchiveInterfaces:
+    """What tiered storage needs from its node."""
+
+    store: ObjectStore | None
+    disk: Disk
+    make_worker: Callable[[], Worker]
+    # As `Relay.ask`.
+    ask: Callable[[str, RelayedCall, float], Awaitable[bytes]]
+
+
+class Horizon(NamedTuple):
+    """The start offsets of all partitions, by id, at one raft index.  Records below them never come back."""
+
+    raft_index: int
+    start_offsets: dict[int, int]
+
+    @classmethod
+    def of(cls, state: StateMachine) -> Horizon:
+        starts = {each.partition_id: each.start_offset for each in state.partitions()}
+        return cls(state.last_applied_index, starts)
+
+    def is_garbage(self, partition_id: int, next_offset: int) -> bool:
+        if partition_id in self.start_offsets:
+            return next_offset <= self.start_offsets[partition_id]
+        # The partition was deleted, unless a later entry has created it.
+        return partition_id % (1 << PARTITION_ID_SHIFT) <= self.raft_index
+
+
+class Archiver:
+    """Moves the tiered partitions of the group that this node leads.  It lives as long as the node."""
+
+    def __init__(
+        self,
+        interfaces: ArchiveInterfaces,
+        clock: LeaderClock,
+        propose: Callable[[Command], asyncio.Future[Any]],
+        interval_s: float,
+        sweep_interval_s: float,
+    ) -> None:
+        """propose(command): returns a future of the result, or raises immediately.  interval_s: the time between two rounds."""
+        self._interfaces = interfaces
+        self._clock = clock
+        self._propose = propose
+        self._interval_s = interval_s
+        self._sweep_interval_s = sweep_interval_s
+        # One for uploads, one for the sweep, and one for probes.
+        self.workers = StoreWorkers(interfaces.make_worker, 3)
+        self._round_at = self._sweep_at = clock.monotonic() + min(interval_s, sweep_interval_s)
+        self._rounds: asyncio.Task[None] | None = None
+        self._sweep: asyncio.Task[None] | None = None
+        # Every node takes one at each interval, so that changes of the leader do not delay deletions.
+        self._horizon: Horizon | None = None
+        # By partition id: since when it has had a segment to archive or to drop without any progress, and its bytes that wait for upload.
+        self._waiting: dict[int, tuple[float, int]] = {}
+        # Why the last round, and the last sweep, failed; "" if it did not.
+        self._round_problem = self._sweep_problem = ""
+        self._warn_at = float("-inf")
+        self.uploaded_size = self.deleted_count = self.failure_count = 0
+
+    @property
+    def problem(self) -> str:
+        return self._round_problem or self._sweep_problem
+
+    @property
+    def backlog_size(self) -> int:
+        """The bytes of sealed segments that wait for their upload."""
+        return sum(size for _, size in self._waiting.values())
+
+    @property
+    def stalled_s(self) -> float:
+        """The longest time for which a partition has had work and made no progress."""
+        now = self._clock.monotonic()
+        return now - min((since for since, _ in self._waiting.values()), default=now)
+
+    def tick(self, replica: Replica, *, is_leader: bool) -> None:
+        """Start a round or a sweep when it is due.  Call it often, on every node.  Raises the error of a broken task."""
+        now, store = self._clock.monotonic(), self._interfaces.store
+        if is_leader and now >= self._round_at and _is_idle(self._rounds):
+            self._round_at = now + self._interval_s
+            self._rounds = asyncio.get_running_loop().create_task(self._run_rounds(replica))
+        if store is not None and now >= self._sweep_at and _is_idle(self._sweep):
+            self._sweep_at = now + self._sweep_interval_s
+            previous, self._horizon = self._horizon, Horizon.of(replica.state_machine)
+            if is_leader and previous is not None:
+                sweep = self._run_sweep(store, replica.configuration.cluster_id, previous)
+                self._sweep = asyncio.get_running_loop().create_task(sweep)
+
+    def stop(self) -> None:
+        """End the round and the sweep, because this node does not lead any more."""
+        for task in (self._rounds, self._sweep):
+            if task is not None:
+                task.cancel()
+        self._rounds = self._sweep = None
+        self._waiting.clear()
+        self._round_problem = self._sweep_problem = ""
+
+    def _failed(self, error: DistlogError) -> str:
+        self.failure_count += 1
+        if (now := self._clock.monotonic()) >= self._warn_at:
+            self._warn_at = now + WARN_INTERVAL_S
+            logger.warning(
+                "tiered storage is held up, and the records stay on the nodes: fix the reported problem problem=%s",
+                error,
+            )
+        return str(error)
+
+    # --- Rounds ----------------------------------------------------------------------------------
+
+    async def _run_rounds(self, replica: Replica) -> None:
+        """Give each partition that has work one turn, and repeat that while any makes progress."""
+        state, has_progressed = replica.state_machine, True
+        while has_progressed:
+            has_progressed, problems = False, []
+            due = await self._survey(state)
+            # Otherwise three partitions that always fail would keep all others from their turns.
+            replica.random.shuffle(due)
+            for partition in due:
+                before = _progress_of(partition)
+                for step in (self._trim_local, self._archive):
+                    try:
+                        await step(replica, partition)
+                    except (ObjectStoreFailed, CorruptBatch, DiskFailed) as error:
+                        problems.append(self._failed(error))
+                    except DistlogError as error:
+                        # The state or the leader has changed meanwhile.
+                        logger.info(
+                            "archiving is repeated topic=%s partition=%d problem=%s",
+                            *partition.name,
+                            error,
+                        )
+                if _progress_of(partition) != before:
+                    has_progressed = True
+                    del self._waiting[partition.partition_id]
+                if len(problems) >= FAILURE_COUNT_MAX:
+                    break
+            self._round_problem = next(iter(problems), "")
+
+    async def _survey(self, state: StateMachine) -> list[Partition]:
+        due, waiting, now = [], {}, self._clock.monotonic()
+        tiered = [each for each in state.topics() if each.settings.tiering is not None]
+        partitions = [partition for topic in tiered for partition in topic.partitions]
+        for number, partition in enumerate(partitions, 1):
+            unarchived = _unarchived(state, partition)
+            if unarchived or self._expired(state, partition):
+                since, _ = self._waiting.get(partition.partition_id, (now, 0))
+                waiting[partition.partition_id] = since, sum(each.store_size for each in unarchived)
+                due.append(partition)
+            if number % PARTITIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+        self._waiting = waiting
+        return due
+
+    def _store(self) -> ObjectStore:
+        if self._interfaces.store is None:
+            raise no_store()
+        return self._interfaces.store
+
+    async def _archive(self, replica: Replica, partition: Partition) -> None:
+        state, log = replica.state_machine, partition.log
+        for segment in _unarchived(state, partition)[:1]:
+            store, cluster_id = self._store(), replica.configuration.cluster_id
+            if state.archived_count >= ARCHIVED_COUNT_MAX:
+                problem = f"the cluster has reached its limit of {ARCHIVED_COUNT_MAX} archived segments: shorten a retention"
+                raise ObjectStoreFailed(store.url, UNAVAILABLE, problem)
+            disk, partition_id = self._interfaces.disk, partition.partition_id
+            with log.hold(segment.base_offset, segment.next_offset):
+                try:
+                    archived = await self.workers.submit(
+                        describe_segment, disk, log.path, segment.frozen(), cluster_id
+                    )
+                except (CorruptBatch, DiskFailed):
+                    # The node then repairs the segment from another one.
+                    state.note_damaged(segment.path)
+                    raise
+                key = object_key(cluster_id, partition_id, archived.listing)
+                chunks = object_chunks(disk, log.path, archived.listing)
+                self.uploaded_size += await self.workers.submit(upload, store, key, chunks)
+            await self._propose(ArchiveSegment(partition_id, archived))
+
+    def _expired(self, state: StateMachine, partition: Partition) -> Sequence[ArchivedSegment]:
+        """Return the archived segments whose local copies lie beyond the local retention."""
+        archive, tiering = partition.archive, partition.topic.settings.tiering
+        if archive is None or tiering is None or not _is_current(state, partition):
+            return ()
+        size_min, age_ms = tiering
+        before_ms = self._clock.cutoff_ms(age_ms) if age_ms >= 0 else None
+        first, size, expired = archive.number_at(partition.log.start_offset), partition.log.size, []
+        for each in archive.segments[first : first + TRIMMED_COUNT_MAX]:
+            size -= each.listing.store_size
+            if not (0 <= size_min <= size or (before_ms is not None and each.last_ms < before_ms)):
+                break
+            expired.append(each)
+        return expired
+
+    async def _trim_local(self, replica: Replica, partition: Partition) -> None:
+        expired = self._expired(replica.state_machine, partition)
+        for each in expired:
+            key = object_key(each.cluster_id, partition.partition_id, each.listing)
+            await self._prove(replica, PROBE_HEAD.pack(sum(each.listing.sizes)) + key.encode())
+        if expired:
+            await self._propose(TrimLocal(partition.partition_id, expired[-1].listing.next_offset))
+
+    async def _prove(self, replica: Replica, request: bytes) -> None:
+        """Return if every connected member can read an object.  That catches a store that only some of the nodes share.
+
+        A member that is down must not fill the disks of the others, so a majority is enough.
+        """
+        call, replicas = RelayedCall(PROBE, "", "", request), replica.raft.replicas
+        others = sorted(set(replica.configuration.members) & set(replicas.reachable) - {replicas.node_id})
+        voters = replica.configuration.voters
+        if 2 * len(voters.keys() & {replicas.node_id, *others}) <= len(voters):
+            raise InvalidRequest("archive", "too few voters are connected")
+        await self.probe(replicas.node_id, call)
+        for node_id in others:
+            try:
+                await self._interfaces.ask(node_id, call, PROBE_TIMEOUT_S)
+            except DistlogError as error:
+                cause = error.cause if isinstance(error, ObjectStoreFailed) else UNAVAILABLE
+                problem = f"{node_id} cannot read it, and all nodes need the same store: {error}"
+                raise ObjectStoreFailed(self._store().url, cause, problem) from error
+
+    async def probe(self, _sender: str, call: RelayedCall) -> bytes:
+        """Read the last byte of the object that the leader names.  Raises ObjectStoreFailed, InvalidRequest."""
+        key = call.request[PROBE_HEAD.size :].decode(errors="replace")
+        size = PROBE_HEAD.unpack_from(call.request)[0] if KEY.fullmatch(key) else 0
+        if not 0 < size < 1 << 62:
+            raise InvalidRequest("archive", "the probe names no object")
+        await self.workers.submit(self._store().get, key, size - 1, 1)
+        return b""
+
+    # --- Sweeps ----------------------------------------------------------------------------------
+
+    async def _run_sweep(self, store: ObjectStore, cluster_id: str, horizon: Horizon) -> None:
+        try:
+            for key in await self.workers.submit(garbage_of, store, cluster_id, horizon):
+                await self.workers.submit(store.delete, key)
+                self.deleted_count += 1
+        except ObjectStoreFailed as error:
+            self._sweep_problem = self._failed(error)
+        else:
+            self._sweep_problem = ""
+
+
+def garbage_of(store: ObjectStore, cluster_id: str, horizon: Horizon) -> list[str]:
+    """Return keys to delete, only from below this cluster's own prefix.  Blocks."""
+    keys = []
+    for key, _ in store.list(cluster_prefix(cluster_id)):
+        place = parse_key(cluster_id, key)
+        if place is not None and horizon.is_garbage(*place):
+            keys.append(key)
+            if len(keys) == ARCHIVED_COUNT_MAX:
+                break
+    return keys
+
+
+def describe_segment(disk: Disk, path: str, segment: Segment, cluster_id: str) -> ArchivedSegment:
+    """Check every byte of a sealed segment, and return its row.  Blocks.  Raises CorruptBatch, DiskFailed."""
+    base_offset = segment.base_offset
+    listing = SegmentListing(
+        base_offset,
+        segment.next_offset,
+        segment.store_size,
+        segment.batch_count,
+        checksum_of(disk, segment_path(path, base_offset, TABLE), segment.counts.sizes[2]),
+        segment.unindexed_count,
+    )
+    if (fault := first_fault(disk, path, listing)) is not None:
+        raise CorruptBatch(fault.path, fault.position, fault.problem)
+    last_ms, search = segment.time_range()[1], LatestSearch([segment], base_offset)
+    while (latest := search.step()) is None:
+        pass
+    latest_ms = -1 if latest.timestamp_ms is None else latest.timestamp_ms
+    return ArchivedSegment(listing, last_ms, latest_ms, segment.ahead_s, cluster_id)
+
+
+def upload(store: ObjectStore, key: str, chunks: Iterator[bytes]) -> int:
+    """Write an object, read it back, and return its size.  Blocks.  Raises ObjectStoreFailed."""
+    size = written = read = 0
+
+    def counted() -> Iterator[bytes]:
+        nonlocal size, written
+        for chunk in chunks:
+            size, written = size + len(chunk), google_crc32c.extend(written, chunk)
+            yield chunk
+
+    store.put(key, counted())
+    for chunk in read_chunks(store, key, size):
+        read = google_crc32c.extend(read, chunk)
+    if read != written:
+        raise ObjectStoreFailed(store.url, DAMAGED, f"the object {key} differs from its upload")
+    return size
+
+
+def _unarchived(state: StateMachine, partition: Partition) -> list[Segment]:
+    """Return the sealed segments that wait for their upload."""
+    if not _is_current(state, partition):
+        return []
+    end_offset = partition.archive.end_offset if partition.archive else partition.start_offset
+    return partition.log.sealed_above(end_offset)
+
+
+def _is_current(state: StateMachine, partition: Partition) -> bool:
+    return state.partition_by_id(partition.partition_id) is partition and is_tiered(partition)
+
+
+def _progress_of(partition: Partition) -> tuple[int, int]:
+    return partition.log.start_offset, partition.archive.end_offset if partition.archive else 0
+
+
+def _is_idle(task: asyncio.Task[None] | None) -> bool:
+    """Tell whether a task has ended.  Raises its error."""
+    if task is not None and task.done() and not task.cancelled():
+        task.result()
+    return task is None or task.done()

@@ -1,0 +1,46 @@
+"""Runs the blocking calls of the object store in workers of their own, so that a store that stalls delays nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from distlog.base.runtime import Worker
+
+Result = TypeVar("Result")
+
+
+class StoreWorkers:
+    """Up to `count_max` workers, each created when all others are busy."""
+
+    def __init__(self, make_worker: Callable[[], Worker], count_max: int) -> None:
+        self._make_worker = make_worker
+        self._count_max = count_max
+        # The unfinished calls of each worker.
+        self._loads: dict[Worker, int] = {}
+        self._is_closed = False
+
+    def submit(self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
+        """Run a call in the worker that has the fewest.  Cancelling the future does not stop the call."""
+        if all(self._loads.values()) and len(self._loads) < self._count_max:
+            self._loads[self._make_worker()] = 0
+        worker = min(self._loads, key=self._loads.__getitem__)
+        self._loads[worker] += 1
+        future = worker.submit(function, *args)
+        future.add_done_callback(lambda done: self._finished(worker, done))
+        return asyncio.shield(future)
+
+    def _finished(self, worker: Worker, done: asyncio.Future[Any]) -> None:
+        # The caller may be gone.  asyncio logs an error that nobody has asked for.
+        done.exception()
+        self._loads[worker] -= 1
+        if self._is_closed:
+            self.close()
+
+    def close(self) -> None:
+        """Stop the idle workers now, and the others when their calls end.  A node that stops must not wait for the store."""
+        self._is_closed = True
+        for worker in [worker for worker, load in self._loads.items() if not load]:
+            del self._loads[worker]
+            worker.close()

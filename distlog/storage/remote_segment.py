@@ -1,0 +1,55 @@
+"""Opens the object of a segment as an ordinary sealed `Segment`, so that the usual checksums cover every read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import cast
+
+from distlog.base.disk import Disk
+from distlog.storage.listing import SegmentListing
+from distlog.storage.segment import Segment, SegmentCache
+from distlog.storage.segment_object import Part, parts_of
+
+# read(part, position, size) returns bytes of the object.  The position counts from the start of the object.
+ReadObject = Callable[[Part, int, int], bytes]
+
+
+def remote_segment(key: str, listing: SegmentListing, ahead_s: int, read: ReadObject) -> Segment:
+    """Return the segment in an object.  The errors of `read` pass through its methods."""
+    disk = cast(Disk, _ObjectFiles(listing, read))
+    segment = Segment(disk, key, listing.base_offset, SegmentCache(open_max=0))
+    segment.measure(listing.extent)
+    segment.ahead_s = ahead_s
+    return segment
+
+
+class _ObjectFiles:
+    """The part of `Disk` that a sealed segment uses."""
+
+    def __init__(self, listing: SegmentListing, read: ReadObject) -> None:
+        self._parts = parts_of(listing)
+        self._read = read
+
+    def open(self, path: str, *, writable: bool) -> _ObjectFile:
+        assert not writable, "an object never changes"
+        (part,) = [each for each in self._parts if path.endswith(each.suffix)]
+        return _ObjectFile(path, part, self._read)
+
+
+class _ObjectFile:
+    """The part of `DiskFile` that a sealed segment uses."""
+
+    def __init__(self, path: str, part: Part, read: ReadObject) -> None:
+        self.path = path
+        self._part = part
+        self._read = read
+
+    def size(self) -> int:
+        return self._part.size
+
+    def read_at(self, position: int, size: int) -> bytes:
+        size = min(size, self._part.size - position)
+        return self._read(self._part, self._part.position + position, size) if size > 0 else b""
+
+    def close(self) -> None:
+        """Nothing is open."""
