@@ -225,6 +225,40 @@ tests:
             exp_annotations:
               summary: "a partition has waited more than an hour for compaction on n1"
               runbook: docs/operate/alerts.md#distlogcompactionlags
+  - name: ArchiveStalled
+    interval: 1m
+    input_series:
+      - {series: 'distlog_archive_stalled_seconds{job="distlog", instance="n1"}', values: '0+60x30'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: DistlogArchiveStalled
+      - eval_time: 20m
+        alertname: DistlogArchiveStalled
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: distlog
+              instance: n1
+            exp_annotations:
+              summary: "segments have not moved to the object store for ten minutes on n1"
+              runbook: docs/operate/alerts.md#distlogarchivestalled
+  - name: ArchiveUnreadable
+    interval: 1m
+    input_series:
+      - {series: 'distlog_archive_read_failures_total{job="distlog", instance="n1"}', values: '0+5x30'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: DistlogArchiveUnreadable
+      - eval_time: 20m
+        alertname: DistlogArchiveUnreadable
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: distlog
+              instance: n1
+            exp_annotations:
+              summary: "n1 cannot read archived records"
+              runbook: docs/operate/alerts.md#distlogarchiveunreadable
   - name: SlowSync
     interval: 1m
     input_series:

@@ -103,6 +103,24 @@ groups:
         annotations:
           summary: "a partition has waited more than an hour for compaction on {{ $labels.instance }}"
           runbook: docs/operate/alerts.md#distlogcompactionlags
+      - alert: DistlogArchiveStalled
+        expr: >-
+          distlog_archive_stalled_seconds > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "segments have not moved to the object store for ten minutes on {{ $labels.instance }}"
+          runbook: docs/operate/alerts.md#distlogarchivestalled
+      - alert: DistlogArchiveUnreadable
+        expr: >-
+          rate(distlog_archive_read_failures_total[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot read archived records"
+          runbook: docs/operate/alerts.md#distlogarchiveunreadable
       - alert: DistlogSlowSync
         expr: >-
           histogram_quantile(0.99, rate(distlog_journal_sync_duration_seconds_bucket[5m])) > 0.1

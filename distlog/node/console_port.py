@@ -140,6 +140,7 @@ class ConsolePort:
             disk_size=self._interfaces.disk_size(),
             records_read=log.served.record_count,
             bytes_read=log.served.size,
+            object_store_problem=log.archiver.problem or log.remote.problem,
         )
         if credentials is not None:
             own_s, authority_s = credentials.expires_at_s

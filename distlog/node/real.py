@@ -12,6 +12,8 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from distlog.base.disk import RealDisk
+from distlog.base.object_store.interface import ObjectStore
+from distlog.base.object_store.urls import open_store
 from distlog.base.programs import SystemPrograms
 from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker, resolve
 from distlog.client.members import members_at, node_at, remove_member_at
@@ -23,7 +25,7 @@ from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.cluster.transport.limits import ChannelLimits, PeerLimits
-from distlog.errors import ConfigurationInvalid
+from distlog.errors import ConfigurationInvalid, InvalidRequest, ObjectStoreFailed
 from distlog.node.cleaner_process import CleanerProcess, can_start_python
 from distlog.node.config import ServeConfig
 from distlog.node.config.kinds import Address
@@ -85,6 +87,16 @@ def real_interfaces(
         random_bytes=secrets.token_bytes,
         cleaner=CleanerProcess() if can_start_python() else None,
     )
+
+
+def object_store_of(config: ServeConfig, environ: Mapping[str, str]) -> ObjectStore | None:
+    """Return the store for tiered topics, without a request to it.  Raises ConfigurationInvalid."""
+    if not config.object_store:
+        return None
+    try:
+        return open_store(config.object_store, RealDisk(), environ)
+    except (InvalidRequest, ObjectStoreFailed) as error:
+        raise ConfigurationInvalid(key="object_store", problem=error.problem) from None
 
 
 def server_limits(config: ServeConfig, open_max: int) -> ServerLimits:

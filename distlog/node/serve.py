@@ -34,7 +34,7 @@ from distlog.node.logs import LogMemory, configure_logging, is_json, problem_wit
 from distlog.node.monitoring.collector import SecurityCounters
 from distlog.node.monitoring.monitor import Monitor
 from distlog.node.node import Node
-from distlog.node.real import node_settings, real_interfaces, server_limits
+from distlog.node.real import node_settings, object_store_of, real_interfaces, server_limits
 from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog
 from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
@@ -136,7 +136,11 @@ async def _run(
     stopping = _take_signals(loop, credentials)
     tracing = ProcessTracing(os.environ, config.node_id, ThreadWorker)
     peers, http, kafka_clients = networks(credentials, config)
-    interfaces = dataclasses.replace(real_interfaces(credentials, peers), tracer=tracing.tracer)
+    interfaces = dataclasses.replace(
+        real_interfaces(credentials, peers),
+        tracer=tracing.tracer,
+        object_store=object_store_of(config, os.environ),
+    )
     node = Node(node_settings(config), interfaces)
     audit_worker = ThreadWorker(f"{config.node_id}-audit")
     authorization = make_authorization(config, node.replicated_log, audit_worker)

@@ -30,7 +30,11 @@ def check_archiving(topics: Topics, command: ArchiveCommand) -> DistlogError | N
     if isinstance(command, TrimLocal):
         offset = command.local_offset
         number = archive.number_at(offset) if archive else 0
-        if archive is None or not number or archive.segments[number - 1].listing.next_offset != offset:
+        if (
+            archive is None
+            or not number
+            or archive.segments[number - 1].listing.next_offset != offset
+        ):
             return _refusal("no archived segment ends at the offset")
         return None
     listing = command.segment.listing

@@ -11,6 +11,7 @@ from distlog.records.block import Block
 from distlog.security.passwords import Credential, Mechanism
 from distlog.security.policy import Permission, RoleMembership, Rule
 from distlog.security.users import StoredUser
+from distlog.state.archive import ArchivedSegment, ArchiveSegment, TrimLocal
 from distlog.state.cleaning_commands import (
     AbandonCleaning,
     AppendCleaned,
@@ -60,6 +61,7 @@ from distlog.state.transaction_commands import (
     StageOffsets,
     TransactionalProducer,
 )
+from distlog.storage.listing import SegmentListing
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.kafka_batches import kafka_batch
@@ -138,11 +140,19 @@ def commands() -> st.SearchStrategy[Command]:
 def cleaning_commands() -> st.SearchStrategy[Command]:
     small = st.integers(0, 4) | U64
     batch = st.just(Block.from_kafka(kafka_batch([b"v"])))
+    listing = st.builds(SegmentListing, small, small, small, small, st.integers(0, 9), small)
+    time = st.integers(-1, 1 << 62)
     return st.one_of(
         st.builds(BeginCleaning, small, small),
         st.builds(AppendCleaned, small, small, small, st.integers(-1, 1 << 62), U64, batch),
         st.builds(FinishCleaning, small, small, small, small),
         st.builds(AbandonCleaning, small, small),
+        st.builds(TrimLocal, small, small),
+        st.builds(
+            ArchiveSegment,
+            small,
+            st.builds(ArchivedSegment, listing, time, time, st.just(0), st.text(max_size=8)),
+        ),
     )
 
 

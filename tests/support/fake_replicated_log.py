@@ -448,6 +448,7 @@ class FakeReplicatedLog:
         return found[0] if found and not split_log_name(found[0])[1] else None
 
     topic_defaults = TopicDefaults()
+    has_object_store = False
 
     def settings(self, name: str) -> TopicSettings:
         found = self.topics.get(name or "default")

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from random import Random
 from typing import Any
 
+from distlog.base.object_store.interface import ObjectStore
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.raft.rules import complete_rules
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
@@ -52,6 +53,7 @@ class SimulatedCluster:
         discovery: DiscoverySettings = DiscoverySettings(Backend.GOSSIP),  # noqa: B008 (frozen)
         released: Collection[str] = (),
         version: str = "0.1.0",
+        stores: Mapping[str, ObjectStore] | None = None,
     ) -> None:
         """Create machines for the initial nodes `names`, and for the `spares` that join later.
 
@@ -63,6 +65,8 @@ class SimulatedCluster:
         discovery: the backend of all nodes.  With dns, the name resolves to the running machines, unless `lacks_name_server`.
         """
         self.loop = loop
+        # The object store of each machine that has one.
+        self.stores = dict(stores or {})
         self.random = Random(seed)
         self.names = names
         self.rules = rules

@@ -156,6 +156,7 @@ class Machine:
             ask_node=self._ask_node,
             remove_member=self._remove_member,
             resolve=self._resolve,
+            **({"object_store": cluster.stores[self.name]} if self.name in cluster.stores else {}),
         )
         try:
             node = make_node(settings, ports, rules=rules)

@@ -20,6 +20,7 @@ from distlog.state.checkpoint import (
 from distlog.state.kafka_producers import is_kafka_row
 from distlog.storage.invariants import Fault
 from distlog.storage.journal.journal import JournalEntry
+from distlog.storage.segment_object import object_key
 from distlog.storage.survey import SegmentSurvey
 
 
@@ -142,7 +143,18 @@ def partition_json(partition: PartitionSurvey) -> dict[str, Any]:
         "synced_offset": log.promised_offset,
         "store_size": log.store_size,
         "segments": [_segment_json(segment) for segment in log.segments],
+        **archive_json(partition),
     }
+
+
+def archive_json(partition: PartitionSurvey) -> dict[str, Any]:
+    """Return the field for the segments in the object store, if there are any."""
+    archive, partition_id = partition.archive, partition.partition_id
+    if archive is None or partition_id is None:
+        return {}
+    keys = [object_key(each.cluster_id, partition_id, each.listing) for each in archive.segments]
+    offsets = {"start_offset": archive.start_offset, "next_offset": archive.end_offset}
+    return {"archive": {**offsets, "store_size": archive.size, "objects": keys}}
 
 
 def _segment_json(segment: SegmentSurvey) -> dict[str, Any]:

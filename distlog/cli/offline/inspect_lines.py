@@ -134,12 +134,17 @@ def total_lines(directory_survey: DirectorySurvey) -> list[str]:
 
 def extent_text(partition: PartitionSurvey) -> str:
     """Return what a log contains, in words."""
-    log = partition.log
+    log, archive, archived = partition.log, partition.archive, ""
+    if archive is not None:
+        archived = (
+            f"; the object store (not read) has offsets {archive.start_offset} to {archive.end_offset - 1} in "
+            f"{count_text(len(archive.segments), 'segment')}, {size_text(archive.size)}"
+        )
     if log.next_offset == log.start_offset:
-        return f"no records, next offset {log.next_offset}"
+        return f"no records, next offset {log.next_offset}{archived}"
     return (
         f"offsets {log.start_offset} to {log.next_offset - 1} in "
-        f"{count_text(len(log.segments), 'segment')}, {size_text(log.store_size)}"
+        f"{count_text(len(log.segments), 'segment')}, {size_text(log.store_size)}{archived}"
     )
 
 

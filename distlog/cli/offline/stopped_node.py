@@ -7,6 +7,7 @@ writing.
 from __future__ import annotations
 
 import re
+import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -16,7 +17,8 @@ from distlog.cli.offline.journal_survey import JournalSurvey, survey_journal
 from distlog.cli.offline.stored_records import batches_of
 from distlog.errors import CorruptCheckpoint, DataDirectoryUnusable, DiskFailed
 from distlog.records.partitions import TopicPartition, log_name
-from distlog.state.checkpoint import CheckpointImage, Role, read_checkpoint
+from distlog.state.archive import Archive, decode_archives
+from distlog.state.checkpoint import ARCHIVES, CheckpointImage, Role, read_checkpoint
 from distlog.state.configuration import Configuration
 from distlog.state.machine import DEFAULT_TOPIC, FIRST_INDEX
 from distlog.state.topics import LOG_NAME, synced_log
@@ -54,6 +56,8 @@ class PartitionSurvey:
     # For a hidden log: its role, and its offsets without a record.  `partition_id` is then the log's own id.
     role: Role | None = None
     gap_count: int = 0
+    # The segments in the object store, as of the checkpoint.
+    archive: Archive | None = None
 
     @property
     def record_count(self) -> int:
@@ -283,6 +287,7 @@ def _check_partitions(
     hidden = {each.log_id: each for each in checkpoint.hidden_logs} if checkpoint else {}
     on_disk = {int(name) for name in _log_directories(disk, directory)}
     names = partition_names(checkpoint, directory_survey.journal)
+    archives = _archives(directory_survey, directory)
     checked = 0
     places = {partition_id: place for place, partition_id in enumerate(names)}
     owners = {partition_id: partition_id for partition_id in names}
@@ -306,11 +311,28 @@ def _check_partitions(
         checked += log.store_size
         name, count = names.get(owners.get(log_id, log_id), (None, 1))
         gap_count = _gap_count(disk, log) if role and not log.faults else 0
-        partition = PartitionSurvey(name, log_id, log, count, role, gap_count)
+        partition = PartitionSurvey(name, log_id, log, count, role, gap_count, archives.get(log_id))
         directory_survey.partitions.append(partition)
         _note_strangers(disk, directory_survey, path, LOG_FILES)
         if mark is None and checkpoint is not None:
             directory_survey.notes.append(_unknown(path, partition))
+
+
+def _archives(directory_survey: DirectorySurvey, directory: DataDirectory) -> dict[int, Archive]:
+    """Return the checkpoint's archives by partition id, and check that each reaches its local log."""
+    checkpoint = directory_survey.checkpoint
+    if checkpoint is None:
+        return {}
+    try:
+        archives, marks = decode_archives(checkpoint.sections.get(ARCHIVES, ())), checkpoint.marks()
+        for partition_id, archive in archives.items():
+            if partition_id not in marks or marks[partition_id].start_offset > archive.end_offset:
+                raise ValueError(f"the archive of partition {partition_id} does not reach its log")
+    except (struct.error, ValueError) as error:
+        fault = Fault(directory.checkpoint_path, 0, None, str(error), Invariant.CHECKPOINT_READABLE)
+        directory_survey.faults.append(fault)
+        return {}
+    return archives
 
 
 def _gap_count(disk: Disk, log: LogSurvey) -> int:

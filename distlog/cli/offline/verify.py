@@ -16,7 +16,7 @@ from typing import Any
 from distlog.base.disk import Disk, RealDisk
 from distlog.cli.console.terminal import ProgressBar
 from distlog.cli.console.units import count_text
-from distlog.cli.offline.inspect_json import fault_json, name_json
+from distlog.cli.offline.inspect_json import archive_json, fault_json, name_json
 from distlog.cli.offline.inspect_lines import extent_text, title, total_lines
 from distlog.cli.offline.remedies import DIFFERENT, remedy_of
 from distlog.cli.offline.stopped_node import DirectorySurvey, PartitionSurvey, survey_directory
@@ -163,6 +163,7 @@ def _partition_json(partition: PartitionSurvey) -> dict[str, Any]:
         "start_offset": partition.log.start_offset,
         "next_offset": partition.log.next_offset,
         "store_size": partition.log.store_size,
+        **archive_json(partition),
     }
 
 

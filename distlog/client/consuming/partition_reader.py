@@ -22,6 +22,7 @@ from distlog.errors import (
     DistlogError,
     NoLeader,
     NotLeader,
+    ObjectStoreFailed,
     OffsetOutOfRange,
     Overloaded,
     ShuttingDown,
@@ -35,8 +36,16 @@ logger = logging.getLogger("distlog.client.partition_reader")
 RECORD_TIMEOUT_S = 5.0
 # A stream that lived this long counts as a success: its end begins a new series of failures.
 STREAM_LIFE_MIN_S = 5.0
-# The errors of an outage of the cluster or of the network.
-CLUSTER_AWAY = (Unreachable, NoLeader, NotLeader, ShuttingDown, Overloaded, DescriptorsExhausted)
+# The errors of an outage of the cluster, of its object store or of the network.
+CLUSTER_AWAY = (
+    Unreachable,
+    NoLeader,
+    NotLeader,
+    ShuttingDown,
+    Overloaded,
+    DescriptorsExhausted,
+    ObjectStoreFailed,
+)
 # During an outage the reader logs a warning after the first time, and again at the interval.
 WARN_AFTER_S, WARN_INTERVAL_S = 5.0, 60.0
 # Bytes to read ahead.

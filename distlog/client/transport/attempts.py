@@ -25,6 +25,7 @@ from distlog.errors import (
     MembershipChangeUnderWay,
     NoLeader,
     NotLeader,
+    ObjectStoreFailed,
     OutcomeUnknown,
     Overloaded,
     RecordTooLarge,
@@ -36,6 +37,7 @@ from distlog.errors import (
 
 # A retry may succeed, perhaps at another node.  Every other error is final: a retry would fail in the same way.
 RETRIED = (
+    ObjectStoreFailed,
     NotLeader,
     NoLeader,
     ShuttingDown,

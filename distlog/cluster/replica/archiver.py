@@ -267,7 +267,9 @@ class Archiver:
         A member that is down must not fill the disks of the others, so a majority is enough.
         """
         call, replicas = RelayedCall(PROBE, "", "", request), replica.raft.replicas
-        others = sorted(set(replica.configuration.members) & set(replicas.reachable) - {replicas.node_id})
+        others = sorted(
+            set(replica.configuration.members) & set(replicas.reachable) - {replicas.node_id}
+        )
         voters = replica.configuration.voters
         if 2 * len(voters.keys() & {replicas.node_id, *others}) <= len(voters):
             raise InvalidRequest("archive", "too few voters are connected")

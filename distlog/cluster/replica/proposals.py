@@ -90,7 +90,15 @@ GATHER_TIME_MAX_S = 0.005
 
 # Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
 # could free space.  Ending a transaction frees none, but it writes to no log, and readers wait for it.
-FREEING = (TrimTopic, DeleteTopic, FinishCleaning, AbandonCleaning, EndTransaction, ArchiveSegment, TrimLocal)
+FREEING = (
+    TrimTopic,
+    DeleteTopic,
+    FinishCleaning,
+    AbandonCleaning,
+    EndTransaction,
+    ArchiveSegment,
+    TrimLocal,
+)
 
 
 # Receives the outcome of a command: a future, or a callback that gets the result or the error.

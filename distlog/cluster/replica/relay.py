@@ -125,7 +125,10 @@ class Relay:
             future = self._asked.get((sender, message.number))
             if future is not None and not future.done():
                 future.set_result(message)
-        elif self.own_calls.get(message.call.method, self.serve) is None or self._takes_calls(sender) is None:
+        elif (
+            self.own_calls.get(message.call.method, self.serve) is None
+            or self._takes_calls(sender) is None
+        ):
             self._refuse(sender, message, no_leader(f"{sender} is not a member"))
         elif len(self._tasks) >= COUNT_MAX:
             self._refuse(sender, message, Overloaded("calls for other nodes", COUNT_MAX))

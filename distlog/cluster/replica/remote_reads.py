@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -70,7 +70,9 @@ class _Download(NamedTuple):
 class RemoteReads:
     """The cache of one node."""
 
-    def __init__(self, store: ObjectStore | None, make_worker: Callable[[], Worker], clock: Clock) -> None:
+    def __init__(
+        self, store: ObjectStore | None, make_worker: Callable[[], Worker], clock: Clock
+    ) -> None:
         self._store = store
         self.workers = StoreWorkers(make_worker, WORKER_COUNT)
         self._clock = clock
@@ -121,7 +123,9 @@ class RemoteReads:
         position, checksum = self._checked.pop(key, (0, 0))
         try:
             while position < table.size:
-                data = self._bytes(key, archived, table, position, min(RANGE_SIZE, table.size - position))
+                data = self._bytes(
+                    key, archived, table, position, min(RANGE_SIZE, table.size - position)
+                )
                 position, checksum = position + len(data), google_crc32c.extend(checksum, data)
         finally:
             _remember(self._checked, key, (position, checksum), OBJECT_COUNT_MAX)

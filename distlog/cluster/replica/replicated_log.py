@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
@@ -23,16 +23,16 @@ from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX
 from distlog.cluster.replica.access import ReplicatedPolicy, ReplicatedUsers
 from distlog.cluster.replica.archiver import ArchiveInterfaces, Archiver
-from distlog.cluster.replica.remote_reads import Downloading, RemoteReads
-from distlog.cluster.replica.searches import Searches
-from distlog.cluster.replica.served_reads import ServedReads
 from distlog.cluster.replica.compaction import CompactionInterfaces, Compactor
 from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
+from distlog.cluster.replica.remote_reads import Downloading, RemoteReads
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.retention import Trimmer
+from distlog.cluster.replica.searches import Searches
+from distlog.cluster.replica.served_reads import ServedReads
 from distlog.cluster.replica.spills import Spills
 from distlog.cluster.replica.status import (
     ClusterNodes,
@@ -100,7 +100,7 @@ from distlog.state.settings import (
 from distlog.state.topics import Partition, Topic
 from distlog.state.transactions.aborted import Aborted, committed_batches
 from distlog.storage.journal.durability import Durability
-from distlog.storage.log import FoundRecord, StoredBatch
+from distlog.storage.log import StoredBatch
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
 
@@ -597,10 +597,14 @@ class ReplicatedLog:
         """Return the readable range of a partition as this node has applied it.  Raises TopicNotFound."""
         found = self._partition(partition)
         first_open = self._state.transactions.partitions.first_open(found.partition_id)
-        extent = LogExtent(found.start_offset, found.log.next_offset, found.partition_id, first_open)
+        extent = LogExtent(
+            found.start_offset, found.log.next_offset, found.partition_id, first_open
+        )
         if found.archive is None:
             return extent
-        return extent._replace(archived_end=found.archive.end_offset, remote_end=found.log.start_offset)
+        return extent._replace(
+            archived_end=found.archive.end_offset, remote_end=found.log.start_offset
+        )
 
     def settings(self, name: str) -> TopicSettings:
         """Return the settings that writes to a topic are checked against; the defaults if it does not exist."""

@@ -173,7 +173,9 @@ class Trimmer:
         remote = remote_trims(partitions, self._clock)
         if any(each.plan.blocking for each in planned):
             self._is_asking = True
-            self._worker.submit(answer_plans, planned).add_done_callback(partial(self._answered, remote))
+            self._worker.submit(answer_plans, planned).add_done_callback(
+                partial(self._answered, remote)
+            )
         else:
             self._trim([*answer_plans(planned), *remote])
 

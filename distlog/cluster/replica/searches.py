@@ -5,9 +5,7 @@ Each search takes all its parts at the start.  Compaction or a local trim may mo
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
-from functools import partial
 from operator import methodcaller
 from typing import TypeVar
 
@@ -35,16 +33,21 @@ class Searches:
     async def first_at(self, partition: Partition, timestamp_ms: int) -> OffsetAtTime:
         """Find the first record whose timestamp is `timestamp_ms` or later."""
         searches = [log.plan_time_search(timestamp_ms) for log in partition.logs]
-        for archived in _remote_segments(partition):
-            if archived.latest_ms >= timestamp_ms:
-                record = await self._first_in(partition, archived, timestamp_ms)
-                if record is not None:
-                    return OffsetAtTime(record.offset, True, record.timestamp_ms)
-        for search in searches:
-            found = await self._finish(search.step, search.blocking)
-            if found.found:
-                break
-        return found
+        try:
+            for archived in _remote_segments(partition):
+                if archived.latest_ms >= timestamp_ms:
+                    record = await self._first_in(partition, archived, timestamp_ms)
+                    if record is not None:
+                        return OffsetAtTime(record.offset, True, record.timestamp_ms)
+            for search in searches:
+                found = await self._finish(search.step, search.blocking)
+                if found.found:
+                    break
+            return found
+        finally:
+            # A search that never ran would hold its files until the next garbage collection.
+            for search in searches:
+                search.release()
 
     async def latest(self, partition: Partition) -> OffsetAtTime:
         """Find the record with the highest timestamp."""
@@ -79,8 +82,10 @@ class Searches:
         start = max(partition.start_offset, listing.base_offset)
         if start >= listing.next_offset:
             return None
-        row = await self._use(partition, archived,
-            lambda each: each.find_time(min(timestamp_ms - each.ahead_ms, archived.last_ms), start)
+        row = await self._use(
+            partition,
+            archived,
+            lambda each: each.find_time(min(timestamp_ms - each.ahead_ms, archived.last_ms), start),
         )
         offset = row.base_offset
         while offset < listing.next_offset:

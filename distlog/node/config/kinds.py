@@ -296,6 +296,8 @@ NODE = ValueSyntax("ID", parse_node_id)
 PATH = ValueSyntax("DIR", parse_text)
 NAMES = ValueSyntax("NAME,...", parse_names, ",".join)
 FILE = ValueSyntax("FILE", parse_text)
+# Not checked here: the error would quote the URL, into which a user may have put credentials.
+OBJECT_STORE = ValueSyntax("URL", parse_text)
 PROGRAM = ValueSyntax("PROGRAM", parse_text)
 PEER_NAME_KIND = ValueSyntax("KIND:NAME|any", parse_peer_name)
 ADDRESS = ValueSyntax("HOST:PORT", parse_address)

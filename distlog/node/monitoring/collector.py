@@ -212,6 +212,7 @@ class NodeCollector(Collector):
             _loop(samples, replica)
         _files(samples, self._sources.node)
         _compaction(samples, self._sources.node)
+        _archive(samples, self._sources.node)
         return samples.families()
 
 
@@ -449,6 +450,21 @@ def _compaction(samples: MetricSamples, node: Node) -> None:
     samples.put("compaction_read_records_total", compactor.read_count)
     samples.put("compaction_kept_records_total", compactor.kept_count)
     samples.put("compaction_written_bytes_total", compactor.written_size)
+
+
+def _archive(samples: MetricSamples, node: Node) -> None:
+    archiver, remote = node.replicated_log.archiver, node.replicated_log.remote
+    partitions = node.replica.state_machine.partitions() if node.replica else ()
+    archives = [each.archive for each in partitions if each.archive]
+    samples.put("archive_segments", sum(len(each.segments) for each in archives))
+    samples.put("archive_bytes", sum(each.size for each in archives))
+    samples.put("archive_backlog_bytes", archiver.backlog_size)
+    samples.put("archive_stalled_seconds", archiver.stalled_s)
+    samples.put("archive_uploaded_bytes_total", archiver.uploaded_size)
+    samples.put("archive_downloaded_bytes_total", remote.downloaded_size)
+    samples.put("archive_deleted_objects_total", archiver.deleted_count)
+    samples.put("archive_failures_total", archiver.failure_count)
+    samples.put("archive_read_failures_total", remote.failure_count)
 
 
 def _files(samples: MetricSamples, node: Node) -> None:

@@ -465,6 +465,28 @@ CHAPTERS = (
         ),
     ),
     MetricGroup(
+        "Tiered storage",
+        (
+            _gauge(
+                "archive_segments", "Segments in the object store. A cluster has at most 100,000."
+            ),
+            _gauge("archive_bytes", "Bytes of records in these segments."),
+            _gauge(
+                "archive_backlog_bytes",
+                "Bytes of sealed segments that wait for their upload; 0 on followers.",
+            ),
+            _gauge(
+                "archive_stalled_seconds",
+                "The longest time for which a partition has had a segment to upload or to drop locally, without progress; 0 on followers.",
+            ),
+            _counter("archive_uploaded_bytes", "Bytes that this node has uploaded and read back."),
+            _counter("archive_downloaded_bytes", "Bytes that it has downloaded for readers."),
+            _counter("archive_deleted_objects", "Objects that it has deleted."),
+            _counter("archive_failures", "Uploads, probes and sweeps that failed."),
+            _counter("archive_read_failures", "Reads of archived records that failed."),
+        ),
+    ),
+    MetricGroup(
         "Other nodes",
         (
             _counter("peer_bytes", "Bytes to and from the other nodes.", "direction"),

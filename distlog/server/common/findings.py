@@ -116,6 +116,7 @@ def examine(
     ]
     for answer in survey.answers.values():
         found += (*_state(answer.status), *_disk(answer.status), *_certificates(answer.status))
+        found += _object_store(answer.status)
     found += (*_versions(survey), *_voters(survey), *_groups(groups), *_transactions(survey.status))
     return sorted(found, key=lambda each: (each.severity, each.check, each.subject))
 
@@ -221,6 +222,13 @@ def _disk(status: log_pb2.StatusResponse) -> Iterator[Finding]:
         yield Finding(
             "disk", "warning", name, f"The disk of {name} has only {free >> 20:,} MiB free.", remedy
         )
+
+
+def _object_store(status: log_pb2.StatusResponse) -> Iterator[Finding]:
+    if cause := status.vitals.object_store_problem:
+        problem = f"Tiered storage fails on {status.node_id}: {cause}."
+        remedy = "Correct the cause. Until then, records stay on the nodes' disks, and readers of archived records may wait."
+        yield Finding("store", "error", status.node_id, problem, remedy)
 
 
 def _certificates(status: log_pb2.StatusResponse) -> Iterator[Finding]:

@@ -73,7 +73,9 @@ class ClusterFacts(NamedTuple):
 def facts_of(log: ReplicatedLog, batch_size_max: int) -> ClusterFacts:
     """Return these facts as this node knows them."""
     voter_count = sum(member.is_voter for member in log.status(with_topics=False).members)
-    return ClusterFacts(batch_size_max, max(1, voter_count), log.topic_defaults, log.has_object_store)
+    return ClusterFacts(
+        batch_size_max, max(1, voter_count), log.topic_defaults, log.has_object_store
+    )
 
 
 class ConfigKind(IntEnum):
@@ -447,9 +449,14 @@ def _check(change: SettingsChange, topic: TopicConfiguration, cluster: ClusterFa
         raise refused
     configs = topic.settings.configs.changed(change.configs)
     if (REMOTE_STORAGE, "true") in change.configs and not cluster.has_object_store:
-        raise InvalidRequest(REMOTE_STORAGE, "can only be false, since there is no tiered storage: start the nodes with --object-store")
+        raise InvalidRequest(
+            REMOTE_STORAGE,
+            "can only be false, since there is no tiered storage: start the nodes with --object-store",
+        )
     if configs.tiering is not None and COMPACT in configs.cleanup_policy:
-        raise InvalidRequest(REMOTE_STORAGE, "must be false for a compacted topic, which stays on the nodes")
+        raise InvalidRequest(
+            REMOTE_STORAGE, "must be false for a compacted topic, which stays on the nodes"
+        )
     compaction = configs.compaction
     if compaction.min_lag_ms > compaction.max_lag_ms:
         problem = f"is above max.compaction.lag.ms, which is {compaction.max_lag_ms}"

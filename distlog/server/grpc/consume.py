@@ -247,7 +247,9 @@ async def tail_rendered(
             continue
         await reader.room_for(expected_size)
         try:
-            batches = await log.read(name, offset, size_max=size_max, consistency=Consistency.LOCAL, waits=False)
+            batches = await log.read(
+                name, offset, size_max=size_max, consistency=Consistency.LOCAL, waits=False
+            )
         except Downloading as downloading:
             # The other tails of the connection must not wait for the object store.
             reader.release()

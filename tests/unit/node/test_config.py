@@ -75,6 +75,8 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "default_retention_age": ("2h", 7_200_000),
     "retention_interval_s": ("2.5", 2.5),
     "compaction_rate_max": ("5MiB", 5 * MIB),
+    "object_store": ("s3://logs/prod", "s3://logs/prod"),
+    "object_store_sweep_interval_s": ("7", 7.0),
     "copy_rate_max": ("10MiB", 10 * MIB),
     "scrub_interval_s": ("3600", 3600.0),
     "scrub_rate_max": ("1MiB", MIB),
