@@ -35,6 +35,7 @@ from distlog.node.monitoring.collector import SecurityCounters
 from distlog.node.monitoring.monitor import Monitor
 from distlog.node.node import Node
 from distlog.node.real import node_settings, object_store_of, real_interfaces, server_limits
+from distlog.node.settings import NodeInterfaces
 from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog
 from distlog.security.certificates import TlsPaths
 from distlog.security.files import DiskFileReader
@@ -136,11 +137,7 @@ async def _run(
     stopping = _take_signals(loop, credentials)
     tracing = ProcessTracing(os.environ, config.node_id, ThreadWorker)
     peers, http, kafka_clients = networks(credentials, config)
-    interfaces = dataclasses.replace(
-        real_interfaces(credentials, peers),
-        tracer=tracing.tracer,
-        object_store=object_store_of(config, os.environ),
-    )
+    interfaces = dataclasses.replace(_interfaces(config, credentials, peers), tracer=tracing.tracer)
     node = Node(node_settings(config), interfaces)
     audit_worker = ThreadWorker(f"{config.node_id}-audit")
     authorization = make_authorization(config, node.replicated_log, audit_worker)
@@ -255,6 +252,13 @@ def has_terminal() -> bool:
     except OSError:
         return False
     return True
+
+
+def _interfaces(
+    config: ServeConfig, credentials: Credentials | None, peers: Network | None
+) -> NodeInterfaces:
+    store = object_store_of(config, os.environ)
+    return dataclasses.replace(real_interfaces(credentials, peers), object_store=store)
 
 
 def _say_what_starts(config: ServeConfig) -> None:

@@ -238,7 +238,8 @@ def test_failures_of_reads_name_their_cause() -> None:
         with pytest.raises(ObjectStoreFailed, match="503"):
             await times(log)
         await put(log, 10)
-        store.fault, first = None, next(iter(sorted(store.list(""))))
+        store.fault = None
+        first = min(store.list(""))
         data = store.get(first.key, 0, first.size)
         for damaged in (b"\xff" + data[1:], data[:-1] + b"\xff", data[:-1]):
             store.put(first.key, [damaged])

@@ -399,6 +399,7 @@ class ServeConfig:
         OBJECT_STORE,
         None,
         "where tiered topics keep old records: a directory that all nodes share, or s3://BUCKET/PREFIX",
+        derived="none",
     )
     object_store_sweep_interval_s: float = setting(
         SECONDS,

@@ -139,4 +139,4 @@ def test_refused_creation_is_logged(caplog: pytest.LogCaptureFixture) -> None:
 
     serve(body)
     (line,) = [each for each in caplog.messages if "refused to create" in each]
-    assert 'topic=orders problem="remote.storage.enable can only be false' in line
+    assert "topic=orders problem='remote.storage.enable can only be false" in line
