@@ -340,7 +340,7 @@ class StateMachine:
         """Return the last stable offset: the first record of any open transaction, or else the high watermark."""
         first, log = self.transactions.partitions.first_open(partition.partition_id), partition.log
         # A trim may pass an open transaction.
-        return log.next_offset if first is None else max(first, partition.uncompacted_offset)
+        return log.next_offset if first is None else max(first, partition.uncleaned_offset)
 
     # --- Check -----------------------------------------------------------------------------------
 
@@ -720,7 +720,7 @@ class StateMachine:
             case TrimTopic(partition_id, start_offset):
                 partition = self._topics.partitions[partition_id]
                 self._topics.trim(partition, start_offset, self.last_applied_index)
-                self.transactions.partitions.trimmed(partition_id, partition.uncompacted_offset)
+                self.transactions.partitions.trimmed(partition_id, partition.uncleaned_offset)
                 return TopicTrimmed(partition.start_offset)
             case BeginCleaning() | AppendCleaned() | FinishCleaning() | AbandonCleaning():
                 return self._apply_cleaning(command)
@@ -770,7 +770,7 @@ class StateMachine:
             new_id=lambda: self._new_ids(1)[0],
         )
         partition = self._topics.partitions[command.partition_id]
-        self.transactions.partitions.trimmed(command.partition_id, partition.uncompacted_offset)
+        self.transactions.partitions.trimmed(command.partition_id, partition.uncleaned_offset)
         return result
 
     def _apply_spill(self, command: SpillAborted) -> TransactionChanged:

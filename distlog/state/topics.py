@@ -103,7 +103,7 @@ class Partition:
         return (self.archive or self.clean or self.log).start_offset
 
     @property
-    def uncompacted_offset(self) -> int:
+    def uncleaned_offset(self) -> int:
         """The first offset that neither a trim nor compaction has passed.  Aborted batches may exist from here on."""
         return (self.archive or self.log).start_offset
 
@@ -116,11 +116,6 @@ class Partition:
     def size(self) -> int:
         """Bytes of store in `logs` and in the object store, each counted once."""
         return self.log.size + (self.remote_size if self.clean is None else self.clean.size)
-
-    @property
-    def uncleaned_offset(self) -> int:
-        """The first offset that is not in the clean log.  Records from here on may be aborted."""
-        return self.log.start_offset if self.archive is None else self.start_offset
 
     def is_remote(self, offset: int) -> bool:
         """Tell whether only the object store has an offset."""

@@ -4,7 +4,7 @@
     recording    records spans with the API of OpenTelemetry
     settings     reads the standard environment variables
     process      starts and stops the tracing of a node
-    export       sends finished spans with the SDK, which the extra `distlog[otel]` installs
+    export       sends finished spans with the SDK, which the extra `otel` installs
 
     send TOPIC                     on the client, from the call to its response
       log.v1.Log/ProduceBatch      on the client, one for each attempt

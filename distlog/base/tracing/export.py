@@ -6,7 +6,7 @@
 
 The SDK has a similar processor, but that one does not count the dropped spans, and has no time limit when it stops.
 
-The extra `distlog[otel]` installs the SDK.  This module is loaded only if tracing is on.
+The extra `otel` installs the SDK.  This module is loaded only if tracing is on.
 """
 
 from __future__ import annotations

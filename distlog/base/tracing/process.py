@@ -14,7 +14,7 @@ from distlog.base.tracing.spans import NO_TRACER, SpanCounts, Tracer
 
 logger = logging.getLogger("distlog.tracing.process")
 
-EXTRA = "distlog[otel]"
+PACKAGES = "opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
 
 
 class ProcessTracing:
@@ -41,8 +41,8 @@ class ProcessTracing:
             self._export = SpanExport(settings, node_id, make_worker(f"{node_id}-traces"))
         except ImportError as error:
             logger.warning(
-                "tracing is off: pip install '%s', or unset the variable problem=%s turns it on, but %s is not installed",
-                EXTRA,
+                "tracing is off: pip install %s, or unset the variable problem=%s turns it on, but %s is not installed",
+                PACKAGES,
                 settings.variable,
                 error.name,
             )

@@ -10,7 +10,7 @@ from distlog.cli.bench.samples import Interval
 from distlog.errors import ConfigurationInvalid
 
 SUFFIX = ".png"
-INSTALL = "pip install 'distlog[plot]'"
+INSTALL = "pip install matplotlib"
 PERCENTILES = (("p50_ms", "p50"), ("p99_ms", "p99"), ("max_ms", "greatest"))
 
 

@@ -34,7 +34,7 @@ class Spills:
             key = partition.partition_id, offset
             ranges = self._kept.pop(key, None)
             if ranges is None:
-                if offset < partition.uncompacted_offset:
+                if offset < partition.uncleaned_offset:
                     return False
                 if partition.is_remote(offset):
                     batches = self._remote.read(partition, offset, ONE_BATCH)

@@ -59,7 +59,7 @@ def test_missing_extra_warns_and_node_runs(
     assert (tracing.tracer, tracing.counts) == (NO_TRACER, None)
     (line,) = warnings(caplog)
     assert "OTEL_EXPORTER_OTLP_ENDPOINT turns it on" in line
-    assert "pip install 'distlog[otel]'" in line
+    assert "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http," in line
 
 
 @pytest.mark.parametrize(

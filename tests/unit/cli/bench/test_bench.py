@@ -413,7 +413,7 @@ def test_missing_matplotlib_fails_early_with_hint(
     with pytest.raises(ConfigurationInvalid) as caught:
         outcome_of(measure, monkeypatch, "--plot", str(tmp_path / "figure.png"))
     assert str(caught.value) == (
-        "--plot: needs matplotlib, which is not installed: pip install 'distlog[plot]'"
+        "--plot: needs matplotlib, which is not installed: pip install matplotlib"
     )
     assert ran == []
 
