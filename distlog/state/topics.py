@@ -165,7 +165,7 @@ class Topics:
         self.logs: dict[int, Log] = {}
         # Log id -> raft index of the log's last change.  Invariant: every log not here is durable up to its mark.
         self._dirty: dict[int, int] = {}
-        # Ids of the partitions that have grown or were deleted since `take_changed`.
+        # Ids of the partitions that have grown, or were trimmed or deleted, since `take_changed`.
         self._changed_ids: set[int] = set()
         self._deleted: list[_Deleted] = []
         # True if the last `checkpointed` had to keep obsolete files because a reader held them.
@@ -252,6 +252,7 @@ class Topics:
 
     def trim(self, partition: Partition, start_offset: int, raft_index: int) -> None:
         """Make the records of a partition before `start_offset` unreadable."""
+        self._changed_ids.add(partition.partition_id)
         clean = partition.hidden.get(Role.CLEAN)
         if clean is not None and start_offset < clean.log.next_offset:
             self.trim_hidden(clean, start_offset, raft_index)

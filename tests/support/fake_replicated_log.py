@@ -36,6 +36,7 @@ from distlog.cluster.replica.status import (
     TopicDescription,
     TopicSettings,
 )
+from distlog.cluster.replica.tails import Tails, Watch
 from distlog.cluster.replica.transaction_coordinator import TransactionCoordinator
 from distlog.errors import (
     DistlogError,
@@ -187,6 +188,25 @@ class FakePolicy:
             callback()
 
 
+class FakeTails(Tails):
+    """Real watches, whose waits show in the fake's `waiting`."""
+
+    def __init__(self, log: FakeReplicatedLog) -> None:
+        super().__init__(waiting_max=0)
+        self._log = log
+
+    async def wait_for_change(self, watch: Watch[Any], partition_count: int) -> None:
+        log, token = self._log, asyncio.get_running_loop().create_future()
+        log.asked["wait_for_change"] += 1
+        log.waiting[token] = {}
+        log._wake()
+        try:
+            await super().wait_for_change(watch, partition_count)
+        finally:
+            del log.waiting[token]
+            log._wake()
+
+
 class FakeReplicatedLog:
     def __init__(self) -> None:
         self.policy = FakePolicy()
@@ -215,6 +235,7 @@ class FakeReplicatedLog:
         self.producers: dict[int, int] = {}
         # The offsets that each waiter awaits, by log name.
         self.waiting: dict[asyncio.Future[None], dict[str, int]] = {}
+        self.tails = FakeTails(self)
         self.changed = asyncio.Event()
         self.callbacks: list[Callable[[], None]] = []
         self.members: tuple[MemberStatus, ...] = ()
@@ -481,6 +502,7 @@ class FakeReplicatedLog:
         if start_offset > topic.high_watermark:
             raise OffsetOutOfRange(start_offset, topic.start_offset, topic.high_watermark)
         topic.start_offset = max(topic.start_offset, start_offset)
+        self.touch(topic)
         return TopicTrimmed(topic.start_offset)
 
     async def delete_topic(self, name: str, topic_id: int = 0) -> None:
@@ -488,6 +510,7 @@ class FakeReplicatedLog:
         await self._prove()
         if topic_id not in (0, self._find(name).topic_id):
             raise TopicNotFound(topic=name)
+        self.touch(self.topics[name], *self.topics[name].partitions)
         for partition in self.topics[name].partitions:
             del self.topics[partition.name]
         del self.topics[name]
@@ -656,7 +679,12 @@ class FakeReplicatedLog:
             end = found.high_watermark
             if offsets.get(found.name, end) < end and not future.done():
                 future.set_result(None)
+        self.touch(found)
         return base_offset
+
+    def touch(self, *partitions: FakeTopic) -> None:
+        """Tell the watchers of these partitions that they have changed."""
+        self.tails.wake([each.topic_id for each in partitions], lambda _: None)
 
     def release(self, count: int | None = None) -> None:
         """Apply the oldest held appends, all of them unless `count` is given."""
@@ -669,6 +697,7 @@ class FakeReplicatedLog:
 
     def replace_topic(self, topic: FakeTopic) -> None:
         """Delete a topic and recreate it under the same name, notifying the old topic's waiters."""
+        self.touch(self.topics[topic.name])
         self.topics[topic.name] = topic
         for future, offsets in list(self.waiting.items()):
             if topic.name in offsets:

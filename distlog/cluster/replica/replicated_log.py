@@ -575,7 +575,7 @@ class ReplicatedLog:
         """Answer the callers whose commands were applied, and wake the readers of the logs that have grown."""
         self.proposals.answer()
         changed = self._replica.state_machine.take_changed()
-        if self.tails.waiting:
+        if self.tails.waiting or self.tails.watched:
             self.tails.wake(changed, self._high_watermark)
 
     def leadership_changed(self) -> None:

@@ -3,9 +3,34 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import Any, Generic, TypeVar
 
 from distlog.errors import DistlogError, Overloaded, TopicNotFound
+
+Key = TypeVar("Key", bound=Hashable)
+
+
+class Watch(Generic[Key]):
+    """Collects the changes of many logs for one reader, also between its waits.  So a wait costs nothing for each log."""
+
+    __slots__ = ("changed", "woken")
+
+    def __init__(self) -> None:
+        # The reader's keys for the logs that have changed.
+        self.changed: dict[Key, None] = {}
+        # Ends the present wait.
+        self.woken: asyncio.Future[None] | None = None
+
+    def take(self) -> dict[Key, None]:
+        """Return the keys of the logs that have changed since the last call."""
+        changed, self.changed = self.changed, {}
+        return changed
+
+    def wake(self, _cause: object = None) -> None:
+        """End the present wait, if there is one."""
+        if self.woken is not None and not self.woken.done():
+            self.woken.set_result(None)
 
 
 class Tails:
@@ -16,6 +41,10 @@ class Tails:
         self._waiting_max = waiting_max
         # Partition id -> each reader's future -> the offset that the high watermark must exceed.
         self.waiting: dict[int, dict[asyncio.Future[None], int]] = {}
+        # Partition id -> the key of each watcher -> its watch.  The owners of the watches limit their number.
+        self.watched: dict[int, dict[Hashable, Watch[Any]]] = {}
+        # The partitions of the watches that wait now.
+        self._watching_count = 0
 
     async def wait(self, partition_id: int, offset: int) -> None:
         """Wait until the partition's high watermark exceeds `offset`.  The caller must have checked that it does not yet.
@@ -44,23 +73,48 @@ class Tails:
                 if not waiting:
                     self.waiting.pop(partition_id, None)
 
+    def watch(self, partition_id: int, key: Key, watch: Watch[Key]) -> None:
+        """Add `key` to `watch.changed` once, when the partition grows, is trimmed or deleted, or a transaction ends in it."""
+        self.watched.setdefault(partition_id, {})[key] = watch
+
+    def unwatch(self, partition_id: int, key: Hashable) -> None:
+        watchers = self.watched.get(partition_id)
+        if watchers is not None:
+            watchers.pop(key, None)
+            if not watchers:
+                del self.watched[partition_id]
+
+    async def wait_for_change(self, watch: Watch[Any], partition_count: int) -> None:
+        """Wait until `watch` has a change, or is woken.  partition_count: how many it watches."""
+        if not watch.changed:
+            watch.woken = asyncio.get_running_loop().create_future()
+            self._watching_count += partition_count
+            try:
+                await watch.woken
+            finally:
+                self._watching_count -= partition_count
+
     @property
     def count(self) -> int:
         """The number of waiting readers.  A reader counts once for each of its partitions."""
-        return sum(map(len, self.waiting.values()))
+        return sum(map(len, self.waiting.values())) + self._watching_count
 
     def wake_all(self, high_watermark: Callable[[int], int | None]) -> None:
         """Run `wake` for all partitions.  Call it when any log may have changed."""
-        self.wake(list(self.waiting), high_watermark)
+        self.wake([*self.waiting, *self.watched], high_watermark)
 
     def wake(
         self, partition_ids: Iterable[int], high_watermark: Callable[[int], int | None]
     ) -> None:
-        """Wake the readers of these logs, which have grown or were deleted.  Readers of other logs are not checked.
+        """Wake the readers of these logs, which have changed or were deleted.  Readers of other logs are not checked.
 
         high_watermark(partition_id): returns None if the log no longer exists.
         """
         for partition_id in partition_ids:
+            if partition_id in self.watched:
+                for key, watch in self.watched.pop(partition_id).items():
+                    watch.changed[key] = None
+                    watch.wake()
             waiting = self.waiting.get(partition_id)
             if waiting is None:
                 continue

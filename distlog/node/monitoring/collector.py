@@ -291,6 +291,11 @@ def _kafka(samples: MetricSamples, listener: KafkaCounters) -> None:
         samples.put("kafka_disconnections_total", count, reason)
     samples.put("kafka_unread_bytes", stats.unread_size)
     samples.put("kafka_unread_max_bytes", listener.limits.unread_size_max)
+    sessions = listener.fetch_sessions
+    samples.put("kafka_fetch_sessions", len(sessions))
+    samples.put("kafka_fetch_sessions_bytes", sessions.size)
+    samples.put("kafka_fetch_sessions_max_bytes", listener.limits.fetch_sessions_size_max)
+    samples.put("kafka_fetch_sessions_dropped_total", sessions.dropped_count)
 
 
 def _ended(

@@ -211,6 +211,16 @@ CHAPTERS = (
                 "kafka_unread_max_bytes",
                 "The limit of kafka_unread_bytes. Beyond it, answers to Fetch are small.",
             ),
+            _gauge(
+                "kafka_fetch_sessions",
+                "Fetch sessions: those that clients have opened, and one for each connection that fetches without.",
+            ),
+            _gauge("kafka_fetch_sessions_bytes", "The estimated memory of the fetch sessions."),
+            _gauge("kafka_fetch_sessions_max_bytes", "The limit of kafka_fetch_sessions_bytes."),
+            _counter(
+                "kafka_fetch_sessions_dropped_total",
+                "Fetch sessions that were evicted or not kept at the limit. Their consumers go on, and cost more processor time.",
+            ),
         ),
     ),
     MetricGroup(

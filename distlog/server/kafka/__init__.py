@@ -21,5 +21,5 @@ Invariants
 - The policy treats each request like the same call of gRPC.
 - Kafka's record batches are stored and sent as their producer made them.
 
-Deliberately absent: transactions, fetch sessions (clients then name all partitions each time), and reading from followers.
+Deliberately absent: reading from followers.
 """

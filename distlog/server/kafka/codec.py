@@ -109,6 +109,8 @@ def _structure_reader(kind: type[Message], version: int, is_flexible: bool) -> R
 
 
 def _field_reader(field: Field, version: int, is_flexible: bool) -> ReadStep:
+    if field.is_packed:
+        return _packed_reader(field, version, is_flexible)
     # The elements of an array are never null.
     is_nullable = field.is_nullable and not field.is_array
     if not isinstance(field.kind, str):
@@ -183,6 +185,34 @@ def _array_reader(step: ReadStep, read_count: ReadSize, is_nullable: bool) -> Re
         for _ in range(count):
             position = step(data, position, elements, budget)
         values.append(elements)
+        return position
+
+    return read
+
+
+def _packed_reader(field: Field, version: int, is_flexible: bool) -> ReadStep:
+    """Return the step that reads an array of structures of numbers as bytes.  It drops their tagged fields, so all have one size."""
+    assert not isinstance(field.kind, str), "the elements are structures"
+    ((layout, _),) = _runs(_fields_of(field.kind, version))
+    assert layout is not None, "the structures have only numbers"
+    size, read_count = layout.size, read_compact if is_flexible else read_int32
+    step = size + is_flexible
+
+    def read(data: bytes, position: int, values: list[Any], budget: list[int]) -> int:
+        count, position = read_count(data, position)
+        count = max(count, 0)
+        budget[0] -= count
+        if budget[0] < 0:
+            raise TooManyElements
+        end = position + count * step
+        if not is_flexible or data[position + size : end : step] == bytes(count):
+            values.append(data[position:end])
+            return end
+        rows = []
+        for _ in range(count):
+            rows.append(data[position : position + size] + b"\0")
+            position = skip_tagged_fields(data, position + size)
+        values.append(b"".join(rows))
         return position
 
     return read

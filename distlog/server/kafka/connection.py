@@ -494,6 +494,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             request = self._requests.popleft()
             if request.api.has_records:
                 self._release_produce(request)
+        self._context.fetch_sessions.remove(self._caller)
         self._connections.discard(self)
 
     def _refuse(self, reason: str, problem: str) -> None:

@@ -12,9 +12,11 @@ from distlog.base.histogram import DURATIONS_S, Histogram
 from distlog.base.runtime import Clock, Worker
 from distlog.base.tracing.spans import Tracer
 from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.replica.tails import Watch
 from distlog.server.common.deadlines import expire_now
 from distlog.server.common.gate import Gate
 from distlog.server.kafka.caller import Caller
+from distlog.server.kafka.fetch_sessions import FetchSessions, SessionPartition
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.pacing import Turns
 from distlog.server.kafka.patterns import Search
@@ -69,14 +71,16 @@ class KafkaContext:
     disk_free_size: Callable[[], int]
     # The first and the last version of each API, by its key.
     api_versions: Mapping[int, tuple[int, int]]
+    fetch_sessions: FetchSessions
 
     stats: KafkaStats = field(default_factory=KafkaStats)
     # For reading the bodies of large requests, and for matching regular expressions.
     turns: Turns = field(default_factory=Turns)
     # The latest searches for the topics of subscriptions, the oldest first.
     searches: dict[Hashable, Search] = field(default_factory=dict)
+    role_change_count: int = 0
     # Requests that wait for records, and for the other members of a group.
-    fetch_waits: set[asyncio.Timeout] = field(default_factory=set)
+    fetch_waits: dict[Watch[SessionPartition], None] = field(default_factory=dict)
     group_waits: set[asyncio.Timeout] = field(default_factory=set)
     # Tasks that complete a pipelined request.  The event loop keeps no reference to them.
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
@@ -86,14 +90,17 @@ class KafkaContext:
     _lack_logged_at_s: dict[str, float] = field(default_factory=dict)
 
     def role_changed(self) -> None:
-        """Wake the Fetch requests if this node has lost leadership."""
-        for scope in () if self.log.is_leader else self.fetch_waits:
-            expire_now(scope)
+        """Wake the Fetch requests, so that they check all their partitions again."""
+        self.role_change_count += 1
+        for watch in self.fetch_waits:
+            watch.wake()
 
     def stop(self) -> None:
         """End all waits.  From now on, a Fetch does not wait for records."""
         self.is_stopping = True
-        for scope in (*self.fetch_waits, *self.group_waits):
+        for watch in self.fetch_waits:
+            watch.wake()
+        for scope in self.group_waits:
             expire_now(scope)
 
     def refused(self, caller: Caller | None, reason: str, problem: str) -> None:

@@ -41,6 +41,9 @@ class KafkaLimits:
     unread_size_max: int = 64 * MIB
     # A Fetch waits at most this long for new records, whatever the client asks for.
     fetch_wait_max_s: float = 30.0
+    # The memory of all fetch sessions.  At the limit, a new session evicts those that were unused for this time, or else is not kept.
+    fetch_sessions_size_max: int = 64 * MIB
+    fetch_session_idle_s: float = 120.0
     # A request without records.  The node closes the connection, as for the next limit.
     plain_request_size_max: int = 1 * MIB
     # Topics, partitions and other elements of one request, together.

@@ -21,6 +21,7 @@ from distlog.server.common.gate import Gate
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka.connection import Connections, KafkaConnection
 from distlog.server.kafka.context import KafkaContext
+from distlog.server.kafka.fetch_sessions import FetchSessions
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.server.kafka.table import APIS
 
@@ -51,6 +52,7 @@ class KafkaListener:
         """room: the memory budget for writes, shared with gRPC.  `KafkaContext` explains the other arguments."""
         self.limits = limits or KafkaLimits()
         self.budget = budget
+        self.fetch_sessions = FetchSessions(self.limits, random_bytes)
         self._context = KafkaContext(
             log=log,
             node_id=node_id,
@@ -64,6 +66,7 @@ class KafkaListener:
             directory=directory,
             disk_free_size=disk_free_size,
             api_versions={key: (api.first, api.last) for key, api in APIS.items()},
+            fetch_sessions=self.fetch_sessions,
         )
         log.on_role_change(self._context.role_changed)
         self.stats = self._context.stats

@@ -26,6 +26,8 @@ class Field(Struct, frozen=True):
     default: Any = None
     # None: the field has a fixed place.  Only responses declare tagged fields.
     tag: int | None = None
+    # In a request: an array of structures of numbers that stays bytes, for NumPy.
+    is_packed: bool = False
 
 
 class Message(Struct, frozen=True, gc=False):

@@ -48,11 +48,6 @@ INTENDED = (
         },
     ),
     Difference(
-        "Fetch opens no sessions",
-        "they are optional; clients then name all partitions each time",
-        {"Fetch": r"session_id: set -> unset$"},
-    ),
-    Difference(
         "A Fetch by topic id lists each topic once",
         "Kafka lists it again for its partitions with errors; clients read both forms",
         {

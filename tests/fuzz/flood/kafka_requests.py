@@ -93,7 +93,9 @@ def fetch(draw: Draw) -> Fields:
         "min_bytes": draw.signed(1),
         "max_bytes": draw.signed(50 << 20),
         "topics": _topics(draw, partition),
-        "forgotten_topics_data": [],
+        "session_id": draw.signed(0),
+        "session_epoch": draw.choice(-1, 0, 0, 1),
+        "forgotten_topics_data": _topics(draw, lambda number: number),
     }
 
 

@@ -10,46 +10,56 @@ and the client goes to the leader.
 
 For `read_committed`, a partition ends at its last stable offset.  The node removes aborted batches itself, so it lists no aborted
 transactions.
+
+Every request belongs to a session, and reads only its due partitions (`fetch_sessions.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
-import struct
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Hashable, Iterable
 from functools import partial
+from operator import attrgetter
+
+import numpy as np
 
 from distlog.cluster.replica.remote_reads import Downloading
 from distlog.cluster.replica.status import Consistency
-from distlog.errors import DistlogError, OffsetOutOfRange, Overloaded
+from distlog.errors import DistlogError, OffsetOutOfRange
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.records.kafka.fetching import kafka_frames
 from distlog.records.kafka.header import PREFIX_SIZE
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import RefusalConfirmer, expire_now
-from distlog.server.common.gate import Access
-from distlog.server.kafka.codec import INT32, INT64, size_writer, string_writer
+from distlog.server.common.deadlines import RefusalConfirmer
+from distlog.server.kafka.codec import INT32, INT64
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, code_of
-from distlog.server.kafka.messages.fetch import FETCH, FetchPartition, FetchRequest
-from distlog.server.kafka.pacing import merged, paced
+from distlog.server.kafka.fetch_encoding import (
+    PACKED_FETCH,
+    PackedFetchRequest,
+    ResponseWriter,
+    row_type,
+)
+from distlog.server.kafka.fetch_sessions import (
+    INT32_MAX,
+    FetchSession,
+    Rows,
+    SessionPartition,
+    SessionTopic,
+    TopicKey,
+)
+from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.request import Api, Parts, Request
 from distlog.server.kafka.topic_ids import FETCH_BY_ID, resolve
 from distlog.storage.stored_batch import StoredBatch
 
-# partition i32, error i16, high watermark i64, last stable offset i64
-PARTITION = struct.Struct(">ihqq")
-START_OFFSET = struct.Struct(">q")
 # The position of the last offset delta in a batch.
 LAST_OFFSET_DELTA_POSITION = 23
-# Error i16, session i32.  There are no sessions, so clients send all partitions each time.
-SESSION = struct.Struct(">hi")
-# With these epochs, a request names all its partitions, whatever its session id is.
-FULL_FETCH_EPOCHS = (-1, 0)
+# With these epochs, a request names all its partitions, and ends the session whose id it has.  The first one asks for a new session.
+OPENING_EPOCH, FINAL_EPOCH = 0, -1
 READ_COMMITTED = 1
-THROTTLE_TIME_MS = bytes(4)
-ANY_REPLICA = b"\xff\xff\xff\xff"
 # Records of gRPC clients up to this size are converted on the event loop.
 CONVERTED_SIZE_MAX = 64 << 10
 # The records in a response while clients leave too many responses unread.
@@ -59,169 +69,302 @@ SMALL_FETCH_SIZE = 64 << 10
 DROPPED_PART_MAX, DROPPED_SIZE_MIN = 1 / 4, 64 << 10
 
 
-class PartitionRead:
-    """One partition of a request, and its part of the response."""
-
-    __slots__ = (
-        "code",
-        "download",
-        "has_more",
-        "high_watermark",
-        "is_committed",
-        "log",
-        "offset",
-        "partition",
-        "parts",
-        "size",
-        "size_max",
-        "stable_offset",
-        "start_offset",
-    )
-
-    def __init__(self, topic: str, item: FetchPartition, *, is_committed: bool) -> None:
-        self.is_committed = is_committed
-        self.partition = item.partition
-        self.log = TopicPartition(topic, item.partition)
-        # The next offset to read; it grows while the request waits for more.
-        self.offset = item.fetch_offset
-        self.size_max = item.partition_max_bytes
-        self.code = 0
-        # The download that the last read lacked.
-        self.download: asyncio.Future[bytes] | None = None
-        # There are more records than fit into this response.
-        self.has_more = False
-        self.high_watermark = self.stable_offset = self.start_offset = -1
-        self.parts: list[bytes | memoryview] = []
-        self.size = 0
+async def fetch(context: KafkaContext, request: Request, body: PackedFetchRequest) -> Parts:
+    sessions = context.fetch_sessions
+    session = _session_of(context, request, body)
+    if isinstance(session, Code):
+        return ResponseWriter(request).finish(request.note(session), 0)
+    session.is_in_use = True
+    try:
+        return await Fetch(context, request, body, session).run()
+    except BaseException:
+        # The session may count something as sent that the client never gets.
+        sessions.remove(session.key)
+        raise
+    finally:
+        session.is_in_use = False
+        if session.key is None:
+            session.close()
 
 
-# Each topic of a request, by its name or its UUID.
-TopicReads = Sequence[tuple[str | bytes, Sequence[PartitionRead]]]
+def _session_of(
+    context: KafkaContext, request: Request, body: PackedFetchRequest
+) -> FetchSession | Code:
+    """Return the session of a request, which may be new, or the error of the request."""
+    sessions, subject, version = context.fetch_sessions, request.caller.subject, request.version
+    session = sessions.find(body.session_id, subject)
+    if body.session_epoch in (OPENING_EPOCH, FINAL_EPOCH):
+        if session is not None:
+            sessions.remove(session.key)
+        session = sessions.find(request.caller, subject)
+        if session is None or session.version != version or body.session_epoch == OPENING_EPOCH:
+            return FetchSession(context.log.tails, subject, version)
+    elif session is None:
+        return Code.FETCH_SESSION_ID_NOT_FOUND
+    elif session.epoch != body.session_epoch or session.is_in_use:
+        return Code.INVALID_FETCH_SESSION_EPOCH
+    elif (session.version >= FETCH_BY_ID) != (version >= FETCH_BY_ID):
+        return Code.FETCH_SESSION_TOPIC_ID_ERROR
+    else:
+        session.epoch = session.epoch % INT32_MAX + 1
+    return session
 
 
-async def fetch(context: KafkaContext, request: Request, body: FetchRequest) -> Parts:
-    if body.session_epoch not in FULL_FETCH_EPOCHS:
-        return _encode(request, (), request.note(Code.FETCH_SESSION_ID_NOT_FOUND))
-    access = request.access()
-    by_id = request.version >= FETCH_BY_ID
-    topics = await _reads_of(context, body, access, by_id=by_id)
-    wanted = [each for _, partitions in topics for each in partitions]
-    deadline_s = request.began_at_s + min(body.max_wait_ms / 1000, context.limits.fetch_wait_max_s)
-    is_tight = context.stats.unread_size >= context.limits.unread_size_max
-    # Bytes of records, if there is more than one batch.
-    size_max = min(SMALL_FETCH_SIZE if is_tight else context.limits.fetch_size_max, body.max_bytes)
-    loop = asyncio.get_running_loop()
-    while True:
-        size = await _read(context, wanted, size_max)
-        is_ready = context.is_stopping or any(each.code or each.has_more for each in wanted)
-        if is_ready or size >= body.min_bytes or loop.time() >= deadline_s:
-            break
-        await _wait(context, wanted, deadline_s)
-    is_outdated = access is not None and access.is_outdated
-    if by_id or is_outdated:
-        await _check_again(context, access if is_outdated else None, topics)
-    for each in wanted:
-        if request.note(each.code):
-            # After an error, the client reads these records again, from the leader.
-            each.parts, each.size = [], 0
-    return _encode(request, topics, Code.NONE)
+class Fetch:
+    """One request, from its partitions to its response."""
 
+    def __init__(
+        self,
+        context: KafkaContext,
+        request: Request,
+        body: PackedFetchRequest,
+        session: FetchSession,
+    ) -> None:
+        self._context, self._request, self._body, self._session = context, request, body, session
+        self._by_id = request.version >= FETCH_BY_ID
+        self._is_full = body.session_epoch in (OPENING_EPOCH, FINAL_EPOCH)
+        self._is_committed = body.isolation_level == READ_COMMITTED
+        self._access = request.access()
+        # The name and the error of each topic that was checked under the present conditions.
+        self._resolved: dict[SessionTopic, tuple[str, int]] = {}
+        # The partitions that were due, in the order of their first read, and those of them that wait for the object store.
+        self._read: dict[SessionPartition, None] = {}
+        self._cold: list[SessionPartition] = []
+        # Bytes of records so far, and their limit if there is more than one batch.
+        self._size = 0
+        is_tight = context.stats.unread_size >= context.limits.unread_size_max
+        size_max = SMALL_FETCH_SIZE if is_tight else context.limits.fetch_size_max
+        self._size_max = min(size_max, body.max_bytes)
+        # The request waits no longer: its time is over, or a partition has an error or more records than fit.
+        self._is_ready = False
 
-async def _reads_of(
-    context: KafkaContext, body: FetchRequest, access: Access | None, *, by_id: bool
-) -> TopicReads:
-    topics = []
-    named = merged(
-        (each.topic_id if by_id else each.topic, each.partitions) for each in body.topics
-    )
-    async for topic, items in paced(named.items()):
-        name, code = resolve(context.log, topic, access)
-        # As in Kafka, the last mention of a partition counts.
-        last = {each.partition: each for each in items or ()}
-        partitions = [
-            PartitionRead(name, each, is_committed=body.isolation_level == READ_COMMITTED)
-            for each in last.values()
+    async def run(self) -> Parts:
+        context, body, session = self._context, self._body, self._session
+        await (self._name_all() if self._is_full else self._name_changes())
+        self._keep_session()
+        wait_s = min(body.max_wait_ms / 1000, context.limits.fetch_wait_max_s)
+        deadline_s = self._request.began_at_s + (wait_s if session.partition_count else 0)
+        loop = asyncio.get_running_loop()
+        while True:
+            await self._read_due()
+            is_ready = self._is_ready or context.is_stopping or self._size >= body.min_bytes
+            if is_ready or loop.time() >= deadline_s:
+                break
+            await self._wait(deadline_s)
+        await self._check_again()
+        return await self._respond()
+
+    # --- The session ---
+
+    async def _name_all(self) -> None:
+        """Replace the partitions of the session by those of the request."""
+        session, row = self._session, row_type(self._request.version)
+        named: defaultdict[TopicKey, list[bytes]] = defaultdict(list)
+        for each in self._body.topics:
+            named[each.topic_id if self._by_id else each.topic].append(each.partitions)
+        async for key in paced([key for key in session.topics if key not in named]):
+            session.forget(key)
+        async for position, (key, mentions) in paced(enumerate(named.items())):
+            rows = session.name_all(key, position, b"".join(mentions), row)
+            if len(rows):
+                await self._update(session.topics[key], rows)
+
+    async def _name_changes(self) -> None:
+        """Add, change and remove the partitions that an incremental request names."""
+        session, row = self._session, row_type(self._request.version)
+        async for each in paced(self._body.topics):
+            if each.partitions:
+                topic = session.topic(each.topic_id if self._by_id else each.topic)
+                await self._update(topic, np.frombuffer(each.partitions, row))
+        async for gone in paced(self._body.forgotten_topics_data):
+            session.forget(gone.topic_id if self._by_id else gone.topic, gone.partitions)
+
+    async def _update(self, topic: SessionTopic, rows: Rows) -> None:
+        columns = [
+            rows[name].tolist() for name in ("partition", "fetch_offset", "partition_max_bytes")
         ]
-        for each in partitions:
-            each.code = code if each.partition >= 0 else Code.UNKNOWN_TOPIC_OR_PARTITION
-        topics.append((topic, partitions))
-    return topics
+        # All rows of a full request come in the order of their slots.
+        has_all = rows is topic.rows
+        async for slot, row in paced(enumerate(zip(*columns, strict=True))):
+            partition = self._session.update(topic, *row)
+            if has_all:
+                partition.slot = slot
 
+    def _keep_session(self) -> None:
+        sessions, session = self._context.fetch_sessions, self._session
+        key: Hashable = session.key
+        if self._body.session_epoch == OPENING_EPOCH:
+            key = sessions.new_id()
+        elif self._is_full:
+            key = self._request.caller
+        if not session.partition_count:
+            sessions.remove(session.key)
+        elif key is not None:
+            sessions.keep(key, session, self._request.began_at_s)
 
-# --- Reading ---
+    # --- Reading ---
 
+    def _conditions(self) -> object:
+        """Return everything but its log that the response for a partition depends on."""
+        context = self._context
+        role = context.log.is_leader, context.role_change_count
+        return role, context.gate.change_count, self._is_committed, self._request.version
 
-async def _read(context: KafkaContext, wanted: Sequence[PartitionRead], size_max: int) -> int:
-    """Read more of every partition that has more, up to the limit; return the size of all records so far."""
-    size = sum(each.size for each in wanted)
-    refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
-    dropped_size = 0
-    async for each in paced(wanted):
-        if each.code:
-            continue
-        before, each.download = each.size, None
-        is_full = dropped_size > max(DROPPED_SIZE_MIN, size * DROPPED_PART_MAX)
+    def _take_due(self) -> Iterable[SessionPartition]:
+        """Return the partitions to read now, in the order in which they may fill the response."""
+        session, conditions = self._session, self._conditions()
+        if session.conditions != conditions:
+            session.conditions, self._access = conditions, self._request.access()
+            self._resolved.clear()
+            session.make_all_due()
+        due = session.watch.take()
+        due.update(dict.fromkeys(self._cold))
+        self._cold = []
+        return sorted(due, key=SessionPartition.place) if self._is_full else due
+
+    async def _read_due(self) -> None:
+        """Read more of every due partition, up to the limit."""
+        context = self._context
+        refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
+        dropped_size = 0
+        async for each in paced(self._take_due()):
+            self._read[each] = None
+            before, each.download = each.size, None
+            is_full = dropped_size > max(DROPPED_SIZE_MIN, self._size * DROPPED_PART_MAX)
+            try:
+                if self._may_read(each):
+                    size_left = 0 if is_full else self._size_max - self._size
+                    dropped_size += await self._read_one(each, size_left)
+            except Downloading as downloading:
+                each.download, each.has_more = downloading.done, False
+                self._cold.append(each)
+            except DistlogError as error:
+                each.code = code_of(await refusals.confirmed(error))
+            self._size += each.size - before
+            if each.code or each.has_more or each.preferred_replica >= 0:
+                self._is_ready = True
+
+    def _may_read(self, wanted: SessionPartition) -> bool:
+        """Check the topic, the permission and this node's role; set the error if one of them fails."""
+        topic = wanted.topic
+        if topic not in self._resolved:
+            self._resolved[topic] = resolve(self._context.log, topic.key, self._access)
+        name, code = self._resolved[topic]
+        if wanted.partition < 0:
+            wanted.refuse(Code.UNKNOWN_TOPIC_OR_PARTITION)
+        elif code:
+            wanted.refuse(code)
+        elif not self._context.log.is_leader:
+            wanted.code = Code.NOT_LEADER_OR_FOLLOWER
+        elif wanted.log.topic != name:
+            wanted.log = TopicPartition(name, wanted.partition)
+        return not wanted.code
+
+    async def _read_one(self, wanted: SessionPartition, response_left: int) -> int:
+        """Add the next batches of a partition to the response; return the size of those that were read and did not fit."""
+        context, is_first = self._context, not self._size
+        extent = context.log.extent(wanted.log)
+        # In the same step as `extent`, so that no change is missed.
+        self._session.follow(wanted, extent.partition_id)
+        start_offset, end = extent.start_offset, extent.high_watermark
+        wanted.start_offset, wanted.high_watermark = start_offset, end
+        if not start_offset <= wanted.offset <= end:
+            raise OffsetOutOfRange(wanted.offset, start_offset, end)
+        wanted.stable_offset = extent.stable_offset
+        if self._is_committed:
+            end = wanted.stable_offset
+        if wanted.offset >= end:
+            return 0
+        size_left = min(response_left, wanted.size_max - wanted.size)
+        wanted.has_more = True
+        if size_left <= 0 and not is_first:
+            return 0
+        # The store adds less than an eighth to the smallest Kafka batch.
+        size_max = max(size_left + size_left // 8, 1)
+        batches = await context.log.read(
+            wanted.log,
+            wanted.offset,
+            size_max=size_max,
+            consistency=Consistency.LOCAL,
+            uncommitted=not self._is_committed,
+            waits=False,
+        )
+        for number, batch in enumerate(batches):
+            # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first one may exceed that.
+            may_exceed = not wanted.size and not batch.attributes & ATTRIBUTE_KAFKA
+            room = response_left if may_exceed else size_left
+            parts = await _frames_of(context, batch, wanted.offset, room, is_first=is_first)
+            if not parts:
+                return sum(len(each.frames) for each in batches[number:])
+            if wanted.size and INT64.unpack_from(parts[0])[0] < wanted.offset:
+                # Compaction has merged batches since the last read.  Some clients would deliver the records of the overlap twice.
+                return 0
+            size = sum(map(len, parts))
+            wanted.parts += parts
+            wanted.size += size
+            wanted.offset = end_of(parts)
+            size_left, is_first = size_left - size, False
+            if wanted.offset < batch.base_offset + batch.record_count:
+                return 0
+        wanted.has_more = wanted.offset < end
+        return 0
+
+    async def _wait(self, deadline_s: float) -> None:
+        """Return when a partition may have more, this node's role has changed, or the time is over."""
+        context, session = self._context, self._session
+        if session.conditions != self._conditions():
+            return
+        watch, downloads = session.watch, [each.download for each in self._cold if each.download]
+        timer = asyncio.get_running_loop().call_at(deadline_s, self._time_out)
+        context.fetch_waits[watch] = None
+        for download in downloads:
+            download.add_done_callback(watch.wake)
         try:
-            size_left = 0 if is_full else size_max - size
-            dropped_size += await _read_one(context, each, size_left, is_first=not size)
-        except Downloading as downloading:
-            each.download, each.has_more = downloading.done, False
-        except DistlogError as error:
-            each.code = code_of(await refusals.confirmed(error))
-        size += each.size - before
-    return size
+            await context.log.tails.wait_for_change(watch, session.partition_count)
+        finally:
+            timer.cancel()
+            del context.fetch_waits[watch]
+            for download in downloads:
+                download.remove_done_callback(watch.wake)
 
+    def _time_out(self) -> None:
+        self._is_ready = True
+        self._session.watch.wake()
 
-async def _read_one(
-    context: KafkaContext, wanted: PartitionRead, response_left: int, *, is_first: bool
-) -> int:
-    """Add the next batches of a partition to the response; return the size of those that were read and did not fit."""
-    if not context.log.is_leader:
-        wanted.code = Code.NOT_LEADER_OR_FOLLOWER
-        return 0
-    extent = context.log.extent(wanted.log)
-    start_offset, end = extent.start_offset, extent.high_watermark
-    wanted.start_offset, wanted.high_watermark = start_offset, end
-    if not start_offset <= wanted.offset <= end:
-        raise OffsetOutOfRange(wanted.offset, start_offset, end)
-    wanted.stable_offset = extent.stable_offset
-    if wanted.is_committed:
-        end = wanted.stable_offset
-    if wanted.offset >= end:
-        return 0
-    size_left = min(response_left, wanted.size_max - wanted.size)
-    wanted.has_more = True
-    if size_left <= 0 and not is_first:
-        return 0
-    # The store adds less than an eighth to the smallest Kafka batch.
-    size_max = max(size_left + size_left // 8, 1)
-    batches = await context.log.read(
-        wanted.log,
-        wanted.offset,
-        size_max=size_max,
-        consistency=Consistency.LOCAL,
-        uncommitted=not wanted.is_committed,
-        waits=False,
-    )
-    for number, batch in enumerate(batches):
-        # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first one may exceed that.
-        may_exceed = not wanted.size and not batch.attributes & ATTRIBUTE_KAFKA
-        room = response_left if may_exceed else size_left
-        parts = await _frames_of(context, batch, wanted.offset, room, is_first=is_first)
-        if not parts:
-            return sum(len(each.frames) for each in batches[number:])
-        if wanted.size and INT64.unpack_from(parts[0])[0] < wanted.offset:
-            # Compaction has merged batches since the last read.  Some clients would deliver the records of the overlap twice.
-            return 0
-        size = sum(map(len, parts))
-        wanted.parts += parts
-        wanted.size += size
-        wanted.offset = end_of(parts)
-        size_left, is_first = size_left - size, False
-        if wanted.offset < batch.base_offset + batch.record_count:
-            return 0
-    wanted.has_more = wanted.offset < end
-    return 0
+    # --- The response ---
+
+    async def _check_again(self) -> None:
+        """Drop records if the policy has changed since their check, or their topic's name has passed to a new topic."""
+        is_outdated = self._session.conditions != self._conditions()
+        if not self._by_id and not is_outdated:
+            return
+        access, codes = self._request.access() if is_outdated else None, {}
+        async for topic in paced(self._resolved):
+            if code := resolve(self._context.log, topic.key, access)[1]:
+                codes[topic] = code
+        for each in self._read if codes else ():
+            if each.topic in codes:
+                each.refuse(codes[each.topic])
+
+    async def _respond(self) -> Parts:
+        session, writer = self._session, ResponseWriter(self._request)
+        changed: defaultdict[SessionTopic, list[SessionPartition]] = defaultdict(list)
+        read = sorted(self._read, key=SessionPartition.place) if self._is_full else self._read
+        async for each in paced(read):
+            if self._request.note(each.code):
+                # After an error, the client reads these records again, from the leader.
+                each.parts, each.size = [], 0
+            if writer.note_head(each) or each.size or each.code or each.preferred_replica >= 0:
+                changed[each.topic].append(each)
+        if self._is_full:
+            topics = sorted(session.topics.values(), key=attrgetter("position"))
+            async for topic in paced(topics):
+                writer.add_all(topic, changed.get(topic, ()))
+        else:
+            async for topic, partitions in paced(changed.items()):
+                writer.add_some(topic, partitions)
+        session.end_request(self._read)
+        return writer.finish(Code.NONE, session.key if isinstance(session.key, int) else 0)
 
 
 async def _frames_of(
@@ -234,45 +377,6 @@ async def _frames_of(
     return await context.worker.submit(frames)
 
 
-# --- Waiting ---
-
-
-async def _wait(context: KafkaContext, wanted: Sequence[PartitionRead], deadline_s: float) -> None:
-    """Return when a partition may have more, this node has lost leadership, or the time is over."""
-    scope = asyncio.timeout_at(deadline_s)
-    downloads = [each.download for each in wanted if each.download is not None]
-    if any(download.done() for download in downloads):
-        return
-
-    def arrived(_download: object) -> None:
-        if scope in context.fetch_waits:
-            expire_now(scope)
-
-    try:
-        async with scope:
-            context.fetch_waits.add(scope)
-            for download in downloads:
-                download.add_done_callback(arrived)
-            try:
-                await context.log.wait_for_any(
-                    {each.log: each.offset for each in wanted if each.download is None},
-                    uncommitted=not any(each.is_committed for each in wanted),
-                )
-            except Overloaded:
-                # Too many requests wait already, so this one only waits for the end of its time.
-                await asyncio.get_running_loop().create_future()
-    except TimeoutError:
-        if not scope.expired():
-            raise
-    except DistlogError:
-        # The next read finds out which partition it is.
-        pass
-    finally:
-        context.fetch_waits.discard(scope)
-        for download in downloads:
-            download.remove_done_callback(arrived)
-
-
 def end_of(parts: Parts) -> int:
     """Return the offset after these Kafka batches: a single batch in one piece, or several in two pieces each."""
     if len(parts) == 1:
@@ -282,45 +386,4 @@ def end_of(parts: Parts) -> int:
     return int(INT64.unpack_from(head)[0] + INT32.unpack_from(parts[-1], deltas)[0]) + 1
 
 
-async def _check_again(context: KafkaContext, access: Access | None, topics: TopicReads) -> None:
-    """Drop records if the policy has changed while the request waited, or their topic's name has passed to a new topic."""
-    async for topic, partitions in paced(topics):
-        _, code = resolve(context.log, topic, access)
-        for each in partitions if code else ():
-            each.code = code
-            each.start_offset = each.stable_offset = each.high_watermark = -1
-
-
-def _encode(request: Request, topics: TopicReads, code: int) -> Parts:
-    """Return the response in parts, so that records are not copied.  The codec would copy them."""
-    version, is_flexible = request.version, request.is_flexible
-    size_of, string_of = size_writer(is_flexible), string_writer(is_flexible)
-    no_tags = b"\0" if is_flexible else b""
-    response: list[bytes | memoryview] = []
-    fields = [request.response_header(), THROTTLE_TIME_MS]
-    if version >= 7:
-        fields.append(SESSION.pack(code, 0))
-    fields.append(size_of(len(topics)))
-    for topic, partitions in topics:
-        fields += topic if isinstance(topic, bytes) else string_of(topic), size_of(len(partitions))
-        for each in partitions:
-            ends = each.high_watermark, each.stable_offset
-            fields.append(PARTITION.pack(each.partition, each.code, *ends))
-            if version >= 5:
-                fields.append(START_OFFSET.pack(each.start_offset))
-            # The list of aborted transactions.
-            fields.append(size_of(0))
-            if version >= 11:
-                fields.append(ANY_REPLICA)
-            fields.append(size_of(each.size))
-            if each.parts:
-                response += (b"".join(fields), *each.parts)
-                fields = []
-            fields.append(no_tags)
-        fields.append(no_tags)
-    fields.append(no_tags)
-    response.append(b"".join(fields))
-    return response
-
-
-APIS = (Api(FETCH, 4, 18, Operation.READ_RECORDS, fetch, waits=True),)
+APIS = (Api(PACKED_FETCH, 4, 18, Operation.READ_RECORDS, fetch, waits=True),)

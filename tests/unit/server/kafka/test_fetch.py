@@ -163,7 +163,7 @@ def test_response_ends_where_compaction_has_merged_batches() -> None:
     @filled(1)
     async def body(server: Serving, client: Client) -> None:
         client.send(Key.FETCH, 12, fetch_values({"default": {0: 0}}, max_wait_s=20, min_bytes=9999))
-        await until(lambda: server.fake.asked["wait_for_any"] == 1)
+        await until(lambda: server.fake.asked["wait_for_change"] == 1)
         stored = server.fake._partition(DEFAULT).batches
         merged = Block.from_kafka(sparse_batch({1: (b"k", b"b"), 3: (b"l", b"d")}, 4))
         await server.fake.propose_append(DEFAULT, Block.from_kafka(BATCH))
@@ -181,7 +181,7 @@ def test_fetch_awaits_min_bytes_and_reads_once() -> None:
         client.send(Key.FETCH, 12, values)
         other = await server.connect()
         for count in range(1, 3):
-            await until(lambda: server.fake.asked["wait_for_any"] == count)  # noqa: B023
+            await until(lambda: server.fake.asked["wait_for_change"] == count)  # noqa: B023
             assert server.fake.asked["read"] == count
             await other.produce("default", BATCH)
         answer = await client.receive(Key.FETCH, 12)
@@ -207,7 +207,7 @@ def test_full_response_does_not_wait() -> None:
         size = 3 * len(BATCH) - 1
         found = await fetch(client, max_wait_s=20, min_bytes=size, partition_max_bytes=size)
         assert len(found.records) == 2 * len(BATCH)
-        assert server.fake.asked["wait_for_any"] == 0
+        assert server.fake.asked["wait_for_change"] == 0
 
     serve(body)
 
@@ -299,28 +299,10 @@ def test_topic_deleted_during_fetch_is_missing() -> None:
         client.send(Key.FETCH, 12, fetch_values({"orders": {0: 0}}, max_wait_s=20))
         await server.fake.until(lambda: len(server.fake.waiting) == 1)
         topic = server.fake.topics.pop("orders")
-        for future in list(server.fake.waiting):
-            future.set_result(None)
+        server.fake.touch(topic)
         answer = await client.receive(Key.FETCH, 12)
         code = answer.responses[0].partitions[0].error_code
         assert (topic.name, code) == ("orders", Code.UNKNOWN_TOPIC_OR_PARTITION)
-
-    serve(body)
-
-
-# --- Sessions ---
-
-
-def test_fetch_sessions_are_not_offered() -> None:
-    @filled(1)
-    async def body(server: Serving, client: Client) -> None:
-        answer = await client.call(
-            Key.FETCH, 12, fetch_values({"default": {0: 0}}, session_id=0, session_epoch=0)
-        )
-        assert (answer.error_code, answer.session_id) == (Code.NONE, 0)
-        values = fetch_values({}, session_id=5, session_epoch=1)
-        answer = await client.call(Key.FETCH, 12, values)
-        assert answer.error_code == Code.FETCH_SESSION_ID_NOT_FOUND
 
     serve(body)
 

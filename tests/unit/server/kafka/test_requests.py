@@ -6,11 +6,13 @@ import struct
 from datetime import timedelta
 from typing import Any
 
+import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from distlog.server.kafka.codec import MalformedRequest
+from distlog.server.kafka.fetch_encoding import row_type
 from distlog.server.kafka.table import APIS
 from tests.support.bounded_memory import bounded_memory
 from tests.support.kafka_messages import read_request
@@ -66,14 +68,27 @@ def test_produce(
 def test_fetch(version: int) -> None:
     values = fetch_values({"a": {0: 5, 3: 1 << 40}, "b": {}}, max_wait_s=0.5, session_id=9)
     found = read(request(Key.FETCH, version, values)[4:])
+    fields = ["partition", "fetch_offset", "partition_max_bytes"]
     partitions = [
-        [(each.partition, each.fetch_offset, each.partition_max_bytes) for each in topic.partitions]
+        np.frombuffer(topic.partitions, row_type(version))[fields].tolist()
         for topic in found.topics
     ]
     assert [topic.topic for topic in found.topics] == ["a", "b"]
     assert partitions == [[(0, 5, 1 << 20), (3, 1 << 40, 1 << 20)], []]
     assert (found.max_wait_ms, found.min_bytes, found.max_bytes) == (500, 1, (1 << 31) - 1)
     assert found.session_id == (9 if version >= 7 else 0)
+
+
+def test_fetch_skips_tagged_fields_of_partitions() -> None:
+    frame = request(Key.FETCH, 12, fetch_values({"a": {0: 5, 1: 6}}, partition_max_bytes=0x7777))[
+        4:
+    ]
+    tagged = frame.replace(b"\x77\x77\0", b"\x77\x77\1\7\3abc", 1)
+    assert tagged != frame
+    assert read(tagged) == read(frame)
+    for end in range(len(tagged)):
+        with pytest.raises(MalformedRequest):
+            read(tagged[:end])
 
 
 @pytest.mark.parametrize("version", [3, 12])

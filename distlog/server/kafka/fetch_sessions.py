@@ -1,0 +1,299 @@
+"""What a node remembers between the Fetch requests of a consumer, so that a request costs only by the partitions that have news.
+
+A session holds the consumer's partitions, and watches their logs.  A partition is *due* if its log or its place in the request has
+changed, or if its last response had records or an error.  A request reads only those.
+
+There are two kinds.  Java asks for a session (KIP-227): its later requests and responses have only the partitions that changed.  librdkafka
+does not, and names all partitions each time.  Its connection has a session that the client knows nothing of, and NumPy compares each
+request with the one before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Hashable, Iterable
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from distlog.cluster.replica.tails import Tails, Watch
+from distlog.records.partitions import TopicPartition
+from distlog.server.kafka.limits import KafkaLimits
+
+# A topic as requests name it: by its name or its UUID.
+TopicKey = str | bytes
+# The memory of a session, and of each of its topics and partitions.
+SESSION_SIZE, TOPIC_SIZE, PARTITION_SIZE = 2000, 1500, 800
+INT32_MAX = (1 << 31) - 1
+# A request's rows of partitions, with the fields `partition`, `fetch_offset` and `partition_max_bytes`.
+Rows = NDArray[Any]
+NO_ROWS: Rows = np.empty(0, [("partition", ">i4")])
+NO_POSITIONS = np.empty(0, np.intp)
+
+
+class SessionPartition:
+    """One partition of a session, and its part of the response that is under way."""
+
+    __slots__ = (
+        "code",
+        "download",
+        "fetch_offset",
+        "has_more",
+        "head",
+        "high_watermark",
+        "log",
+        "offset",
+        "partition",
+        "partition_id",
+        "parts",
+        "preferred_replica",
+        "size",
+        "size_max",
+        "slot",
+        "stable_offset",
+        "start_offset",
+        "topic",
+    )
+
+    def __init__(self, topic: SessionTopic, partition: int) -> None:
+        self.topic, self.partition = topic, partition
+        # The name of the topic is known after the first check of the permission.
+        self.log = TopicPartition("", partition)
+        # The log that the session watches; -1: none yet.
+        self.partition_id = -1
+        # Its place among the sorted partitions of the last full request.
+        self.slot = 0
+        # As the client last named them.
+        self.fetch_offset = self.size_max = 0
+        # The fields before the records, as they were last sent.
+        self.head = b""
+        self.reset()
+
+    def reset(self) -> None:
+        """Drop its part of the response."""
+        # The next offset to read; it grows while the request waits for more.
+        self.offset = self.fetch_offset
+        self.code = 0
+        # The broker from which the client should read instead; -1: none.
+        self.preferred_replica = -1
+        # The download that the last read lacked.
+        self.download: asyncio.Future[bytes] | None = None
+        # There are more records than fit into this response.
+        self.has_more = False
+        self.high_watermark = self.stable_offset = self.start_offset = -1
+        self.parts: list[bytes | memoryview] = []
+        self.size = 0
+
+    def refuse(self, code: int) -> None:
+        """Respond with an error, and tell nothing about the log."""
+        self.code = code
+        self.high_watermark = self.stable_offset = self.start_offset = -1
+
+    @property
+    def is_settled(self) -> bool:
+        """Tell whether the same request would get the same response until the log changes."""
+        is_pending = self.size or self.has_more or self.download
+        return not (self.code or is_pending or self.preferred_replica >= 0)
+
+    def place(self) -> tuple[int, int]:
+        """Return the positions of its topic and of itself in the last full request."""
+        return self.topic.position, self.topic.positions.item(self.slot)
+
+
+class SessionTopic:
+    """One topic of a session."""
+
+    __slots__ = ("data", "empty_rows", "key", "partitions", "position", "positions", "rows")
+
+    def __init__(self, key: TopicKey) -> None:
+        self.key = key
+        self.partitions: dict[int, SessionPartition] = {}
+        # The rest describes the last full request: the topic's position in it, its rows as they came, and sorted by partition.
+        self.position = 0
+        self.data = b""
+        self.rows = NO_ROWS
+        # By slot: where the partition is in the request, and its encoded response without records.
+        self.positions = NO_POSITIONS
+        self.empty_rows = bytearray()
+
+
+class FetchSession:
+    """The partitions of one consumer.  One request uses it at a time."""
+
+    def __init__(self, tails: Tails, subject: str, version: int) -> None:
+        self._tails = tails
+        self.subject, self.version = subject, version
+        # Its key in the cache: its id, or the connection; None: it ends with the request.
+        self.key: Hashable = None
+        # The epoch of the next incremental request.
+        self.epoch = 1
+        self.topics: dict[TopicKey, SessionTopic] = {}
+        # Its `changed` holds the due partitions, in the order in which an incremental request reads them.
+        self.watch: Watch[SessionPartition] = Watch()
+        # Everything but the logs that the last responses depended on.  If it changes, all partitions are due.
+        self.conditions: object = None
+        # Its memory, and the part of it that the cache has counted.
+        self.size, self.counted_size = SESSION_SIZE, 0
+        self.partition_count = 0
+        self.is_in_use = False
+        self.used_at_s = 0.0
+
+    def name_all(self, key: TopicKey, position: int, data: bytes, row: np.dtype[Any]) -> Rows:
+        """Begin to replace the partitions of a topic by those of a full request.  Return the rows that the caller must `update`.
+
+        data: rows of the type `row`.
+        """
+        topic = self.topic(key)
+        topic.position = position
+        if data == topic.data:
+            return NO_ROWS
+        named = np.frombuffer(data, row)
+        # librdkafka begins each request with another partition.  The stable sort is linear for such an order.
+        positions = named["partition"].argsort(kind="stable")
+        before, rows = topic.rows, named.take(positions)
+        if rows["partition"].tobytes() == before["partition"].tobytes():
+            topic.data, topic.rows, topic.positions = data, rows, positions
+            has_moved = rows["fetch_offset"] != before["fetch_offset"]
+            has_moved |= rows["partition_max_bytes"] != before["partition_max_bytes"]
+            return rows.compress(has_moved)
+        # As in Kafka, the last mention of a partition counts.
+        last = {number: index for index, number in enumerate(named["partition"].tolist())}
+        if len(last) < len(named):
+            return self.name_all(key, position, named.take(list(last.values())).tobytes(), row)
+        topic.data, topic.rows, topic.positions = data, rows, positions
+        topic.empty_rows = bytearray()
+        self._remove(topic, [number for number in topic.partitions if number not in last])
+        return rows
+
+    def topic(self, key: TopicKey) -> SessionTopic:
+        """Return a topic, and add it if it is new."""
+        topic = self.topics.get(key)
+        if topic is None:
+            topic = self.topics[key] = SessionTopic(key)
+            self.size += _topic_size(key)
+        return topic
+
+    def update(
+        self, topic: SessionTopic, number: int, offset: int, size_max: int
+    ) -> SessionPartition:
+        """Add a partition, or change what the client wants of it."""
+        partition = topic.partitions.get(number)
+        if partition is None:
+            partition = topic.partitions[number] = SessionPartition(topic, number)
+            self.size += PARTITION_SIZE
+            self.partition_count += 1
+        partition.fetch_offset = partition.offset = offset
+        partition.size_max = size_max
+        self.watch.changed[partition] = None
+        return partition
+
+    def follow(self, partition: SessionPartition, partition_id: int) -> None:
+        """Make a partition due at the next change of this log."""
+        if partition_id != partition.partition_id:
+            self._tails.unwatch(partition.partition_id, partition)
+            partition.partition_id = partition_id
+        self._tails.watch(partition_id, partition, self.watch)
+
+    def make_all_due(self) -> None:
+        for topic in self.topics.values():
+            self.watch.changed.update(dict.fromkeys(topic.partitions.values()))
+
+    def end_request(self, read: Collection[SessionPartition]) -> None:
+        """Drop the response, and keep the partitions due that are not settled.
+
+        Those that got records come last, so that all take turns when the responses are full.
+        """
+        unsettled = [each for each in read if not each.is_settled]
+        due = dict.fromkeys([each for each in unsettled if not each.size]) | self.watch.take()
+        for each in unsettled:
+            if each.size:
+                due.pop(each, None)
+                due[each] = None
+        self.watch.changed = due
+        for each in read:
+            each.reset()
+
+    def forget(self, key: TopicKey, numbers: Iterable[int] | None = None) -> None:
+        """Remove these partitions of a topic, or all.  The topic goes with its last partition."""
+        topic = self.topics.get(key)
+        if topic is not None:
+            self._remove(topic, list(topic.partitions) if numbers is None else numbers)
+            if not topic.partitions:
+                del self.topics[key]
+                self.size -= _topic_size(key)
+
+    def _remove(self, topic: SessionTopic, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            partition = topic.partitions.pop(number, None)
+            if partition is not None:
+                self._tails.unwatch(partition.partition_id, partition)
+                self.watch.changed.pop(partition, None)
+                self.size -= PARTITION_SIZE
+                self.partition_count -= 1
+
+    def close(self) -> None:
+        for key in list(self.topics):
+            self.forget(key)
+
+
+def _topic_size(key: TopicKey) -> int:
+    # A character takes up to four bytes.
+    return TOPIC_SIZE + 4 * len(key)
+
+
+class FetchSessions:
+    """The sessions of a node, within a limit on their memory."""
+
+    def __init__(self, limits: KafkaLimits, random_bytes: Callable[[int], bytes]) -> None:
+        self._limits = limits
+        self._random_bytes = random_bytes
+        # The least recently used first.
+        self._sessions: OrderedDict[Hashable, FetchSession] = OrderedDict()
+        self.size = 0
+        # Sessions that were evicted, or not kept, for lack of memory.
+        self.dropped_count = 0
+
+    def __len__(self) -> int:
+        return len(self._sessions)
+
+    def find(self, key: Hashable, subject: str) -> FetchSession | None:
+        """Return a session, unless it belongs to another subject."""
+        session = self._sessions.get(key)
+        return session if session is not None and session.subject == subject else None
+
+    def new_id(self) -> int:
+        """Return an unused id.  It is random, so that a client's id from before a restart names no session of another client."""
+        number = int.from_bytes(self._random_bytes(4))
+        while (number := number % INT32_MAX + 1) in self._sessions:
+            pass
+        return number
+
+    def keep(self, key: Hashable, session: FetchSession, now_s: float) -> None:
+        """Keep a session that a request has created or changed, if there is memory for it.
+
+        Only idle sessions make room.  Otherwise, with more consumers than fit, each would evict the one whose request comes next.
+        """
+        assert session.is_in_use, "only a request changes a session"
+        if self._sessions.get(key) is not session:
+            self.remove(key)
+        self._sessions[key], session.key, session.used_at_s = session, key, now_s
+        self._sessions.move_to_end(key)
+        self.size += session.size - session.counted_size
+        session.counted_size = session.size
+        size_max = self._limits.fetch_sessions_size_max
+        while self.size > size_max:
+            oldest = next(iter(self._sessions.values()))
+            is_idle = now_s - oldest.used_at_s >= self._limits.fetch_session_idle_s
+            self.remove(oldest.key if is_idle and session.size <= size_max else key)
+            self.dropped_count += 1
+
+    def remove(self, key: Hashable) -> None:
+        """Remove a session, if it exists.  If a request uses it, that request closes it."""
+        session = self._sessions.pop(key, None)
+        if session is not None:
+            self.size -= session.counted_size
+            session.key, session.counted_size = None, 0
+            if not session.is_in_use:
+                session.close()
