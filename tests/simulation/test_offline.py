@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Awaitable, Callable
 from random import Random
 
@@ -20,6 +21,7 @@ from distlog.state.checkpoint import read_checkpoint
 from distlog.storage.data_directory import DataDirectory
 from tests.simulation.member_changes import join, remove
 from tests.simulation.short_journals import LIMITS, SETTINGS, append_many, copies_of, simulated
+from tests.support.crash_tally import CrashTally
 from tests.support.damage import READING, files_of
 from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
@@ -168,39 +170,41 @@ def test_damaged_segment_is_set_aside_not_deleted() -> None:
     told(story, replicated_log=SETTINGS)
 
 
-def test_interrupted_rejoin_blocks_start_and_resumes() -> None:
+def is_start_blocked(disk: SimulatedDisk, node_id: str, old_id: str) -> bool:
+    """Tell whether a node refuses the directory of a rejoin.  If it does not, the rejoin must have done nothing or everything."""
+    try:
+        directory = DataDirectory.open(disk, PATH, node_id, Random(1))
+    except DataDirectoryUnusable:
+        return True
+    has_state = disk.exists(directory.checkpoint_path)
+    has_topics = disk.exists(directory.topics_path) and bool(files_of(disk, directory.topics_path))
+    assert has_state == has_topics == (directory.directory_id == old_id)
+    return False
+
+
+def test_interrupted_rejoin_blocks_start_and_resumes(tally: CrashTally) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         victim = await with_a_lost_journal(cluster)
-        whole = victim.disk.kill()
-        _, kept_count, _ = again(whole)
-        cases = 0
-        interrupted = victim.disk.kill()
+        old_id = DataDirectory.open_offline(victim.disk.kill(), PATH).directory_id
+        _, kept_count, _ = again(victim.disk.kill())
+        blocked: list[bool] = []
+        interrupted, numbers = victim.disk.kill(), itertools.count()
 
         def check(operation: str, path: str) -> None:
-            nonlocal cases
-            if operation in READING:
+            if operation in READING or next(numbers) % tally.step:
                 return
-            for survivor in (interrupted.kill(), interrupted.crash(Random(cases))):
+            for survivor in (interrupted.kill(), interrupted.crash(Random(len(blocked)))):
+                blocked.append(is_start_blocked(survivor.kill(), victim.name, old_id))
                 node_id, count, _ = again(survivor, now="20260131T130000Z")
                 assert node_id == victim.name
                 assert count <= kept_count
                 DataDirectory.open(survivor, PATH, victim.name, Random(1)).close()
-                cases += 1
 
         interrupted.hook = check
         again(interrupted)
-        interrupted.hook = None
-        assert cases > 100
-        await victim.start()
+        assert sum(blocked) * tally.step > 300
 
-    async def quiet(cluster: SimulatedCluster) -> None:
-        try:
-            await story(cluster)
-        except CorruptJournal:
-            # This error comes from the original disk, which was not repaired.
-            return
-
-    told(quiet, replicated_log=SETTINGS)
+    told(story, replicated_log=SETTINGS)
 
 
 def one_left(check: Callable[[SimulatedCluster, Machine, list[bytes]], Awaitable[None]]) -> None:
@@ -340,7 +344,7 @@ def test_rejoin_backup_includes_kept_segments() -> None:
     async def quiet(cluster: SimulatedCluster) -> None:
         await story(cluster)
 
-    told(quiet, replicated_log=SETTINGS)
+    told(story, replicated_log=SETTINGS)
 
 
 def test_old_members_never_join_recovered_cluster() -> None:
