@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cache
 
 from distlog.errors import DistlogError
 from distlog.security.passwords import Mechanism, credential_of, salted
@@ -60,6 +61,7 @@ class FakeUsers:
             callback()
 
 
+@cache
 def user_with(name: str, password: str) -> StoredUser:
     return StoredUser(
         name,

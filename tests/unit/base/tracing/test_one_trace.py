@@ -215,7 +215,8 @@ def test_traces_never_reach_files(
     assert len({paths[0].read_bytes() for paths in logs}) == 1
     files = [path for path in tmp_path.rglob("*") if path.is_file()]
     assert any(path.suffix == ".journal" for path in files)
-    stored = b"".join(path.read_bytes() for path in files)
+    # Most bytes are reserved space.  Enough of its zeros stay for an id that ends with zeros.
+    stored = b"".join(path.read_bytes().rstrip(b"\0") + bytes(16) for path in files)
     for span in spans:
         for word in (span.trace_id.encode(), bytes.fromhex(span.trace_id), span.id.to_bytes(8)):
             assert word not in stored

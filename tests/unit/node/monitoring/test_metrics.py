@@ -224,8 +224,12 @@ def test_groups_are_scanned_and_top_lags_labelled() -> None:
     async def body() -> None:
         fake = FakeReplicatedLog()
         fake.append(*[b"x"] * (2 * GROUP_REFRESH_COUNT))
-        for number in range(GROUP_REFRESH_COUNT + 1):
-            await fake.groups.commit(f"g{number}", [NewOffset("default", 0, number)])
+        await asyncio.gather(
+            *(
+                fake.groups.commit(f"g{number}", [NewOffset("default", 0, number)])
+                for number in range(GROUP_REFRESH_COUNT + 1)
+            )
+        )
         survey, samples = GroupTotals(), MetricSamples()
         survey.put(samples, fake.groups)
         assert "distlog_groups" not in samples.values
