@@ -29,10 +29,11 @@ FRAME_SEEDS ?= 200
 FLOOD_SEEDS ?= 3
 INPUTS ?= 100000
 
-# Workers take whole files, in collection order, because pytest-xdist 3.8 ignores xdist_group with pytest 9.2.  Their number is
-# limited because a system test starts three or more nodes.  With TESTS=, pytest uses no workers, so a debugger works.
+# Workers take whole files, in collection order, because pytest-xdist 3.8 ignores xdist_group with pytest 9.2.  There is one more
+# worker than cores, because tests of real processes often wait.  Their number is limited because such a test starts three or more
+# nodes.  With TESTS=, pytest uses no workers, so a debugger works.
 WORKERS_MAX ?= 4
-IN_WORKERS := --numprocesses logical --maxprocesses $(WORKERS_MAX) --dist loadfile --no-loadscope-reorder
+IN_WORKERS := --numprocesses $$(($$(nproc) + 1)) --maxprocesses $(WORKERS_MAX) --dist loadfile --no-loadscope-reorder
 
 export PATH := $(CURDIR)/$(BIN):$(PATH)
 # Show node output immediately, even through honcho's pipes.
@@ -40,7 +41,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-clients test-applications test-s3 test-newest check check-page fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-full test-clients test-applications test-s3 test-newest check check-page fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@sed -n 's/^\([a-z0-9 -]*\):.*## /\1: /p' $(MAKEFILE_LIST)
@@ -63,11 +64,14 @@ n1 n2 n3: $(VENV)/installed ## restart one node of the Procfile
 n1-tls n2-tls n3-tls: $(VENV)/installed data/pki/ca.pem
 	@exec honcho start -f deploy/Procfile.tls $(@:-tls=)
 
-test: $(VENV)/installed-dev ## run all tests in parallel; TESTS=tests/unit/storage runs some in one process
+test: $(VENV)/installed-dev ## run the tests in parallel, with a sample of the long ones; TESTS=tests/unit/storage runs some in one process
 	@exec python -m pytest $(or $(TESTS),$(IN_WORKERS))
 
 test-fast: $(VENV)/installed-dev ## run the unit tests without the marker `slow`; takes about a minute
 	@exec python -m pytest $(IN_WORKERS) tests/unit -m 'not slow'
+
+test-full: $(VENV)/installed-dev ## run the tests with all seeds, and with those that `make test` leaves out; TESTS='-m full_only' runs only these
+	@exec python -m pytest $(or $(TESTS),$(IN_WORKERS)) --full-counts --timeout 1200
 
 test-clients: $(VENV)/installed-dev ## install seven other Kafka clients and run a program with each; needs Go, Node.js, Java and Maven
 	@exec python -m pytest tests/clients --timeout 1200
@@ -89,6 +93,7 @@ check: $(VENV)/installed-dev ## check style, types and generated code; changes n
 	ruff format --check
 	lint-imports --no-cache
 	mypy
+	python -m pytest -q -p no:cacheprovider tests/system/test_recipes.py::test_type_checkers_accept_every_program
 	python proto/generate.py --check
 	python proto/kafka_messages.py --check
 
@@ -141,23 +146,24 @@ release: $(VENV)/installed-dev ## build wheel, source archive and image context 
 simulate: $(VENV)/installed-dev ## run SEEDS=500 schedules and all seeded and property tests in full; SEED=17 runs one schedule; ABLATE=all disables each rule
 	@python -m tests.simulation.campaign --seeds $(SEEDS) --first-seed $(FIRST_SEED) \
 	    $(if $(SEED),--seed $(SEED)) $(if $(ABLATE),--ablate $(ABLATE))
-	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) --full-counts -k 'seed or hypothesis' \
+	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) --full-counts -k 'seed or hypothesis or (simulation and full_only)' \
 	    --ignore tests/simulation/test_cluster_simulation.py --timeout 0)
 
 fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000) and the peer port (FRAME_SEEDS=200), and flood nodes with valid requests (FLOOD_SEEDS=3)
 	python -m pytest tests/fuzz/parsers -s --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
-	python -m pytest tests/system/test_http_api.py -k description --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
-	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --ignore tests/fuzz/flood --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/system/test_http_api.py -k description --full-counts --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --ignore tests/fuzz/flood --full-counts --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 	python -m pytest tests/fuzz/flood --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 
 torture: $(VENV)/installed-dev ## run the system tests with ROUNDS=60 of kill -9 and a lag of MISSED_MIB=1536
-	python -m pytest tests/system --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
+	python -m pytest tests/system --full-counts --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
 
 small-disk: $(VENV)/installed-dev ## test catch-up on a small disk after a lag of MISSED_MIB=1536; needs root and twice that much memory
-	python -m pytest tests/system/test_catch_up.py -k no_space --missed-mib $(MISSED_MIB) --timeout 0
+	python -m pytest tests/system/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0
 
 crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every byte, and crash at every disk operation
-	python -m pytest tests/crash tests/unit/storage/test_log_model.py \
+	python -m pytest tests/crash tests/unit/storage/test_log_model.py tests/unit/storage/test_verified.py \
+	    tests/unit/storage/journal/test_journal_recovery.py tests/unit/cli/offline/test_verify_after_crash.py tests/simulation/test_offline.py \
 	    --full-matrix --full-counts --timeout 0
 
 bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs/operate/performance.md; BENCH=--full or BENCH=--quick

@@ -20,8 +20,9 @@ from tests.support import counted, overdue, sample
 from tests.support.crash_tally import CrashTally
 from tests.support.stores import new_store_url
 
-# Real and simulated clusters take most of the time of a run.
-LONG = ("tests/system/", "tests/simulation/", "tests/page/")
+# The long tests.  Those with real processes wait for a third of their time, and the others only compute.
+WAITING = ("tests/system/", "tests/page/")
+COMPUTING = ("tests/simulation/", "tests/crash/", "tests/fuzz/")
 # These install other programs, and have targets of their own.
 collect_ignore = ["clients", "applications"]
 
@@ -37,7 +38,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--full-counts",
         action="store_true",
-        help="run all seeds and Hypothesis examples instead of a quarter of them",
+        help="run all seeds and Hypothesis examples, and the tests with the marker full_only",
     )
     group.addoption("--first-seed", type=int, default=0, help="the first seed (default: 0)")
     group.addoption(
@@ -84,8 +85,10 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(overdue)
     config.addinivalue_line("markers", "store: takes `store_url`, so `make test-s3` runs it")
     config.addinivalue_line("markers", "slow: a unit test that `make test-fast` leaves out")
+    config.addinivalue_line("markers", "full_only: a test that runs only with --full-counts")
     config.addinivalue_line(
-        "markers", "seeds(count): the test's full number of seeds (default: 20)"
+        "markers",
+        "seeds(count, sample): the number of seeds in full (default: 20) and in `make test` (default: a quarter)",
     )
 
 
@@ -104,6 +107,8 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.collect()
         gc.freeze()
+        # Most objects are freed before a young collection this rare sees them.  Full ones stay as frequent as by default.
+        gc.set_threshold(10_000, 2, 2)
         gc.enable()
 
 
@@ -112,15 +117,25 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     marks = list(metafunc.definition.iter_markers("parametrize"))
     if "seed" not in metafunc.fixturenames or any("seed" in names_of(mark) for mark in marks):
         return
-    mark = metafunc.definition.get_closest_marker("seeds")
-    seeds = sample.seeds(metafunc.config, mark.args[0] if mark else 20)
+    mark = metafunc.definition.get_closest_marker("seeds", pytest.mark.seeds(20).mark)
+    seeds = sample.seeds(metafunc.config, *mark.args, **mark.kwargs)
     metafunc.parametrize("seed", seeds, ids=lambda seed: f"seed={seed}")
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """With workers, run the longest tests first, so that no worker finishes long after the others."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    config.hook.pytest_deselected(items=[item for item in items if sample.is_left_out(item)])
+    items[:] = [item for item in items if not sample.is_left_out(item)]
     if "PYTEST_XDIST_WORKER" in os.environ:
-        items.sort(key=lambda item: not item.nodeid.startswith(LONG))
+        order_for_workers(items)
+
+
+def order_for_workers(items: list[pytest.Item]) -> None:
+    """Put the long files first, so that no worker ends alone.  Waiting and computing ones alternate, so that no core idles."""
+    places: dict[Path, float] = {}
+    for kind in (WAITING, COMPUTING):
+        paths = dict.fromkeys(item.path for item in items if item.nodeid.startswith(kind))
+        places |= {path: number / len(paths) for number, path in enumerate(paths)}
+    items.sort(key=lambda item: places.get(item.path, 1))
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

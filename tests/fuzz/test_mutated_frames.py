@@ -290,6 +290,7 @@ DECODERS = (
 )
 
 
+@pytest.mark.full_only
 def test_mutations_cover_decoders_and_handlers() -> None:
     recorded()
     coverage = LineCoverage(DECODERS)

@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 
+import pytest
 from confluent_kafka import Producer
 from playwright.async_api import expect
 
@@ -120,6 +121,7 @@ def test_life_of_a_topic(make_cluster):
     at_follower(make_cluster(), story)
 
 
+@pytest.mark.full_only
 def test_search_groups_and_transactions_on_a_phone(make_cluster):
     cluster = make_cluster()
 
@@ -179,6 +181,7 @@ def test_search_groups_and_transactions_on_a_phone(make_cluster):
     at_follower(cluster, story, viewport={"width": 375, "height": 700}, color_scheme="dark")
 
 
+@pytest.mark.full_only
 def test_console_follows_the_death_of_the_leader(make_cluster):
     cluster = make_cluster()
 

@@ -11,10 +11,10 @@ import pytest
 from tests.simulation.campaign import start_pool, submit
 from tests.simulation.schedule import Run
 from tests.support import counted, sample
-from tests.support.summary import FLOORS_FROM, Summary
+from tests.support.summary import Summary
 
-# `make test` samples a quarter of these, which is enough for the floors to apply.
-SEED_COUNT = 4 * FLOORS_FROM
+# All seeds, and those that `make test` runs.
+SEED_COUNT, SAMPLE_COUNT = 200, 25
 
 
 class Campaign:
@@ -50,6 +50,7 @@ def campaign(request: pytest.FixtureRequest) -> Iterator[Campaign]:
     config = request.config
     # Each other test worker uses one core.
     cores = (os.cpu_count() or 1) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    made = Campaign(sample.seeds(config, SEED_COUNT), counted.of(config).schedules, max(1, cores))
+    seeds = sample.seeds(config, SEED_COUNT, SAMPLE_COUNT)
+    made = Campaign(seeds, counted.of(config).schedules, max(1, cores))
     yield made
     made.close()

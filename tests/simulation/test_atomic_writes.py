@@ -30,6 +30,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
 from tests.simulation.schedule import HEAL_S, file_differences, settled
 from tests.support.partitions import DEFAULT
+from tests.support.sample import full_only
 from tests.support.simulated_calls import SimulatedRouting
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import SimulatedCluster
@@ -153,7 +154,7 @@ def check(logs: list[list[bytes]], committed: int, workers: Workers) -> list[str
     return found
 
 
-@pytest.mark.seeds(8)
+@pytest.mark.seeds(8, sample=1)
 @pytest.mark.timeout(600)
 def test_transactions_are_whole_and_written_once(seed: int) -> None:
     assert not violations(seed)
@@ -169,7 +170,8 @@ def ignores_previous_offsets(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("plant", "violated"), [(forgets_retries, "doubled"), (ignores_previous_offsets, "not once")]
+    ("plant", "violated"),
+    [(forgets_retries, "doubled"), full_only(ignores_previous_offsets, "not once")],
 )
 def test_missing_rule_is_detected(
     plant: Callable[[pytest.MonkeyPatch], None], violated: str, monkeypatch: pytest.MonkeyPatch
@@ -232,7 +234,7 @@ def is_skipped(value: bytes) -> bool:
     return int(value) % 5 == 0
 
 
-@pytest.mark.seeds(8)
+@pytest.mark.seeds(8, sample=1)
 @pytest.mark.timeout(600)
 def test_workers_give_each_input_one_result(seed: int) -> None:
     values = [b"%d" % number for number in range(1, 100)]

@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.campaign import describe
-from tests.simulation.conftest import SEED_COUNT, Campaign
+from tests.simulation.conftest import SAMPLE_COUNT, SEED_COUNT, Campaign
 from tests.simulation.schedule import simulate
+from tests.support.sample import full_only
 
 
-@pytest.mark.seeds(SEED_COUNT)
+@pytest.mark.seeds(SEED_COUNT, sample=SAMPLE_COUNT)
 @pytest.mark.timeout(600)
 def test_invariants_hold_under_any_schedule(seed: int, campaign: Campaign) -> None:
     run = campaign.run(seed)
@@ -24,14 +25,14 @@ def test_schedules_reach_minimum_counts(campaign: Campaign) -> None:
     for each in campaign.seeds:
         campaign.run(each)
     for each in range(campaign.seeds.stop, campaign.seeds.start + SEED_COUNT):
-        if not campaign.summary.below_floors():
+        if not campaign.summary.below_floors(SAMPLE_COUNT):
             break
         run = campaign.run(each)
         assert not run.failures, describe(run)
-    assert not campaign.summary.below_floors()
+    assert not campaign.summary.below_floors(SAMPLE_COUNT)
 
 
-@pytest.mark.parametrize("number", [2, 3])
+@pytest.mark.parametrize("number", [full_only(2), 3])
 def test_a_seed_reproduces_a_run_exactly(number: int, campaign: Campaign) -> None:
     """In this process, and in another one with a different hash seed."""
     again = simulate(campaign.seeds[0] + number)

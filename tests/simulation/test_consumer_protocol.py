@@ -22,6 +22,7 @@ from distlog.state.groups.stored import StoredGroup
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
 from tests.simulation.group_members import GROUP, SESSION_S, TOPIC, Member, Progress
+from tests.support.sample import full_only
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import block, led
 from tests.support.virtual_loop import VirtualLoop
@@ -173,7 +174,10 @@ def forgets_members_with_their_leader(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("plant", "violated"),
-    [(moves_before_the_release, "two owners"), (forgets_members_with_their_leader, "is forgotten")],
+    [
+        (moves_before_the_release, "two owners"),
+        full_only(forgets_members_with_their_leader, "is forgotten"),
+    ],
 )
 def test_faulty_group_is_detected(
     plant: Callable[[pytest.MonkeyPatch], None], violated: str, monkeypatch: pytest.MonkeyPatch

@@ -93,6 +93,7 @@ def test_members_see_joins_leaves_and_kills() -> None:
     simulated(story, **GROWING)
 
 
+@pytest.mark.full_only
 def test_losing_a_third_of_gossip_is_harmless() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cache
+from itertools import accumulate
 
 import pytest
 
@@ -63,7 +64,7 @@ def cut(seed: int) -> Run:
     return simulate(seed, durabilities=(OS,))
 
 
-@pytest.mark.seeds(30)
+@pytest.mark.seeds(30, sample=len(DURABILITIES))
 def test_kills_alone_violate_no_invariant(seed: int) -> None:
     run = killed(seed)
     print(describe(run))
@@ -72,8 +73,8 @@ def test_kills_alone_violate_no_invariant(seed: int) -> None:
 
 
 def test_schedules_kill_nodes_with_unsynced_acks() -> None:
-    counts = [killed(seed).counts["crashes with unsynced promises"] for seed in range(6)]
-    assert sum(counts) > 6
+    counts = (killed(seed).counts["crashes with unsynced promises"] for seed in range(6))
+    assert any(total > 6 for total in accumulate(counts))
 
 
 def harm(run: Run) -> list[str]:
@@ -86,7 +87,7 @@ def harm(run: Run) -> list[str]:
     ]
 
 
-@pytest.mark.seeds(CUT_SEED_COUNT)
+@pytest.mark.seeds(CUT_SEED_COUNT, sample=3)
 def test_power_cuts_keep_one_leader_and_equal_logs(seed: int) -> None:
     assert harm(cut(seed)) == []
 

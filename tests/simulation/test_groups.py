@@ -20,6 +20,7 @@ from tests.simulation import group_members
 from tests.simulation.faults import Faults
 from tests.simulation.group_members import GROUP, TOPIC, Member, Progress
 from tests.support.partitions import DEFAULT, partition_named
+from tests.support.sample import full_only
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import block, led, simulated
 from tests.support.virtual_loop import VirtualLoop
@@ -298,7 +299,7 @@ async def _work(cluster: SimulatedCluster) -> None:
         await machine.stop()
 
 
-@pytest.mark.seeds(8)
+@pytest.mark.seeds(8, sample=1)
 @pytest.mark.timeout(600)
 def test_no_skips_and_no_committed_repeats(seed: int) -> None:
     cluster = simulate_members(seed)
@@ -338,7 +339,7 @@ def forgets_offsets_at_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         (takes_every_commit, "was committed"),
         (forgets_members_with_their_leader, "attends, and is forgotten"),
-        (forgets_offsets_at_a_restart, "was committed"),
+        full_only(forgets_offsets_at_a_restart, "was committed"),
     ],
 )
 def test_faulty_coordinator_is_detected(

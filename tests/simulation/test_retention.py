@@ -26,6 +26,7 @@ from tests.simulation.clients import UNANSWERED
 from tests.simulation.faults import Faults
 from tests.simulation.schedule import settled
 from tests.support.partitions import partition_named
+from tests.support.sample import full_only
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.virtual_loop import VirtualLoop
 
@@ -263,9 +264,18 @@ async def goes_on(cluster: SimulatedCluster, topic: str) -> None:
             await asyncio.sleep(0.1)
 
 
-@pytest.mark.parametrize("names", [("n1",), ("n1", "n2", "n3")], ids=["one node", "three nodes"])
-@pytest.mark.parametrize("action", ["trim", "delete", "configure before"])
-def test_removing_records_frees_full_disks(names: tuple[str, ...], action: str) -> None:
+@pytest.mark.parametrize(
+    ("action", "node_count"),
+    [
+        ("trim", 1),
+        ("delete", 1),
+        ("configure before", 3),
+        full_only("trim", 3),
+        full_only("delete", 3),
+        full_only("configure before", 1),
+    ],
+)
+def test_removing_records_frees_full_disks(action: str, node_count: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = leader_of(cluster)
         # This age expires much later, when the disks are already full.
@@ -291,7 +301,7 @@ def test_removing_records_frees_full_disks(names: tuple[str, ...], action: str) 
         if action != "delete":
             assert leader_of(cluster).extent(partition_named("events")).start_offset > 0
 
-    simulated(story, names=names)
+    simulated(story, names=("n1", "n2", "n3")[:node_count])
 
 
 # --- While nodes crash ---------------------------------------------------------------------------

@@ -201,7 +201,7 @@ async def _compare_nodes(cluster: SimulatedCluster, machines: Sequence[Machine])
     cluster.failures += file_differences({each.name: each.disk for each in machines})
 
 
-@pytest.mark.seeds(8)
+@pytest.mark.seeds(8, sample=1)
 @pytest.mark.timeout(600)
 def test_each_input_has_its_result_exactly_once(seed: int) -> None:
     cluster = simulate_workers(seed)

@@ -1,12 +1,17 @@
-"""The sample of seeds and examples that a test runs: a quarter in `make test`, all with `--full-counts`."""
+"""The sample that `make test` runs: a quarter of the seeds and examples, and no test with the marker `full_only`.
+
+`--full-counts` runs everything.
+"""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 import hypothesis
 import pytest
 
 DIVISOR = 4
-SEED_COUNT_MIN = 2
+SEED_COUNT_MIN = 1
 EXAMPLE_COUNT_MIN = 10
 # The count of a property test that sets none.
 EXAMPLE_COUNT = 100
@@ -16,9 +21,11 @@ def sampled(full_count: int, count_min: int) -> int:
     return min(full_count, max(count_min, full_count // DIVISOR))
 
 
-def seeds(config: pytest.Config, full_count: int) -> range:
-    """Return the seeds to run for a test that has `full_count` of them."""
-    count = full_count if config.getoption("--full-counts") else sampled(full_count, SEED_COUNT_MIN)
+def seeds(config: pytest.Config, full_count: int, sample: int = 0) -> range:
+    """Return the seeds to run for a test that has `full_count` of them.  `sample` replaces the quarter."""
+    count = sample or sampled(full_count, SEED_COUNT_MIN)
+    if config.getoption("--full-counts"):
+        count = full_count
     first = config.getoption("--first-seed")
     return range(first, first + (config.getoption("--seeds") or count))
 
@@ -27,6 +34,24 @@ def examples(full_count: int) -> int:
     """Return `max_examples` for a property test that has `full_count` examples."""
     is_full = hypothesis.settings().max_examples >= EXAMPLE_COUNT
     return full_count if is_full else sampled(full_count, EXAMPLE_COUNT_MIN)
+
+
+def full_only(*values: object) -> object:
+    """Return a case for `parametrize` that `make test` leaves out."""
+    return pytest.param(*values, marks=pytest.mark.full_only)
+
+
+def first_of(cases: Iterable[object], count: int) -> list[object]:
+    """Return the cases for `parametrize`, of which `make test` runs the first `count`."""
+    return [each if number < count else full_only(each) for number, each in enumerate(cases)]
+
+
+def is_left_out(item: pytest.Item) -> bool:
+    """Tell whether the sample leaves out a test.  It has every test that the command line names with `::`."""
+    if item.get_closest_marker("full_only") is None or item.config.getoption("--full-counts"):
+        return False
+    named = {each.partition("::")[2].partition("[")[0] for each in item.config.args}
+    return item.name.partition("[")[0] not in named
 
 
 def configure_hypothesis(config: pytest.Config) -> None:

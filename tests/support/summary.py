@@ -78,13 +78,14 @@ class Summary:
             yield f"| {name} | {count:,} | {count / runs:.1f} |"
         yield f"| schedules with a violation | {self.failed_count} | |"
 
-    def below_floors(self) -> list[str]:
-        """Return the counters that are below their minimum."""
+    def below_floors(self, runs_min: int = FLOORS_FROM) -> list[str]:
+        """Return the counters that are below their minimum; none if there are fewer than `runs_min` runs."""
         runs = self.counts["runs"]
-        if runs < FLOORS_FROM:
+        if runs < runs_min:
             return []
+        expected = {name: max(1, floor * runs // 100) for name, floor in FLOORS.items()}
         return [
-            f"only {self.counts[name]} {name} in {runs} schedules, expected {floor * runs // 100}"
-            for name, floor in FLOORS.items()
-            if self.counts[name] < floor * runs // 100
+            f"only {self.counts[name]} {name} in {runs} schedules, expected {count}"
+            for name, count in expected.items()
+            if self.counts[name] < count
         ]

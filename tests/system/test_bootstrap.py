@@ -92,6 +92,7 @@ def test_same_flags_form_cluster_and_survive_moves(
     asyncio.run(scenario())
 
 
+@pytest.mark.full_only
 def test_dead_node_is_replaced_by_identical_spare(
     make_alike: MakeAlike, figure: Callable[[str], None]
 ) -> None:

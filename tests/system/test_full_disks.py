@@ -17,6 +17,7 @@ import pytest
 from distlog.client.client import Client
 from distlog.errors import NoLeader, StorageFull
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
+from tests.support.sample import full_only
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.file_systems import MIB, FileSystem, FileSystems
@@ -74,7 +75,7 @@ async def check_equal(cluster: ProcessCluster) -> None:
         assert compared.status == 0, compared
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("role", ["leader", full_only("follower")])
 def test_full_node_skips_writes_until_space_returns(
     disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None], role: str
 ) -> None:
@@ -117,6 +118,7 @@ def test_full_node_skips_writes_until_space_returns(
     asyncio.run(scenario())
 
 
+@pytest.mark.full_only
 def test_full_cluster_reads_and_later_resumes_writes(
     disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:

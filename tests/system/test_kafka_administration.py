@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import (
     AdminClient,
@@ -106,6 +107,7 @@ def by_kafka_python(address: str, topic: str) -> None:
 
 
 @needs_java
+@pytest.mark.full_only
 def test_kafka_tools_administer_topics(make_cluster: MakeCluster, tmp_path: Path) -> None:
     async def story(cluster: ProcessCluster, address: str) -> None:
         to, topic = ("--bootstrap-server", address), ("--topic", "orders")

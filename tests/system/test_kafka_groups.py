@@ -227,7 +227,11 @@ def test_no_skips_and_only_uncommitted_repeats(
 
 
 @pytest.mark.parametrize(
-    "client", ["confluent-kafka consumer", pytest.param("java consumer", marks=needs_java)]
+    "client",
+    [
+        "confluent-kafka consumer",
+        pytest.param("java consumer", marks=[needs_java, pytest.mark.full_only]),
+    ],
 )
 def test_consumer_protocol_never_has_two_owners(
     client: str, make_cluster: MakeCluster, tmp_path: Path
@@ -326,6 +330,7 @@ def offsets(address: str, group: str, topic: str) -> Sequence[TopicPartition]:
 
 
 @needs_java
+@pytest.mark.full_only
 def test_kafka_consumer_and_group_tool_work(address: str, running_cluster: ProcessCluster) -> None:
     to = ("--bootstrap-server", address)
 

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
+import pytest
+
 from tests.support.kafka_clients import confluent_write
 from tests.support.process_cluster import ProcessCluster
 from tests.system.certificates import Certified
@@ -17,6 +19,7 @@ LOGIN = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 
 
 @needs_java
+@pytest.mark.full_only
 def test_kafka_tools_manage_users_and_acls(make_cluster: MakeCluster, tmp_path: Path) -> None:
     async def story() -> None:
         cluster = make_cluster()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from distlog.client.client import Client
 from tests.support.process_cluster import NodeProcess, until
 from tests.system.file_systems import MIB
@@ -49,6 +51,7 @@ def test_three_nodes_form_and_restart_with_same_flags(
     asyncio.run(scenario())
 
 
+@pytest.mark.full_only
 def test_grows_to_five_and_shrinks_to_one_under_load(make_growing: MakeGrowing) -> None:
     async def scenario() -> None:
         cluster = make_growing()

@@ -161,6 +161,7 @@ def test_prometheus_scrapes_tls_nodes_as_documented(
 
 
 @needs_prometheus
+@pytest.mark.full_only
 def test_every_panel_of_the_dashboard_has_data(
     cluster: ProcessCluster, prometheus: Prometheus, request: pytest.FixtureRequest
 ) -> None:
@@ -219,6 +220,7 @@ async def captured(prometheus: Prometheus, cluster: ProcessCluster) -> str:
 
 
 @needs_prometheus
+@pytest.mark.full_only
 def test_drill_reports_dead_node_and_full_disk(
     disks: FileSystems, cluster: ProcessCluster, prometheus: Prometheus
 ) -> None:

@@ -18,6 +18,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from tests.support.process_cluster import NODE_IDS, TIMEOUT_S, NodeProcess, until
+from tests.support.sample import full_only
 from tests.system.checker import History
 from tests.system.conftest import MakeCluster
 from tests.system.load import Load
@@ -147,7 +148,7 @@ def test_excess_connections_leave_files_available(
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("victims", ["leader", "follower", "all"])
+@pytest.mark.parametrize("victims", ["leader", full_only("follower"), "all"])
 def test_node_survives_lowered_limit_and_recovers(
     make_cluster: MakeCluster, figure: Callable[[str], None], victims: str
 ) -> None:

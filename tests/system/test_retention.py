@@ -90,6 +90,7 @@ async def produce_in_small_batches(cluster: ProcessCluster) -> None:
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.full_only
 def test_size_retention_leaves_identical_files(
     make_cluster: MakeCluster,
 ) -> None:

@@ -28,6 +28,7 @@ from tests.support.process_cluster import (
     tls_flags,
     until,
 )
+from tests.support.sample import full_only
 from tests.system import commands
 from tests.system.certificates import CLIENT, PROBE, certs, secured
 from tests.system.conftest import MakeCluster
@@ -173,7 +174,7 @@ def test_no_port_accepts_old_tls(make_cluster: MakeCluster, tmp_path: Path) -> N
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("how", ["by itself", "at SIGHUP"])
+@pytest.mark.parametrize("how", [full_only("by itself"), "at SIGHUP"])
 def test_certificates_are_renewed_under_load(
     how: str, cluster: ProcessCluster, tmp_path: Path
 ) -> None:

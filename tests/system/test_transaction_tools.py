@@ -125,6 +125,7 @@ def test_inspect_tells_the_outcomes(make_cluster: MakeCluster) -> None:
 
 
 @needs_java
+@pytest.mark.full_only
 def test_kafkas_tool_shows_and_ends_a_transaction(make_cluster: MakeCluster) -> None:
     cluster = asyncio.run(started(make_cluster))
 

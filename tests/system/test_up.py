@@ -128,6 +128,7 @@ def test_last_line_shows_next_command(up: Up) -> None:
         assert any(f"{node} has a console at http://" in line for line in lines)
 
 
+@pytest.mark.full_only
 def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:
     with up_tls.start() as process:
         lines = lines_until(process, "Next, in another shell")
@@ -157,6 +158,7 @@ def test_stop_ends_every_node_cleanly(up: Up) -> None:
     assert "Traceback" not in printed
 
 
+@pytest.mark.full_only
 def test_killed_node_restarts_and_never_splits(
     up: Up,
 ) -> None:

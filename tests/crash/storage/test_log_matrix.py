@@ -68,7 +68,7 @@ def crash_twice(life: Life, seed: int, *, full: bool) -> int:
     def crash(operation: str, path: str) -> None:
         nonlocal cases, operations
         operations += 1
-        if operation not in READING and (full or operations % 47 == 0):
+        if operation not in READING and (full or operations % 97 == 0):
             for disk in (life.disk.kill(), life.disk.crash(random)):
                 cases += crash_again(life, disk, random, full=full)
 
@@ -102,7 +102,7 @@ def test_failed_sync_data_is_not_trusted(
     tally: CrashTally,
 ) -> None:
     kind = "every single sync fails, restart, power cut after it"
-    for seed in range(20) if tally.full else (1, 2, 3):
+    for seed in range(20) if tally.full else (1, 2):
         tally.count("log", kind, fail_every_sync(lambda disk: disk, seed))
     tally.require("log", kind, 120)
 
@@ -115,7 +115,7 @@ def test_disk_error_during_recovery_loses_nothing(tally: CrashTally) -> None:
     def refuse(operation: str, path: str) -> None:
         nonlocal operations
         operations += 1
-        if operation in READING or (operations % 17 and not tally.full):
+        if operation in READING or (operations % 37 and not tally.full):
             return
         disk = life.disk.crash(random)
         for nth in range(1, 200):

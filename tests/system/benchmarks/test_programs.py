@@ -50,12 +50,14 @@ def test_section_measures(section: Section, bench: Bench) -> None:
     assert len({figure.name for figure in figures}) == len(figures)
 
 
+@pytest.mark.full_only
 def test_overhead_runs_every_load(bench: Bench) -> None:
     found = overhead.loads(bench, bench.cluster)
     assert list(found) == list(overhead.UNITS)
     assert min(found.values()) > 0
 
 
+@pytest.mark.full_only
 def test_speed_leaves_out_missing_peers(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -67,6 +69,7 @@ def test_speed_leaves_out_missing_peers(
     assert all(figure.median > 0 for figure in figures)
 
 
+@pytest.mark.full_only
 def test_transactions_run_without_kafka(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "missing_peers", lambda: {"Kafka": "run `make kafka-broker`"})
     monkeypatch.setattr(transactions, "PARTITION_COUNTS", (2,))

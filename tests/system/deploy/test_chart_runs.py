@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.process_cluster import CALL_TIMEOUT_S, ProcessCluster, until
+from tests.support.sample import full_only
 from tests.system.commands import run as run_command
 from tests.system.conftest import MakeCluster
 from tests.system.deploy.charts import CASES, objects_of
@@ -117,7 +118,7 @@ def get(scheme: str, host: str, port: int, path: str) -> tuple[int, str]:
         connection.close()
 
 
-@pytest.mark.parametrize("case_name", ["insecure", "everything"])
+@pytest.mark.parametrize("case_name", [full_only("insecure"), "everything"])
 def test_pods_find_each_other_and_answer_probes(
     case_name: str, make_cluster: MakeCluster, tmp_path: Path
 ) -> None:

@@ -347,13 +347,12 @@ def schedule(seed: int, planner: Planner = planned, steps: int = 300) -> Life:
     return life
 
 
-@pytest.mark.parametrize("first", range(0, 240, 40))
-def test_no_schedule_loses_majority_or_target(first: int) -> None:
-    for seed in range(first, first + 40):
-        life = schedule(seed)
-        assert life.leader is not None, f"seed {seed}: nobody leads"
-        wanted = life.configuration.target or len(life.machines)
-        assert len(life.voters) >= wanted, f"seed {seed}: {life.voters}"
+@pytest.mark.seeds(240)
+def test_no_schedule_loses_majority_or_target(seed: int) -> None:
+    life = schedule(seed)
+    assert life.leader is not None, "nobody leads"
+    wanted = life.configuration.target or len(life.machines)
+    assert len(life.voters) >= wanted, life.voters
 
 
 def test_eager_planner_is_caught() -> None:

@@ -27,6 +27,7 @@ from distlog.server.common.gate import Gate
 from distlog.server.grpc.listen import Listener
 from tests.support.fake_replicated_log import FakeReplicatedLog
 from tests.support.grpc_server import INCIDENT_BYTES, drain_calls
+from tests.support.sample import full_only
 from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit, Secured
 from tests.unit.server.grpc.matrix import ROWS, fill_anew, outcome
 
@@ -186,7 +187,7 @@ def test_malformed_login_is_refused(value: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("user", "column"), [("", "nobody"), ("keeper", "keeper"), ("root", "root")]
+    ("user", "column"), [("", "nobody"), ("keeper", "keeper"), full_only("root", "root")]
 )
 @pytest.mark.slow
 def test_password_has_same_rights_as_certificate(user: str, column: str) -> None:

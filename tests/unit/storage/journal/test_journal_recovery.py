@@ -19,6 +19,7 @@ from distlog.storage.journal.format import (
 )
 from distlog.storage.journal.journal import Journal
 from distlog.storage.journal.recovery import READ_SIZE, durable_sequence_in, read_operations
+from tests.support.crash_tally import CrashTally
 from tests.support.journal_history import DIRECTORY, History, state
 from tests.support.simulated_disk import SimulatedDisk
 
@@ -170,12 +171,10 @@ def test_file_with_successor_must_be_intact() -> None:
             check_opened(journal, damaged, journal.expected(damaged))
 
 
-def test_bit_flips_never_drop_proven_data(
-    journal: Sample,
-) -> None:
+def test_bit_flips_never_drop_proven_data(journal: Sample, tally: CrashTally) -> None:
     outcomes = set()
     for name, content in contents_of(journal.disk).items():
-        for bit in range(8 * len(content)):
+        for bit in range(0, 8 * len(content), tally.step):
             position, octet = bit // 8, content[bit // 8] ^ (1 << bit % 8)
             damaged = journal.copy()
             damaged.open(file_path(DIRECTORY, name)).write_at(position, [bytes([octet])])
