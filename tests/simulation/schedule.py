@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, fields, replace
 from itertools import product
+from random import Random
 from typing import Any
 
 from distlog.cluster.raft import voter
@@ -26,6 +27,7 @@ from tests.simulation.clients import Clients
 from tests.simulation.faults import Faults
 from tests.simulation.table_clients import INTERVAL_S, TableClients
 from tests.simulation.topic_clients import TopicClient
+from tests.support.faulty_store import FaultyStore
 from tests.support.history import History
 from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
@@ -57,6 +59,8 @@ class Shape:
     spares: tuple[str, ...] = ()
     # A further topic is compacted several times a second.
     compacts: bool = False
+    # The topics that come and go are tiered, and their store fails.
+    archives: bool = False
 
     @classmethod
     def of(cls, seed: int) -> Shape:
@@ -85,13 +89,13 @@ class Run:
     trace: int = 0
 
 
-def simulate(seed: int, rules: Any = complete_rules, **options: Any) -> Run:
+def simulate(seed: int, rules: Any = complete_rules, archives: bool = False, **options: Any) -> Run:
     """Run one schedule in virtual time.
 
     `rules` are the rules around pysyncobj; a test may leave one out.  `options` go to `SimulatedCluster`.
     """
     run = Run(seed)
-    shape = Shape.of(seed)
+    shape = replace(Shape.of(seed), archives=archives)
     if options:
         # Old releases cannot compact, and the writer of the table relies on durable acknowledgements.
         shape = replace(shape, compacts=False)
@@ -129,6 +133,9 @@ async def _run_schedule(run: Run, shape: Shape, **options: Any) -> None:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
     loop.set_exception_handler(lambda _loop, _context: None)
+    if shape.archives:
+        store = FaultyStore(random=Random(run.seed))
+        options["stores"] = dict.fromkeys(shape.names + shape.spares, store)
     cluster = SimulatedCluster(
         loop,
         run.seed,
@@ -136,7 +143,8 @@ async def _run_schedule(run: Run, shape: Shape, **options: Any) -> None:
         in_flight_size_max=(8 if shape.is_small else 256) << 10,
         replicated_log=ReplicatedLogSettings(
             journal_size_max=SMALL_JOURNAL_SIZE if shape.forgets else 256 << 20,
-            retention_interval_s=INTERVAL_S if shape.compacts else 10.0,
+            retention_interval_s=INTERVAL_S if shape.compacts or shape.archives else 10.0,
+            sweep_interval_s=0.5,
         ),
         **options,
         spares=shape.spares,
@@ -159,8 +167,12 @@ async def _load_and_heal(cluster: SimulatedCluster, history: History, shape: Sha
     tables = [TableClients(cluster)] if shape.compacts else []
     table_tasks = [asyncio.ensure_future(each.run(stopping)) for each in tables]
     faults = Faults(cluster)
+    store: Any = cluster.stores.get(shape.names[0], FaultyStore())
+    store.fault_rate = 0.2
     await faults.run(cluster.loop.time() + shape.faults_s)
     await faults.heal()
+    store.fault_rate = 0.0
+    store.release()
     clients.stop()
     stopping.set()
     # Liveness: every client finishes what it began.
@@ -170,6 +182,10 @@ async def _load_and_heal(cluster: SimulatedCluster, history: History, shape: Sha
     for task in done:
         if task.exception() is not None:
             cluster.watch.fail(f"a client failed: {task.exception()!r}")
+    if shape.archives:
+        # The last segments move, and the sweeps catch up.
+        await asyncio.sleep(2.0)
+        cluster.counts.update({f"store: {name}": count for name, count in store.counts.items()})
     if not pending and await settled(cluster):
         for each, machine in product(tables, cluster.members()):
             await each.check(machine)

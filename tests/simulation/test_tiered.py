@@ -11,12 +11,16 @@ import pytest
 from distlog.cluster.replica import archiver
 from distlog.cluster.replica.remote_reads import Downloading
 from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
-from distlog.cluster.replica.status import Consistency
-from distlog.errors import DistlogError, InvalidRequest, ObjectStoreFailed
-from distlog.records.partitions import TopicPartition
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    ObjectStoreFailed,
+    OffsetOutOfRange,
+    UpgradeNeeded,
+)
 from distlog.state.commands import ProducerStamp
-from distlog.state.configs import NO_CONFIGS
-from distlog.state.settings import SettingsChange, TopicSettings
+from distlog.state.settings import SettingsChange
+from distlog.state.topics import Topics
 from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
@@ -26,52 +30,27 @@ from distlog.state.transaction_commands import (
 )
 from distlog.storage.segment_object import object_key
 from tests.simulation import short_journals
-from tests.simulation.short_journals import LIMITS, copies_of
-from tests.support.compacted import kafka_block, keyed, records_in
+from tests.simulation.schedule import simulate
+from tests.simulation.short_journals import copies_of
+from tests.simulation.tiered import (
+    EVENTS,
+    SETTINGS,
+    SETTLE_S,
+    VALUE,
+    created,
+    put,
+    simulated,
+    times,
+)
+from tests.support import stories
+from tests.support.compacted import kafka_block, keyed
 from tests.support.faulty_store import FaultyStore
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import followers, led, log_of
 
-EVENTS = TopicPartition("events", 0)
-CONFIGS = {"remote.storage.enable": "true", "local.retention.bytes": "0"}
-TIERED = TopicSettings(configs=NO_CONFIGS.changed(CONFIGS.items()))
-SETTINGS = ReplicatedLogSettings(
-    journal_size_max=256 << 10, retention_interval_s=0.2, sweep_interval_s=1.0
-)
-# Three such values fill a segment.
-VALUE = bytes(5000)
-SETTLE_S = 4.0
 
-
-def simulated(
-    story: short_journals.Story, store: FaultyStore, seed: int = 1, **own: FaultyStore
-) -> None:
-    stores = dict.fromkeys(("n1", "n2", "n3"), store) | own
-    short_journals.simulated(story, seed=seed, replicated_log=SETTINGS, stores=stores)
-
-
-async def created(cluster: SimulatedCluster, count: int = 0) -> ReplicatedLog:
-    log = await led(cluster)
-    await log.create_topic(EVENTS.topic, LIMITS, settings=TIERED)
-    await put(log, *range(count))
-    return log
-
-
-async def put(log: ReplicatedLog, *times_ms: int) -> None:
-    for time_ms in times_ms:
-        await log.propose_append(EVENTS, kafka_block([keyed(b"k", VALUE, time_ms)]))
-        await asyncio.sleep(0.05)
-
-
-async def times(log: ReplicatedLog) -> dict[int, int]:
-    """Return the time of each committed record, by its offset."""
-    found, extent = {}, log.extent(EVENTS)
-    offset = extent.start_offset
-    while offset < extent.stable_offset:
-        batches = await log.read(EVENTS, offset, size_max=1 << 20, consistency=Consistency.LOCAL)
-        found |= {each.offset: each.timestamp_ms for each in records_in(batches, offset)}
-        offset = batches[-1].next_offset
-    return found
+async def configure(log: ReplicatedLog, configs: dict[str, str]) -> None:
+    await log.change_settings(EVENTS.topic, SettingsChange(configs=tuple(configs.items())))
 
 
 def keys(store: FaultyStore) -> list[str]:
@@ -79,8 +58,11 @@ def keys(store: FaultyStore) -> list[str]:
 
 
 def lost_objects(cluster: SimulatedCluster, store: FaultyStore) -> set[str]:
-    """Return the objects that the most advanced node has archived and the store lacks."""
+    """Return the objects that the most advanced node has archived and the store lacks.  Fail if a node has dropped others."""
     states = [each.replica.state_machine for each in cluster.machines.values() if each.replica]
+    for partition in (partition for each in states for partition in each.partitions()):
+        archived_end = partition.archive.end_offset if partition.archive else partition.start_offset
+        assert partition.log.start_offset <= archived_end, "a record is nowhere"
     state = max(states, key=lambda each: each.last_applied_index)
     return {
         object_key(segment.cluster_id, partition.partition_id, segment.listing)
@@ -135,6 +117,11 @@ def test_no_record_is_lost_under_faults(seed: int) -> None:
     run_schedule(seed)
 
 
+@pytest.mark.seeds(3)
+def test_random_schedule_with_tiered_topics(seed: int) -> None:
+    assert simulate(seed, archives=True).failures == []
+
+
 def test_schedule_finds_a_segment_archived_without_its_object(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -147,6 +134,17 @@ def test_schedule_finds_a_segment_archived_without_its_object(
 
     monkeypatch.setattr(archiver, "upload", careless)
     with pytest.raises(AssertionError, match="a needed object is missing"):
+        run_schedule(1)
+
+
+def test_schedule_finds_a_local_trim_beyond_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
+    trim_local = Topics.trim_local
+    monkeypatch.setattr(
+        Topics,
+        "trim_local",
+        lambda self, partition, offset, index: trim_local(self, partition, offset + 1, index),
+    )
+    with pytest.raises(AssertionError, match="a record is nowhere"):
         run_schedule(1)
 
 
@@ -264,5 +262,157 @@ def test_node_that_is_behind_copies_only_the_local_part() -> None:
         await asyncio.sleep(1)
         assert len(log_of(away)._partition(EVENTS).log.describe()) == 1
         assert list(await times(log_of(away))) == list(range(100))
+
+    simulated(story, FaultyStore())
+
+
+def test_lost_object_is_uploaded_again_before_its_segment_goes() -> None:
+    store = FaultyStore()
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster)
+        await configure(log, {"local.retention.bytes": "-2"})
+        await put(log, *range(10))
+        await asyncio.sleep(SETTLE_S)
+        assert (log.extent(EVENTS).archived_end, log.extent(EVENTS).remote_end) == (9, 0)
+        lost, short, _ = archived = keys(store)
+        store.delete(lost)
+        store.put(short, [b"short"])
+        await configure(log, {"local.retention.ms": "1000"})
+        await asyncio.sleep(SETTLE_S)
+        assert (keys(store), log.extent(EVENTS).remote_end) == (archived, 9)
+        assert list(await times(log)) == list(range(10))
+
+    simulated(story, store)
+
+
+def test_retention_by_age_removes_objects_and_remains_of_uploads() -> None:
+    store = FaultyStore()
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 6)
+        await asyncio.sleep(20)
+        await put(log, *range(6, 13))
+        await asyncio.sleep(1)
+        archived = keys(store)
+        store.put(f"{archived[0]}.partial-0", [b"interrupted"])
+        await log.change_settings("events", SettingsChange(retention_age_ms=15_000))
+        await asyncio.sleep(SETTLE_S)
+        assert (list(await times(log)), keys(store)) == (list(range(6, 13)), archived[2:])
+        await asyncio.sleep(20)
+        assert (log.extent(EVENTS).start_offset, keys(store)) == (13, [])
+
+    simulated(story, store)
+
+
+def test_trim_within_the_archive_is_exact_and_survives_a_restart() -> None:
+    store = FaultyStore()
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 10)
+        await asyncio.sleep(SETTLE_S)
+        assert (await log.trim_topic(EVENTS, 4)).start_offset == 4
+        assert (await log.trim_topic(EVENTS, 2)).start_offset == 4
+        await asyncio.sleep(SETTLE_S)
+        for machine in cluster.machines.values():
+            machine.crash()
+        await cluster.restart_all()
+        log = await led(cluster)
+        assert (list(await times(log)), len(keys(store))) == (list(range(4, 10)), 2)
+        with pytest.raises(OffsetOutOfRange):
+            await log.read(EVENTS, 3, size_max=1)
+        # The next archive begins in the middle of a segment.
+        await put(log, 10)
+        await log.trim_topic(EVENTS, 10)
+        await put(log, 11, 12)
+        await asyncio.sleep(SETTLE_S)
+        assert (list(await times(log)), len(keys(store))) == ([10, 11, 12], 1)
+        assert log.extent(EVENTS).remote_end == 12
+
+    simulated(story, store)
+
+
+def test_topic_changes_between_compacted_and_tiered() -> None:
+    store = FaultyStore()
+    compacted = {"cleanup.policy": "compact", "max.compaction.lag.ms": "1"}
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster)
+        await configure(log, compacted)
+        await put(log, *range(5))
+        await asyncio.sleep(SETTLE_S)
+        await configure(log, {"cleanup.policy": "delete"})
+        await put(log, *range(5, 12))
+        await asyncio.sleep(SETTLE_S)
+        assert (list(await times(log)), keys(store)) == (list(range(4, 12)), [])
+        assert "has compacted records" in log.archiver.problem
+        await log.trim_topic(EVENTS, 5)
+        await asyncio.sleep(SETTLE_S)
+        assert (list(await times(log)), len(keys(store))) == (list(range(5, 12)), 2)
+        assert not log.archiver.problem
+        await configure(log, {"remote.storage.enable": "false"})
+        await put(log, *range(12, 20))
+        await asyncio.sleep(SETTLE_S)
+        assert (list(await times(log)), len(keys(store))) == (list(range(5, 20)), 2)
+        await log.trim_topic(EVENTS, 11)
+        await configure(log, compacted)
+        await asyncio.sleep(SETTLE_S)
+        assert (list(await times(log)), keys(store)) == ([19], [])
+
+    simulated(story, store)
+
+
+def test_records_stay_local_while_a_node_has_no_store() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 10)
+        for target in ("n1", "n3"):
+            await log.transfer_leadership(target)
+            log = await led(cluster)
+            await put(log, 1, 2, 3)
+            await asyncio.sleep(SETTLE_S)
+            assert log.extent(EVENTS).remote_end == 0
+            assert "set --object-store" in log.archiver.problem
+
+    stores = dict.fromkeys(("n1", "n2"), FaultyStore())
+    short_journals.simulated(story, replicated_log=SETTINGS, stores=stores)
+
+
+def test_tiering_waits_for_the_last_old_member() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await (await led(cluster)).transfer_leadership("n1")
+        await asyncio.sleep(1)
+        with pytest.raises(UpgradeNeeded, match="n3"):
+            await created(cluster)
+
+    stores = dict.fromkeys(("n1", "n2"), FaultyStore())
+    stories.simulated(story, released=("n3",), version="0.2.0", stores=stores)
+
+
+def test_fast_producers_start_a_round_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archiver, "ROUND_SIZE", 4 * len(VALUE))
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 20)
+        assert log.extent(EVENTS).remote_end >= 12
+
+    stores = dict.fromkeys(("n1", "n2", "n3"), FaultyStore())
+    settings = ReplicatedLogSettings(retention_interval_s=3600)
+    short_journals.simulated(story, replicated_log=settings, stores=stores)
+
+
+def test_damaged_segment_is_repaired_before_its_upload() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.is_store_hanging = True
+        log, leader = await created(cluster, 10), cluster.leader()
+        await asyncio.sleep(SETTLE_S)
+        file = leader.disk.open(log._partition(EVENTS).log.describe()[1].path)
+        file.write_at(100, [b"rot"])
+        file.sync()
+        file.close()
+        cluster.is_store_hanging = False
+        await asyncio.sleep(15)
+        assert leader.node.files.scrub.counters["segments_repaired"] == 1
+        assert log.extent(EVENTS).remote_end == 9
+        assert list(await times(log)) == list(range(10))
 
     simulated(story, FaultyStore())

@@ -11,6 +11,7 @@ from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition, log_name
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.clients import ATTEMPT_S, UNANSWERED
+from tests.support.faulty_store import TIERED
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 
 # A few records fill a segment.
@@ -103,9 +104,10 @@ class TopicClient:
 
     async def _create(self, machine: Machine, name: str) -> None:
         count = self._random.randint(1, 3) if self._uses_partitions else 1
+        settings = {"settings": TIERED} if self._cluster.stores else {}
         try:
             created = await machine.ask(
-                lambda log: log.create_topic(name, LIMITS, partition_count=count)
+                lambda log: log.create_topic(name, LIMITS, partition_count=count, **settings)
             )
             topic_id = created.topic_id
         except TopicExists:
@@ -131,7 +133,7 @@ class TopicClient:
         record = b"%s-%d-" % (
             log_name(*name).encode(),
             self._number,
-        ) + b"." * self._random.randrange(900)
+        ) + b"." * self._random.randrange(5000 if self._cluster.stores else 900)
         try:
             result = await machine.ask(
                 lambda log: log.propose_append(name, Block.from_records([record]))

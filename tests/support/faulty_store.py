@@ -11,12 +11,17 @@ from typing import Literal, TypeVar
 from distlog.base.object_store.directory import DirectoryStore
 from distlog.base.object_store.interface import UNAVAILABLE, ObjectInfo, ObjectStore
 from distlog.errors import ObjectStoreFailed
+from distlog.state.configs import NO_CONFIGS
+from distlog.state.settings import TopicSettings
 from tests.support.simulated_disk import SimulatedDisk
 
 Result = TypeVar("Result")
 # fail: no effect.  lose: the call takes effect, and its answer is lost.  stall: the call times out, and takes effect at `release`.
 Fault = Literal["fail", "lose", "stall"]
 FAULTS: tuple[Fault, ...] = ("fail", "lose", "stall")
+# The settings of a topic whose sealed segments leave the nodes at once.
+CONFIGS = {"remote.storage.enable": "true", "local.retention.bytes": "0"}
+TIERED = TopicSettings(configs=NO_CONFIGS.changed(CONFIGS.items()))
 
 
 class FaultyStore:

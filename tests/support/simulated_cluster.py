@@ -67,6 +67,8 @@ class SimulatedCluster:
         self.loop = loop
         # The object store of each machine that has one.
         self.stores = dict(stores or {})
+        # While this is true, no call to a store returns.
+        self.is_store_hanging = False
         self.random = Random(seed)
         self.names = names
         self.rules = rules

@@ -40,8 +40,9 @@ class PowerCut(BaseException):
 class SimulatedWorker:
     """A worker thread that takes virtual time: one job after the other, none after a crash."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, name: str = "") -> None:
         self._machine = machine
+        self._calls_store = name.endswith("object-store")
         self._incarnation = machine.incarnation
         self._loop = asyncio.get_running_loop()
         self._free_at = 0.0
@@ -57,6 +58,9 @@ class SimulatedWorker:
 
     def _run(self, future: asyncio.Future[Any], function: Callable[..., Any], args: Any) -> None:
         if self._machine.incarnation != self._incarnation or future.cancelled():
+            return
+        if self._calls_store and self._machine.cluster.is_store_hanging:
+            self._loop.call_later(0.1, self._run, future, function, args)
             return
         try:
             future.set_result(function(*args))
@@ -151,7 +155,7 @@ class Machine:
             clock=self.clock,
             random=random,
             network=cluster.network.host(self.name),
-            make_worker=lambda _name: SimulatedWorker(self),
+            make_worker=lambda name: SimulatedWorker(self, name),
             ask_members=self._ask_members,
             ask_node=self._ask_node,
             remove_member=self._remove_member,

@@ -20,7 +20,15 @@ from typing import Any, NamedTuple
 import google_crc32c
 
 from distlog.base.disk import Disk
-from distlog.base.object_store.interface import DAMAGED, KEY, UNAVAILABLE, ObjectStore, read_chunks
+from distlog.base.object_store.directory import PARTIAL
+from distlog.base.object_store.interface import (
+    DAMAGED,
+    KEY,
+    MISSING,
+    UNAVAILABLE,
+    ObjectStore,
+    read_chunks,
+)
 from distlog.base.runtime import Worker
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.relay import RelayedCall
@@ -56,6 +64,8 @@ PARTITIONS_PER_STEP = 256
 # A round ends after so many failures of the store, so that an outage costs few requests.
 FAILURE_COUNT_MAX = 3
 WARN_INTERVAL_S = 60.0
+# A round begins early after so many appended bytes, because fast producers fill a small disk within one interval.
+ROUND_SIZE = 32 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +108,7 @@ class Archiver:
         interval_s: float,
         sweep_interval_s: float,
     ) -> None:
-        """propose(command): returns a future of the result, or raises immediately.  interval_s: the time between two rounds."""
+        """propose(command): returns a future of the result, or raises immediately.  interval_s: the longest time between two rounds."""
         self._interfaces = interfaces
         self._clock = clock
         self._propose = propose
@@ -107,6 +117,8 @@ class Archiver:
         # One for uploads, one for the sweep, and one for probes.
         self.workers = StoreWorkers(interfaces.make_worker, 3)
         self._round_at = self._sweep_at = clock.monotonic() + min(interval_s, sweep_interval_s)
+        # The state's count of appended bytes when the last round began.
+        self._appended_size = 0
         self._rounds: asyncio.Task[None] | None = None
         self._sweep: asyncio.Task[None] | None = None
         # Every node takes one at each interval, so that changes of the leader do not delay deletions.
@@ -115,12 +127,14 @@ class Archiver:
         self._waiting: dict[int, tuple[float, int]] = {}
         # Why the last round, and the last sweep, failed; "" if it did not.
         self._round_problem = self._sweep_problem = ""
+        # Names a partition of a tiered topic that cannot move; "" if there is none.
+        self._held_problem = ""
         self._warn_at = float("-inf")
         self.uploaded_size = self.deleted_count = self.failure_count = 0
 
     @property
     def problem(self) -> str:
-        return self._round_problem or self._sweep_problem
+        return self._round_problem or self._sweep_problem or self._held_problem
 
     @property
     def backlog_size(self) -> int:
@@ -136,8 +150,10 @@ class Archiver:
     def tick(self, replica: Replica, *, is_leader: bool) -> None:
         """Start a round or a sweep when it is due.  Call it often, on every node.  Raises the error of a broken task."""
         now, store = self._clock.monotonic(), self._interfaces.store
-        if is_leader and now >= self._round_at and _is_idle(self._rounds):
-            self._round_at = now + self._interval_s
+        size = replica.state_machine.appended_size
+        is_urgent = size >= self._appended_size + ROUND_SIZE and not self._round_problem
+        if is_leader and (now >= self._round_at or is_urgent) and _is_idle(self._rounds):
+            self._round_at, self._appended_size = now + self._interval_s, size
             self._rounds = asyncio.get_running_loop().create_task(self._run_rounds(replica))
         if store is not None and now >= self._sweep_at and _is_idle(self._sweep):
             self._sweep_at = now + self._sweep_interval_s
@@ -153,7 +169,7 @@ class Archiver:
                 task.cancel()
         self._rounds = self._sweep = None
         self._waiting.clear()
-        self._round_problem = self._sweep_problem = ""
+        self._round_problem = self._sweep_problem = self._held_problem = ""
 
     def _failed(self, error: DistlogError) -> str:
         self.failure_count += 1
@@ -200,6 +216,8 @@ class Archiver:
         due, waiting, now = [], {}, self._clock.monotonic()
         tiered = [each for each in state.topics() if each.settings.tiering is not None]
         partitions = [partition for topic in tiered for partition in topic.partitions]
+        held = (_held_problem(each) for each in partitions if each.clean is not None)
+        self._held_problem = next(held, "")
         for number, partition in enumerate(partitions, 1):
             unarchived = _unarchived(state, partition)
             if unarchived or self._expired(state, partition):
@@ -217,26 +235,31 @@ class Archiver:
         return self._interfaces.store
 
     async def _archive(self, replica: Replica, partition: Partition) -> None:
-        state, log = replica.state_machine, partition.log
+        state, cluster_id = replica.state_machine, replica.configuration.cluster_id
         for segment in _unarchived(state, partition)[:1]:
-            store, cluster_id = self._store(), replica.configuration.cluster_id
             if state.archived_count >= ARCHIVED_COUNT_MAX:
                 problem = f"the cluster has reached its limit of {ARCHIVED_COUNT_MAX} archived segments: shorten a retention"
-                raise ObjectStoreFailed(store.url, UNAVAILABLE, problem)
-            disk, partition_id = self._interfaces.disk, partition.partition_id
-            with log.hold(segment.base_offset, segment.next_offset):
-                try:
-                    archived = await self.workers.submit(
-                        describe_segment, disk, log.path, segment.frozen(), cluster_id
-                    )
-                except (CorruptBatch, DiskFailed):
-                    # The node then repairs the segment from another one.
-                    state.note_damaged(segment.path)
-                    raise
-                key = object_key(cluster_id, partition_id, archived.listing)
-                chunks = object_chunks(disk, log.path, archived.listing)
-                self.uploaded_size += await self.workers.submit(upload, store, key, chunks)
-            await self._propose(ArchiveSegment(partition_id, archived))
+                raise ObjectStoreFailed(self._store().url, UNAVAILABLE, problem)
+            archived = await self._upload(state, partition, segment, cluster_id)
+            await self._propose(ArchiveSegment(partition.partition_id, archived))
+
+    async def _upload(
+        self, state: StateMachine, partition: Partition, segment: Segment, cluster_id: str
+    ) -> ArchivedSegment:
+        store, disk, log = self._store(), self._interfaces.disk, partition.log
+        with log.hold(segment.base_offset, segment.next_offset):
+            try:
+                archived = await self.workers.submit(
+                    describe_segment, disk, log.path, segment.frozen(), cluster_id
+                )
+            except (CorruptBatch, DiskFailed):
+                # The node then repairs the segment from another one.
+                state.note_damaged(segment.path)
+                raise
+            key = object_key(cluster_id, partition.partition_id, archived.listing)
+            chunks = object_chunks(disk, log.path, archived.listing)
+            self.uploaded_size += await self.workers.submit(upload, store, key, chunks)
+        return archived
 
     def _expired(self, state: StateMachine, partition: Partition) -> Sequence[ArchivedSegment]:
         """Return the archived segments whose local copies lie beyond the local retention."""
@@ -254,33 +277,63 @@ class Archiver:
         return expired
 
     async def _trim_local(self, replica: Replica, partition: Partition) -> None:
-        expired = self._expired(replica.state_machine, partition)
+        state = replica.state_machine
+        expired = self._expired(state, partition)
         for each in expired:
             key = object_key(each.cluster_id, partition.partition_id, each.listing)
-            await self._prove(replica, PROBE_HEAD.pack(sum(each.listing.sizes)) + key.encode())
+            request = PROBE_HEAD.pack(sum(each.listing.sizes)) + key.encode()
+            call = RelayedCall(PROBE, "", "", request)
+            try:
+                await self.probe("", call)
+            except ObjectStoreFailed as error:
+                if error.cause not in (MISSING, DAMAGED) or not _is_current(state, partition):
+                    raise
+                await self._upload_again(state, partition, each, error)
+            await self._prove(replica, call)
         if expired:
             await self._propose(TrimLocal(partition.partition_id, expired[-1].listing.next_offset))
 
-    async def _prove(self, replica: Replica, request: bytes) -> None:
-        """Return if every connected member can read an object.  That catches a store that only some of the nodes share.
+    async def _upload_again(
+        self,
+        state: StateMachine,
+        partition: Partition,
+        archived: ArchivedSegment,
+        error: ObjectStoreFailed,
+    ) -> None:
+        """Replace an object that was lost, or that an earlier leader wrote to another store.  Raises `error` if the segment is gone."""
+        segments = partition.log.sealed_above(archived.listing.base_offset)
+        if not segments or segments[0].base_offset != archived.listing.base_offset:
+            raise error
+        self.failure_count += 1
+        logger.warning(
+            "uploading a segment again: check that all nodes have the same store, and that nothing else deletes objects problem=%s",
+            error,
+        )
+        uploaded = await self._upload(state, partition, segments[0], archived.cluster_id)
+        if uploaded.listing != archived.listing:
+            raise error
+
+    async def _prove(self, replica: Replica, call: RelayedCall) -> None:
+        """Return if every other connected member can read an object.  That catches a store that only some of the nodes share.
 
         A member that is down must not fill the disks of the others, so a majority is enough.
         """
-        call, replicas = RelayedCall(PROBE, "", "", request), replica.raft.replicas
+        replicas = replica.raft.replicas
         others = sorted(
             set(replica.configuration.members) & set(replicas.reachable) - {replicas.node_id}
         )
         voters = replica.configuration.voters
         if 2 * len(voters.keys() & {replicas.node_id, *others}) <= len(voters):
             raise InvalidRequest("archive", "too few voters are connected")
-        await self.probe(replicas.node_id, call)
         for node_id in others:
             try:
                 await self._interfaces.ask(node_id, call, PROBE_TIMEOUT_S)
-            except DistlogError as error:
-                cause = error.cause if isinstance(error, ObjectStoreFailed) else UNAVAILABLE
+            except ObjectStoreFailed as error:
                 problem = f"{node_id} cannot read it, and all nodes need the same store: {error}"
-                raise ObjectStoreFailed(self._store().url, cause, problem) from error
+                raise ObjectStoreFailed(self._store().url, error.cause, problem) from error
+            except DistlogError as error:
+                problem = f"{node_id} has not confirmed that it can read it: {error}"
+                raise ObjectStoreFailed(self._store().url, UNAVAILABLE, problem) from error
 
     async def probe(self, _sender: str, call: RelayedCall) -> bytes:
         """Read the last byte of the object that the leader names.  Raises ObjectStoreFailed, InvalidRequest."""
@@ -308,7 +361,8 @@ def garbage_of(store: ObjectStore, cluster_id: str, horizon: Horizon) -> list[st
     """Return keys to delete, only from below this cluster's own prefix.  Blocks."""
     keys = []
     for key, _ in store.list(cluster_prefix(cluster_id)):
-        place = parse_key(cluster_id, key)
+        # A node that crashes during an upload leaves a partial file in a directory.
+        place = parse_key(cluster_id, key.partition(PARTIAL)[0])
         if place is not None and horizon.is_garbage(*place):
             keys.append(key)
             if len(keys) == ARCHIVED_COUNT_MAX:
@@ -360,6 +414,14 @@ def _unarchived(state: StateMachine, partition: Partition) -> list[Segment]:
         return []
     end_offset = partition.archive.end_offset if partition.archive else partition.start_offset
     return partition.log.sealed_above(end_offset)
+
+
+def _held_problem(partition: Partition) -> str:
+    topic, number = partition.name
+    return (
+        f"partition {number} of {topic} has compacted records, and stays on the nodes until retention or a trim "
+        f"has removed the offsets below {partition.log.start_offset}"
+    )
 
 
 def _is_current(state: StateMachine, partition: Partition) -> bool:

@@ -128,6 +128,8 @@ class PartitionDescription:
     size: int
     # The offsets between the stable offset and the high watermark.
     unstable_count: int = 0
+    # The part of `size` that only the object store has.
+    remote_size: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -512,6 +514,7 @@ def _describe_partition(state: StateMachine | None, partition: Partition) -> Par
         last_timestamp_ms=log.last_timestamp_ms,
         unstable_count=0 if state is None else log.next_offset - state.stable_offset(partition),
         size=partition.size,
+        remote_size=partition.remote_size,
     )
 
 

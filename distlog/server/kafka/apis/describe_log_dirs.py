@@ -66,12 +66,12 @@ async def _topics(
 
 
 def _topic(topic: TopicDescription, wanted: Collection[int] | None) -> DescribeLogDirsTopic:
-    """Return the sizes of a topic.  wanted: partitions; None: all."""
+    """Return the sizes of a topic on this node's disk.  wanted: partitions; None: all."""
     partitions = [
         DescribeLogDirsPartition(
             partition_index=number, partition_size=size, offset_lag=0, is_future_key=False
         )
-        for number, size in enumerate(each.size for each in topic.partitions)
+        for number, size in enumerate(each.size - each.remote_size for each in topic.partitions)
         if wanted is None or number in wanted
     ]
     return DescribeLogDirsTopic(name=topic.name, partitions=partitions)

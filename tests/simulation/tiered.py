@@ -1,0 +1,54 @@
+"""A tiered topic on a simulated cluster."""
+
+from __future__ import annotations
+
+import asyncio
+
+from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.replica.status import Consistency
+from distlog.records.partitions import TopicPartition
+from tests.simulation import short_journals
+from tests.simulation.short_journals import LIMITS
+from tests.support.compacted import kafka_block, keyed, records_in
+from tests.support.faulty_store import TIERED, FaultyStore
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.stories import led
+
+EVENTS = TopicPartition("events", 0)
+SETTINGS = ReplicatedLogSettings(
+    journal_size_max=256 << 10, retention_interval_s=0.2, sweep_interval_s=1.0
+)
+# Three such values fill a segment.
+VALUE = bytes(5000)
+SETTLE_S = 4.0
+
+
+def simulated(
+    story: short_journals.Story, store: FaultyStore, seed: int = 1, **own: FaultyStore
+) -> None:
+    stores = dict.fromkeys(("n1", "n2", "n3"), store) | own
+    short_journals.simulated(story, seed=seed, replicated_log=SETTINGS, stores=stores)
+
+
+async def created(cluster: SimulatedCluster, count: int = 0) -> ReplicatedLog:
+    log = await led(cluster)
+    await log.create_topic(EVENTS.topic, LIMITS, settings=TIERED)
+    await put(log, *range(count))
+    return log
+
+
+async def put(log: ReplicatedLog, *times_ms: int) -> None:
+    for time_ms in times_ms:
+        await log.propose_append(EVENTS, kafka_block([keyed(b"k", VALUE, time_ms)]))
+        await asyncio.sleep(0.05)
+
+
+async def times(log: ReplicatedLog) -> dict[int, int]:
+    """Return the time of each committed record, by its offset."""
+    found, extent = {}, log.extent(EVENTS)
+    offset = extent.start_offset
+    while offset < extent.stable_offset:
+        batches = await log.read(EVENTS, offset, size_max=1 << 20, consistency=Consistency.LOCAL)
+        found |= {each.offset: each.timestamp_ms for each in records_in(batches, offset)}
+        offset = batches[-1].next_offset
+    return found
