@@ -117,13 +117,13 @@ def members(bench: Bench) -> list[Figure]:
 
     async def measure(client: Client) -> list[Figure]:
         for name in NAMES:
-            await _start_voter(cluster, client, name)
-        empty = [await _join_s(cluster, client) for _ in range(bench.runs)]
+            await start_voter(cluster, client, name)
+        empty = [await join_s(cluster, client) for _ in range(bench.runs)]
         await fill(client, size, LARGE_RECORD_SIZE)
         await cluster.settled(client)
         # A node writes a checkpoint when it stops.  So after these restarts, a new node has to copy segments.
         pauses = [await _rolling_pause_s(cluster, client) for _ in range(bench.runs)]
-        full = [await _join_s(cluster, client) for _ in range(bench.runs)]
+        full = [await join_s(cluster, client) for _ in range(bench.runs)]
         return [
             Figure("longest pause of writes in a rolling restart", "s", pauses),
             Figure("a new node joins an empty cluster and votes", "s", empty),
@@ -134,7 +134,7 @@ def members(bench: Bench) -> list[Figure]:
         return cluster.call(measure)
 
 
-async def _start_voter(cluster: BenchCluster, client: Client, name: str) -> None:
+async def start_voter(cluster: BenchCluster, client: Client, name: str) -> None:
     async def votes() -> bool:
         return any(each.node_id == name and each.is_voter for each in await client.members())
 
@@ -142,9 +142,9 @@ async def _start_voter(cluster: BenchCluster, client: Client, name: str) -> None
     await until(votes, f"{name} votes")
 
 
-async def _join_s(cluster: BenchCluster, client: Client) -> float:
+async def join_s(cluster: BenchCluster, client: Client) -> float:
     began_at = time.perf_counter()
-    await _start_voter(cluster, client, SPARE)
+    await start_voter(cluster, client, SPARE)
     seconds = time.perf_counter() - began_at
     await client.remove_member(SPARE)
     cluster.kill(SPARE)
