@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from distlog.cluster.replica import archiver
 from distlog.cluster.replica.remote_reads import STALL_S
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import ObjectStoreFailed
@@ -54,7 +55,9 @@ async def offset_at(connection: Connection, timestamp: int) -> tuple[int, int]:
     return partition["error_code"], partition["offset"]
 
 
-def test_hanging_store_delays_neither_writes_nor_a_hot_partition() -> None:
+def test_hanging_store_delays_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archiver, "STALL_S", STALL_S)
+
     async def story(cluster: SimulatedCluster) -> None:
         log, connection = await archived(cluster)
         cluster.is_store_hanging, began_at = True, cluster.loop.time()
@@ -65,7 +68,7 @@ def test_hanging_store_delays_neither_writes_nor_a_hot_partition() -> None:
         assert cluster.loop.time() - began_at < 1.5
         await asyncio.sleep(STALL_S)
         assert await fetch(connection, COLD | HOT) == [(Code.KAFKA_STORAGE_ERROR, False), (0, True)]
-        assert log.archiver.stalled_s >= STALL_S
+        assert "the store hangs" in log.archiver.problem
         cluster.is_store_hanging = False
         await asyncio.sleep(SETTLE_S)
         assert await fetch(connection, COLD | HOT) == [(0, True), (0, True)]

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+from pathlib import Path
 
+import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from distlog.client import Client
+from tests.support.console import Api
 from tests.support.kafka_clients import TIMEOUT_S
 from tests.support.process_cluster import NODE_IDS, until
-from tests.support.stores import store_at
+from tests.support.stores import KEYS, answering, s3_url, store_at
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 
@@ -52,6 +56,7 @@ def test_history_outlives_the_local_files_and_the_cluster(
         make_cluster(NODE_IDS, "--object-store", store_url, *QUICK),
         store_at(store_url),
     )
+    cluster.serve_console()
     address, survivor = cluster.serve_kafka(), cluster[NODE_IDS[0]]
 
     async def is_moved() -> bool:
@@ -71,6 +76,9 @@ def test_history_outlives_the_local_files_and_the_cluster(
             await until(is_moved, "the nodes drop their copies")
             assert await read(client) == VALUES
         assert await asyncio.to_thread(kafka_read, address) == VALUES
+        page = Api(survivor.console_url).get("topics/events/records", time_ms=1, limit=5)
+        assert [each["value"]["size"] for each in page["records"]] == list(map(len, VALUES[:5]))
+        assert (page["from_offset"], page["start_offset"]) == (0, 0)
         cluster.kill()
         old = set(store.list(""))
         assert len(old) == 9
@@ -92,3 +100,65 @@ def test_history_outlives_the_local_files_and_the_cluster(
         assert set(store.list("")) == old
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "cause"),
+    [
+        (403, "InvalidAccessKeyId", "it refused the credentials (403 InvalidAccessKeyId)"),
+        (404, "NoSuchBucket", "the bucket tests does not exist"),
+    ],
+)
+def test_doctor_and_log_name_the_cause_and_no_credentials(
+    make_cluster: MakeCluster, status: int, code: str, cause: str
+) -> None:
+    async def is_logged() -> bool:
+        return cause in node.says()
+
+    async def story() -> None:
+        cluster.start()
+        async with Client(node.address) as client:
+            await archived(client, "events")
+            await until(is_logged, "the node reports the failure")
+            assert await read(client) == VALUES
+            reported = str(await client.node_status(node.address))
+        doctor = await run("doctor", "--server", node.address)
+        assert doctor.status != 0
+        assert cause in " ".join(doctor.output.decode().split())
+        printed = node.says() + doctor.output.decode() + reported
+        assert not any(value in printed for value in KEYS.values())
+
+    with answering(status, code) as endpoint:
+        flags = "--object-store", s3_url(endpoint), "--log-level", "debug"
+        cluster = make_cluster(["n1"], *flags, *QUICK)
+        node = cluster["n1"]
+        node.variables |= KEYS
+        asyncio.run(story())
+
+
+def test_node_writes_and_stops_while_its_store_hangs(make_cluster: MakeCluster) -> None:
+    async def story() -> None:
+        cluster.start()
+        async with Client(cluster.addresses) as client:
+            await archived(client, "events")
+            upload, _ = await asyncio.to_thread(server.accept)
+            with upload:
+                assert await client.produce(b"meanwhile", topic="events") == len(VALUES)
+                await cluster.terminate()
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(TIMEOUT_S)
+        url = s3_url(f"http://127.0.0.1:{server.getsockname()[1]}")
+        cluster = make_cluster(["n1"], "--object-store", url, *QUICK)
+        cluster["n1"].variables |= KEYS
+        asyncio.run(story())
+
+
+def test_credentials_in_the_url_are_refused_and_not_printed(tmp_path: Path) -> None:
+    key, secret = KEYS.values()
+    url = s3_url("http://127.0.0.1:1").replace("//", f"//{key}:{secret}@", 1)
+    flags = "--data-dir", str(tmp_path), "--log-level", "debug", "--object-store", url
+    refused = asyncio.run(run("serve", *flags, variables=KEYS))
+    assert refused.status != 0
+    assert "credentials belong in AWS_ACCESS_KEY_ID" in refused.errors
+    assert secret not in refused.errors + refused.output.decode()

@@ -64,6 +64,8 @@ PARTITIONS_PER_STEP = 256
 # A round ends after so many failures of the store, so that an outage costs few requests.
 FAILURE_COUNT_MAX = 3
 WARN_INTERVAL_S = 60.0
+# A wait of this length is a problem even without an error, as in the alert.
+STALL_S = 600.0
 # A round begins early after so many appended bytes, because fast producers fill a small disk within one interval.
 ROUND_SIZE = 32 << 20
 
@@ -134,7 +136,11 @@ class Archiver:
 
     @property
     def problem(self) -> str:
-        return self._round_problem or self._sweep_problem or self._held_problem
+        """Why segments do not move, or objects stay; "" if all is well."""
+        problem = self._round_problem or self._sweep_problem or self._held_problem
+        if not problem and self.stalled_s >= STALL_S:
+            return f"a partition has waited for {self.stalled_s:.0f} s: the store hangs, or is too slow"
+        return problem
 
     @property
     def backlog_size(self) -> int:

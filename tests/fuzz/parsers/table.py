@@ -6,6 +6,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from tests.fuzz.parsers.archive import archive_parsers
 from tests.fuzz.parsers.console import console_parsers
 from tests.fuzz.parsers.files import file_parsers
 from tests.fuzz.parsers.input_files import input_file_parsers
@@ -29,6 +30,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
             *console_parsers(),
             *finding_parsers(),
             *file_parsers(),
+            *archive_parsers(),
             *input_file_parsers(),
             *setting_parsers(directory),
             *argument_parsers(),

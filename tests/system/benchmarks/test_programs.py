@@ -20,6 +20,7 @@ from benchmarks import (
     scrape,
     speed,
     storage,
+    tiered,
     transactions,
     where_time_goes,
 )
@@ -33,6 +34,7 @@ SECTIONS = {
     "rebalance-consumer": rebalance.SECTIONS["consumer"],
     "many_clients-commits": many_clients.commits,
     "operations-failover": operations.failover,
+    "tiered-history": tiered.history,
     "where_time_goes-consume": where_time_goes.consume,
 }
 

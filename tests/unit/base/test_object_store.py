@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import socket
-import threading
 import traceback
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from random import Random
 
@@ -22,7 +19,7 @@ from distlog.base.object_store.urls import Bucket, open_store, parse_url, s3_con
 from distlog.errors import DiskFailed, InvalidRequest, ObjectStoreFailed
 from tests.support.faulty_store import FaultyStore
 from tests.support.simulated_disk import SimulatedDisk
-from tests.support.stores import ENDPOINT_VARIABLE, KEYS, s3_url, store_at
+from tests.support.stores import ENDPOINT_VARIABLE, KEYS, answering, s3_url, store_at
 
 SECRET = KEYS["AWS_SECRET_ACCESS_KEY"]
 
@@ -81,28 +78,6 @@ def test_missing_bucket_is_no_missing_object(store_url: str) -> None:
     for call in (lambda: store.get("key", 0, 1), lambda: store.delete("key")):
         with pytest.raises(ObjectStoreFailed, match=r"(bucket absent|directory) does not exist"):
             call()
-
-
-@contextlib.contextmanager
-def answering(status: int, code: str) -> Iterator[str]:
-    """Serve one error, which repeats the credentials as the errors of S3 do."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            body = f"<Error><Code>{code}</Code><Message>{KEYS}</Message></Error>".encode()
-            self.send_response(status)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}"
-        finally:
-            server.shutdown()
-            thread.join()
 
 
 @pytest.mark.parametrize(
