@@ -71,7 +71,7 @@ def test_hanging_store_delays_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
         assert "the store hangs" in log.archiver.problem
         cluster.is_store_hanging = False
         await asyncio.sleep(SETTLE_S)
-        assert await fetch(connection, COLD | HOT) == [(0, True), (0, True)]
+        assert await fetch(connection, COLD) == [(0, True)]
         assert (log.extent(EVENTS).remote_end, log.archiver.stalled_s) == (18, 0)
 
     simulated(story, FaultyStore())

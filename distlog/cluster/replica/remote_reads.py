@@ -13,29 +13,33 @@ import logging
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import google_crc32c
 
-from distlog.base.object_store.interface import DAMAGED, UNAVAILABLE, ObjectStore
+from distlog.base.object_store.interface import DAMAGED, UNAVAILABLE, ObjectStore, read_chunks
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.replica.store_workers import StoreWorkers
 from distlog.errors import CorruptBatch, ObjectStoreFailed
 from distlog.state.archive import ArchivedSegment
 from distlog.state.topics import Partition
+from distlog.storage.listing import SegmentListing
 from distlog.storage.remote_segment import remote_segment
 from distlog.storage.segment import Segment
-from distlog.storage.segment_files import STORE
+from distlog.storage.segment_files import STORE, TABLE
 from distlog.storage.segment_object import Part, object_key, parts_of
 from distlog.storage.stored_batch import StoredBatch
 
 logger = logging.getLogger("distlog.consensus.archive")
 
 Result = TypeVar("Result")
-RANGE_SIZE = 2 << 20
-# The cache holds at least the largest batch with its table, or its reader would never finish.
-RANGE_COUNT_MAX = 32
-AHEAD_COUNT = 2
+# For the stores of segments.  The cache holds at least the largest batch, or its reader would never finish.
+RANGE_SIZE, CACHE_SIZE = 1 << 20, 64 << 20
+# Every read needs the batch table again, so tables have a cache of their own.
+TABLE_RANGE_SIZE, TABLE_CACHE_SIZE = 128 << 10, 16 << 20
+READ_SIZE_MAX = 4 << 20
+# The partitions that were read within this time share the cache.  With this many, none reads ahead.
+READER_KEPT_S, READER_COUNT_MAX = 2.0, 32
 WORKER_COUNT, DOWNLOAD_COUNT_MAX = 8, 16
 # Readers get an error after this time.  The download goes on.
 STALL_S = 10.0
@@ -43,15 +47,16 @@ STALL_S = 10.0
 FAILURE_KEPT_S = 1.0
 # A failure shows in the node's status for this long, and is logged once in this time.
 PROBLEM_KEPT_S = 60.0
-# The objects whose last error, and whose checked table, the node remembers.
-OBJECT_COUNT_MAX = 1024
+# The objects whose last error, and whose checked table, the node remembers.  One Fetch may name every partition of a cluster.
+OBJECT_COUNT_MAX = 10_000
 
 
 class Downloading(Exception):
     """A read needs bytes that are on their way from the object store.  Repeat it after `wait`."""
 
-    def __init__(self, done: asyncio.Future[bytes]) -> None:
+    def __init__(self, done: asyncio.Future[bytes], place: _Place | None = None) -> None:
         self.done = done
+        self.place = place
 
     async def wait(self) -> None:
         await asyncio.wait([self.done], timeout=STALL_S)
@@ -60,6 +65,33 @@ class Downloading(Exception):
 def no_store() -> ObjectStoreFailed:
     problem = "this node has none, but the cluster keeps records in one: set --object-store"
     return ObjectStoreFailed("(none)", UNAVAILABLE, problem)
+
+
+class _Place(NamedTuple):
+    """One range of the table or the store in an object."""
+
+    key: str
+    suffix: str
+    number: int
+
+
+class _Cache:
+    """Ranges, evicted in the order of their arrival.  By last use, waiting readers would evict each other's newest ranges for ever."""
+
+    def __init__(self, range_size: int, size_max: int) -> None:
+        self.range_size = range_size
+        self.ranges: OrderedDict[_Place, bytes] = OrderedDict()
+        self._size, self._size_max = 0, size_max
+
+    def add(self, place: _Place, data: bytes) -> None:
+        self._size += len(data) - len(self.ranges.pop(place, b""))
+        self.ranges[place] = data
+        while self._size > self._size_max or len(self.ranges) > OBJECT_COUNT_MAX:
+            self._size -= len(self.ranges.popitem(last=False)[1])
+
+    def drop(self, key: str) -> None:
+        for place in [place for place in self.ranges if place.key == key]:
+            self._size -= len(self.ranges.pop(place))
 
 
 class _Download(NamedTuple):
@@ -76,11 +108,18 @@ class RemoteReads:
         self._store = store
         self.workers = StoreWorkers(make_worker, WORKER_COUNT)
         self._clock = clock
-        # Both by key and range number.  The least recently used range and the oldest download come first.
-        self._ranges: OrderedDict[tuple[str, int], bytes] = OrderedDict()
-        self._downloads: dict[tuple[str, int], _Download] = {}
-        # By key: how many bytes of the table were checked, with their checksum; the last error, with its time.
-        self._checked: OrderedDict[str, tuple[int, int]] = OrderedDict()
+        self._caches = {
+            STORE: _Cache(RANGE_SIZE, CACHE_SIZE),
+            TABLE: _Cache(TABLE_RANGE_SIZE, TABLE_CACHE_SIZE),
+        }
+        # The oldest comes first.
+        self._downloads: dict[_Place, _Download] = {}
+        # The range that a read lacked, by partition id and offset.  A Fetch repeats all its reads whenever any range arrives.
+        self._lacking: OrderedDict[tuple[int, int], _Place | None] = OrderedDict()
+        # When each partition was last read, by its id.
+        self._read_at: OrderedDict[int, float] = OrderedDict()
+        # By key: the objects whose tables were checked; the last error, with its time.
+        self._checked: OrderedDict[str, None] = OrderedDict()
         self._failures: OrderedDict[str, tuple[ObjectStoreFailed, float]] = OrderedDict()
         self._problem, self._problem_at = "", float("-inf")
         self.downloaded_size = self.failure_count = 0
@@ -93,103 +132,144 @@ class RemoteReads:
     def read(self, partition: Partition, offset: int, size_max: int) -> list[StoredBatch]:
         """Return batches of one archived segment, as `Segment.read` does.  Raises Downloading, ObjectStoreFailed."""
         assert partition.archive is not None
-        archived = partition.archive.segments[partition.archive.number_at(offset)]
-        return self.use(partition, archived, lambda segment: segment.read(offset, size_max))
+        wanted, size_max = (partition.partition_id, offset), min(size_max, READ_SIZE_MAX)
+        place = self._lacking.pop(wanted, None)
+        try:
+            if place is not None and self._is_pending(place):
+                raise self._waiting_for(place)
+            archived = partition.archive.segments[partition.archive.number_at(offset)]
+            return self.use(partition, archived, lambda each: each.read(offset, size_max), size_max)
+        except Downloading as downloading:
+            _remember(self._lacking, wanted, downloading.place, OBJECT_COUNT_MAX)
+            raise
+
+    def _is_pending(self, place: _Place) -> bool:
+        """Tell whether a range is on its way, or still waits for room."""
+        if place in self._downloads:
+            return True
+        return place not in self._caches[place.suffix].ranges and not self._may_download(place.key)
 
     def use(
-        self, partition: Partition, archived: ArchivedSegment, read: Callable[[Segment], Result]
+        self,
+        partition: Partition,
+        archived: ArchivedSegment,
+        read: Callable[[Segment], Result],
+        size: int = 0,
     ) -> Result:
-        """Run a short read of an archived segment.  Raises Downloading, ObjectStoreFailed."""
+        """Run a short read of an archived segment.  size: the bytes of store that it may need.  Raises Downloading, ObjectStoreFailed."""
         listing = archived.listing
         key = object_key(archived.cluster_id, partition.partition_id, listing)
         if self._store is None:
             raise self._failed(key, no_store())
+        _remember(self._read_at, partition.partition_id, self._clock.monotonic(), READER_COUNT_MAX)
+        is_first = True
+
+        def bytes_of(part: Part, position: int, wanted: int) -> bytes:
+            nonlocal is_first
+            if is_first and part.suffix == STORE:
+                # A segment reads its batches one by one.  Ask for all at once, or the first may be evicted before the last arrives.
+                is_first = False
+                self._read_ahead(key, part, self._require(key, part, position, max(size, wanted)))
+            return self._bytes(key, part, position, wanted)
+
         try:
-            self._check_table(key, archived)
-            return read(
-                remote_segment(key, listing, archived.ahead_s, partial(self._bytes, key, archived))
-            )
+            self._require_checked(key, listing)
+            return read(remote_segment(key, listing, archived.ahead_s, bytes_of))
         except CorruptBatch as error:
             # The next read downloads the object again, which an operator may have replaced by then.
             self._checked.pop(key, None)
-            for place in [place for place in self._ranges if place[0] == key]:
-                del self._ranges[place]
-            problem = f"the object {key} is damaged: {error.problem}"
-            raise self._failed(key, ObjectStoreFailed(self._store.url, DAMAGED, problem)) from None
+            for cache in self._caches.values():
+                cache.drop(key)
+            raise self._failed(key, _damaged(self._store, key, error.problem)) from None
 
-    def _check_table(self, key: str, archived: ArchivedSegment) -> None:
-        """Compare the table with the replicated checksum, once.  That proves that the object holds this very segment."""
-        table = parts_of(archived.listing)[0]
-        position, checksum = self._checked.pop(key, (0, 0))
-        try:
-            while position < table.size:
-                data = self._bytes(
-                    key, archived, table, position, min(RANGE_SIZE, table.size - position)
-                )
-                position, checksum = position + len(data), google_crc32c.extend(checksum, data)
-        finally:
-            _remember(self._checked, key, (position, checksum), OBJECT_COUNT_MAX)
-        if checksum != archived.listing.table_crc32c:
-            raise CorruptBatch(key, 0, "the checksum of its batch table is wrong")
+    def _require_checked(self, key: str, listing: SegmentListing) -> None:
+        if key not in self._checked:
+            place = _Place(key, TABLE, 0)
+            if place not in self._downloads and self._may_download(key):
+                done = self._start(place, _checked_table, self._store, key, listing)
+                done.add_done_callback(partial(self._table_checked, key))
+            raise self._waiting_for(place)
 
-    def _bytes(
-        self, key: str, archived: ArchivedSegment, part: Part, position: int, size: int
-    ) -> bytes:
-        object_size = sum(archived.listing.sizes)
-        first, last = position // RANGE_SIZE, (position + size - 1) // RANGE_SIZE
-        try:
-            ranges = [self._range(key, number, object_size) for number in range(first, last + 1)]
-        except Downloading:
-            self._read_ahead(key, part, range(first, last + 1 + AHEAD_COUNT), object_size)
-            raise
-        self._read_ahead(key, part, range(last + 1, last + 1 + AHEAD_COUNT), object_size)
-        views = [memoryview(each) for each in ranges]
-        views[-1] = views[-1][: position + size - last * RANGE_SIZE]
-        views[0] = views[0][position - first * RANGE_SIZE :]
+    def _table_checked(self, key: str, done: asyncio.Future[bytes]) -> None:
+        if not done.cancelled() and done.exception() is None:
+            _remember(self._checked, key, None, OBJECT_COUNT_MAX)
+
+    def _bytes(self, key: str, part: Part, position: int, size: int) -> bytes:
+        cache, numbers = self._caches[part.suffix], self._require(key, part, position, size)
+        start = position - part.position - numbers[0] * cache.range_size
+        views = [memoryview(cache.ranges[_Place(key, part.suffix, each)]) for each in numbers]
+        views[-1] = views[-1][: start + size - (len(views) - 1) * cache.range_size]
+        views[0] = views[0][start:]
         return b"".join(views)
 
-    def _range(self, key: str, number: int, object_size: int) -> bytes:
-        place, now = (key, number), self._clock.monotonic()
-        if (data := self._ranges.get(place)) is not None:
-            self._ranges.move_to_end(place)
-            return data
+    def _require(self, key: str, part: Part, position: int, size: int) -> range:
+        """Return the numbers of the ranges with these bytes of an object.  Raises Downloading unless all are cached."""
+        cache, start = self._caches[part.suffix], position - part.position
+        last = (min(start + size, part.size) - 1) // cache.range_size
+        numbers = range(start // cache.range_size, last + 1)
+        places = [_Place(key, part.suffix, number) for number in numbers]
+        missing = [place for place in places if place not in cache.ranges]
+        if not missing:
+            return numbers
+        new = [place for place in missing if place not in self._downloads]
+        if new and self._may_download(key):
+            for place in new:
+                self._download(place, part)
+            self._read_ahead(key, part, numbers)
+        raise self._waiting_for(missing[-1])
+
+    def _may_download(self, key: str) -> bool:
+        """Tell whether there is room for the downloads of one more read.  Raises the recent error of the object."""
         if (error := self._recent_failure(key)) is not None:
             raise ObjectStoreFailed(**error.fields())
-        if place not in self._downloads and len(self._downloads) < DOWNLOAD_COUNT_MAX:
-            self._download(key, number, object_size)
-        download = self._downloads.get(place) or next(iter(self._downloads.values()))
-        if now >= download.began_at + STALL_S:
-            assert self._store is not None
-            problem = f"it has not responded for {now - download.began_at:.0f} s"
-            raise self._failed(key, ObjectStoreFailed(self._store.url, UNAVAILABLE, problem))
-        raise Downloading(download.done)
+        return len(self._downloads) < DOWNLOAD_COUNT_MAX
 
-    def _read_ahead(self, key: str, part: Part, numbers: range, object_size: int) -> None:
+    def _waiting_for(self, place: _Place) -> Downloading | ObjectStoreFailed:
+        """Return what a read raises while it waits for a range, or for room to download it."""
+        download = self._downloads.get(place) or next(iter(self._downloads.values()))
+        waited_s = self._clock.monotonic() - download.began_at
+        if waited_s < STALL_S:
+            return Downloading(download.done, place)
+        assert self._store is not None
+        problem = f"it has not responded for {waited_s:.0f} s"
+        return self._failed(place.key, ObjectStoreFailed(self._store.url, UNAVAILABLE, problem))
+
+    def _read_ahead(self, key: str, part: Part, numbers: range) -> None:
+        """Download the ranges after these, as far as the partition's share of the cache allows."""
         if part.suffix != STORE or self._recent_failure(key):
             return
-        for number in numbers:
-            is_known = (key, number) in self._ranges or (key, number) in self._downloads
-            has_room = len(self._downloads) < WORKER_COUNT
-            if has_room and not is_known and number * RANGE_SIZE < object_size:
-                self._download(key, number, object_size)
+        cache, since = self._caches[STORE], self._clock.monotonic() - READER_KEPT_S
+        reader_count = sum([read_at >= since for read_at in self._read_at.values()])
+        # The other half holds ranges that were read already.
+        share = CACHE_SIZE // 2 // RANGE_SIZE // reader_count - len(numbers)
+        for number in range(numbers.stop, numbers.stop + min(share, WORKER_COUNT)):
+            place = _Place(key, STORE, number)
+            is_new = place not in cache.ranges and place not in self._downloads
+            if is_new and len(self._downloads) < WORKER_COUNT and number * RANGE_SIZE < part.size:
+                self._download(place, part)
 
-    def _download(self, key: str, number: int, object_size: int) -> None:
+    def _download(self, place: _Place, part: Part) -> None:
         assert self._store is not None
-        position = number * RANGE_SIZE
-        size = min(RANGE_SIZE, object_size - position)
-        done = self.workers.submit(self._store.get, key, position, size)
-        done.add_done_callback(partial(self._arrived, key, number))
-        self._downloads[key, number] = _Download(done, self._clock.monotonic())
+        range_size = self._caches[part.suffix].range_size
+        start = place.number * range_size
+        size = min(range_size, part.size - start)
+        self._start(place, self._store.get, place.key, part.position + start, size)
 
-    def _arrived(self, key: str, number: int, done: asyncio.Future[bytes]) -> None:
-        del self._downloads[key, number]
+    def _start(self, place: _Place, get: Callable[..., bytes], *args: Any) -> asyncio.Future[bytes]:
+        done = self.workers.submit(get, *args)
+        done.add_done_callback(partial(self._arrived, place))
+        self._downloads[place] = _Download(done, self._clock.monotonic())
+        return done
+
+    def _arrived(self, place: _Place, done: asyncio.Future[bytes]) -> None:
+        del self._downloads[place]
         try:
             data = done.result()
         except ObjectStoreFailed as error:
-            self._failed(key, error)
+            self._failed(place.key, error)
         else:
             self.downloaded_size += len(data)
-            _remember(self._ranges, (key, number), data, RANGE_COUNT_MAX)
+            self._caches[place.suffix].add(place, data)
 
     def _recent_failure(self, key: str) -> ObjectStoreFailed | None:
         error, failed_at = self._failures.get(key, (None, 0.0))
@@ -204,6 +284,20 @@ class RemoteReads:
             logger.warning("cannot read archived records, and clients retry problem=%s", error)
             self._problem, self._problem_at = str(error), now
         return error
+
+
+def _checked_table(store: ObjectStore, key: str, listing: SegmentListing) -> bytes:
+    """Return the first range of a table.  Blocks.  Its replicated checksum proves that the object holds this very segment."""
+    first, checksum = b"", 0
+    for chunk in read_chunks(store, key, parts_of(listing)[0].size):
+        first, checksum = first or chunk[:TABLE_RANGE_SIZE], google_crc32c.extend(checksum, chunk)
+    if checksum != listing.table_crc32c:
+        raise _damaged(store, key, "the checksum of its batch table is wrong")
+    return first
+
+
+def _damaged(store: ObjectStore, key: str, problem: str) -> ObjectStoreFailed:
+    return ObjectStoreFailed(store.url, DAMAGED, f"the object {key} is damaged: {problem}")
 
 
 Key = TypeVar("Key")

@@ -89,7 +89,8 @@ class Searches:
         )
         offset = row.base_offset
         while offset < listing.next_offset:
-            batches = await self._use(partition, archived, methodcaller("read", offset, STEP_SIZE))
+            read = methodcaller("read", offset, STEP_SIZE)
+            batches = await self._use(partition, archived, read, STEP_SIZE)
             found = await self._worker.submit(_first_of, batches, timestamp_ms, start)
             if found is not None:
                 return found
@@ -97,11 +98,15 @@ class Searches:
         return None
 
     async def _use(
-        self, partition: Partition, archived: ArchivedSegment, read: Callable[[Segment], Result]
+        self,
+        partition: Partition,
+        archived: ArchivedSegment,
+        read: Callable[[Segment], Result],
+        size: int = 0,
     ) -> Result:
         while True:
             try:
-                return self._remote.use(partition, archived, read)
+                return self._remote.use(partition, archived, read, size)
             except Downloading as downloading:
                 await downloading.wait()
 
