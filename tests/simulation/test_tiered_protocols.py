@@ -154,3 +154,19 @@ def test_python_client_names_the_cause_when_it_gives_up() -> None:
                 await client.read(0, topic=EVENTS.topic)
 
     simulated(story, store)
+
+
+def test_fetch_session_returns_a_cold_partition_when_it_has_arrived() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        _, connection = await archived(cluster)
+        cluster.is_store_hanging = True
+        opened = await call(connection, "Fetch", 12, **fetching(COLD | HOT), session_epoch=0)
+        session = {"session_id": opened["session_id"], "min_bytes": 1, "max_wait_ms": 1000}
+        silent = await call(connection, "Fetch", 12, **fetching({}), **session, session_epoch=1)
+        assert (silent["error_code"], silent["responses"]) == (0, [])
+        cluster.is_store_hanging = False
+        await asyncio.sleep(1)
+        later = await call(connection, "Fetch", 12, **fetching({}), **session, session_epoch=2)
+        assert later["responses"][0]["partitions"][0]["records"]
+
+    simulated(story, FaultyStore())

@@ -78,7 +78,7 @@ def test_history_outlives_the_local_files_and_the_cluster(
         assert await asyncio.to_thread(kafka_read, address) == VALUES
         page = Api(survivor.console_url).get("topics/events/records", time_ms=1, limit=5)
         assert [each["value"]["size"] for each in page["records"]] == list(map(len, VALUES[:5]))
-        assert (page["from_offset"], page["start_offset"]) == (0, 0)
+        assert (page["from_offset"], page["start_offset"]) == ("0", "0")
         cluster.kill()
         old = set(store.list(""))
         assert len(old) == 9
