@@ -12,6 +12,7 @@ import asyncio
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -193,4 +194,6 @@ def cost(bench: Bench) -> list[Figure]:
 SECTIONS = {each.__name__: each for each in (history, cost)}
 
 if __name__ == "__main__":
+    # The disks must be unmounted, also after a time limit.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     run(__doc__, SECTIONS)

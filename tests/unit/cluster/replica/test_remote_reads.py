@@ -37,7 +37,7 @@ class SlowWorker:
 
 
 async def read_in_turns(partition_count: int, batch_size: int) -> tuple[float, float]:
-    """Read a segment of each partition as Fetch does.  Return the bytes downloaded for each byte read, and the unscaled MiB a virtual second."""
+    """Read a segment of each partition as Fetch does.  Return the downloads for each byte read, and the rate in MIB a second."""
     disk, loop = SimulatedDisk(), asyncio.get_running_loop()
     log = Log.create(disk, "/log", SegmentLimits(8 * MIB, 1 << 20))
     while not log.sealed_above(0):
