@@ -116,6 +116,8 @@ def test_kafka_clients_tell_the_archive_from_the_local_part() -> None:
         (directory,) = (await call(connection, "DescribeLogDirs", 4, topics=topics))["results"]
         assert directory["topics"][0]["partitions"][0]["partition_size"] // len(VALUE) == 1
         assert log.topic(EVENTS.topic).size // len(VALUE) == 10
+        await log.trim_topic(EVENTS, 9)
+        assert [await offset_at(connection, each) for each in (-5, -6)] == [(0, -1), (0, 9)]
 
     simulated(story, FaultyStore())
 

@@ -91,7 +91,8 @@ async def _find(
     if timestamp == LAST_ARCHIVED:
         return 0, UNKNOWN, extent.archived_end - 1
     if timestamp == FIRST_UNARCHIVED:
-        return 0, UNKNOWN, extent.archived_end or UNKNOWN
+        is_tiered = context.log.settings(topic).tiering is not None
+        return 0, UNKNOWN, max(extent.archived_end, extent.start_offset) if is_tiered else UNKNOWN
     if timestamp == LATEST:
         latest = await context.log.latest_record(log)
         if latest.timestamp_ms is None or (not uncommitted and latest.offset >= end):
