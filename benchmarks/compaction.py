@@ -12,6 +12,7 @@ import re
 import time
 from collections.abc import Awaitable, Iterator
 from contextlib import AbstractContextManager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import grpc
@@ -48,7 +49,7 @@ def blocks(count: int, key_count: int, value_size: int) -> Iterator[bytes]:
     keys = np.ndarray(BATCH_COUNT, "<u8", frames, offset=10, strides=(len(frames) // BATCH_COUNT,))
     for first in range(0, count, BATCH_COUNT):
         keys[:] = np.arange(first, first + BATCH_COUNT) % key_count
-        yield Block(model.attributes, crc32c(frames), model.lengths, bytes(frames)).encode()
+        yield replace(model, data_crc32c=crc32c(frames), frames=bytes(frames)).encode()
 
 
 def write(cluster: BenchCluster, topic: str, count: int, key_count: int, value_size: int) -> None:

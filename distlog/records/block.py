@@ -28,6 +28,8 @@ from distlog.errors import InvalidRequest
 HEADER = struct.Struct("<IHHII")
 PREFIX = struct.Struct("<Q")
 PREFIX_SIZE = 8
+# The first bytes of a prefix are also its length, as both are little-endian.
+LENGTH_SIZE = 4
 # Attribute bit 0: the records are serialized `log.v1.Record` messages (key, headers, value), not plain values.
 ATTRIBUTE_STRUCTURED = 1
 # Attribute bit 1: each frame is a Kafka record batch of magic 2.
@@ -61,27 +63,30 @@ def crc32c(data: bytes | bytearray | memoryview) -> int:
 crc32c_of_bytes: Callable[[bytes], int] = google_crc32c.value
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+# Not frozen, and without NumPy for a single frame: both cost more than all other work on a small block.
+@dataclass(slots=True, eq=False)
 class Block:
-    """One checked batch: `frames` has exactly the frames in `lengths`, and their checksum is `data_crc32c`."""
+    """One checked batch: `frames` has exactly the frames in `lengths`, and their checksum is `data_crc32c`.  It never changes."""
 
     attributes: int
     data_crc32c: int
-    # Size of each frame's data in bytes, uint32, shape (frame_count,), frame_count >= 1.
-    lengths: npt.NDArray[np.uint32]
+    # The number of offsets.
+    record_count: int
+    # The encoded `lengths`: at least one.
+    packed_lengths: bytes
     # For a large block, a view of the decoded bytes, which keeps them in memory.
     frames: bytes | memoryview
     # Number of offsets in each frame of Kafka batches; empty if each frame has one.
     offset_counts: tuple[int, ...] = ()
 
     @property
-    def record_count(self) -> int:
-        """Return the number of offsets in the block."""
-        return sum(self.offset_counts) if self.offset_counts else len(self.lengths)
+    def lengths(self) -> npt.NDArray[np.uint32]:
+        """Return the size of each frame's data in bytes."""
+        return np.frombuffer(self.packed_lengths, dtype="<u4")
 
     @property
     def frame_count(self) -> int:
-        return len(self.lengths)
+        return len(self.packed_lengths) // LENGTH_SIZE
 
     @property
     def size(self) -> int:
@@ -91,7 +96,7 @@ class Block:
     @property
     def encoded_size(self) -> int:
         """Return the size of the result of `encode`."""
-        return HEADER.size + 4 * len(self.lengths) + len(self.frames)
+        return HEADER.size + len(self.packed_lengths) + len(self.frames)
 
     @classmethod
     def from_records(cls, records: Sequence[bytes], attributes: int = 0) -> Block:
@@ -99,20 +104,20 @@ class Block:
         assert records, "a block holds at least one record"
         if len(records) == 1:
             frames = PREFIX.pack(len(records[0])) + records[0]
-        else:
-            parts: list[bytes] = [b""] * (2 * len(records))
-            parts[0::2] = [PREFIX.pack(len(record)) for record in records]
-            parts[1::2] = records
-            frames = b"".join(parts)
+            return cls(attributes, crc32c(frames), 1, frames[:LENGTH_SIZE], frames)
+        parts: list[bytes] = [b""] * (2 * len(records))
+        parts[0::2] = [PREFIX.pack(len(record)) for record in records]
+        parts[1::2] = records
+        frames = b"".join(parts)
         lengths = np.fromiter(map(len, records), dtype="<u4", count=len(records))
-        return cls(attributes, crc32c(frames), lengths, frames)
+        return cls(attributes, crc32c(frames), len(records), lengths.tobytes(), frames)
 
     @classmethod
     def from_kafka(cls, batch: bytes | memoryview) -> Block:
         """Frame a Kafka record batch.  The caller must have checked it, including its records."""
         frames = b"".join((PREFIX.pack(len(batch)), batch))
-        lengths = np.array([len(batch)], dtype="<u4")
-        return cls(ATTRIBUTE_KAFKA, crc32c(frames), lengths, frames, (kafka_offset_count(frames),))
+        count, length = kafka_offset_count(frames), frames[:LENGTH_SIZE]
+        return cls(ATTRIBUTE_KAFKA, crc32c_of_bytes(frames), count, length, frames, (count,))
 
     @classmethod
     def join(cls, blocks: Sequence[Block]) -> Block:
@@ -125,9 +130,10 @@ class Block:
             return first
         assert all(block.attributes == first.attributes for block in blocks), "attributes differ"
         frames = b"".join([block.frames for block in blocks])
-        lengths = np.concatenate([block.lengths for block in blocks])
+        lengths = b"".join([block.packed_lengths for block in blocks])
+        record_count = sum([block.record_count for block in blocks])
         offset_counts = tuple(chain.from_iterable(block.offset_counts for block in blocks))
-        return cls(first.attributes, crc32c(frames), lengths, frames, offset_counts)
+        return cls(first.attributes, crc32c(frames), record_count, lengths, frames, offset_counts)
 
     @classmethod
     def decode(cls, data: bytes | memoryview, *, known: int = ATTRIBUTE_STRUCTURED) -> Block:
@@ -148,10 +154,10 @@ class Block:
         if record_count == 0:
             raise InvalidRequest(field="block", problem="holds no record")
         frame_count = 1 if attributes & ATTRIBUTE_KAFKA else record_count
-        frames_start = HEADER.size + 4 * frame_count
+        frames_start = HEADER.size + LENGTH_SIZE * frame_count
         if len(view) != frames_start + frames_size:
             raise InvalidRequest(field="block", problem="its size is not what its header says")
-        lengths = np.frombuffer(view, dtype="<u4", count=frame_count, offset=HEADER.size)
+        lengths = bytes(view[HEADER.size : frames_start])
         frames: bytes | memoryview = view[frames_start:]
         if frames_size < VIEW_SIZE_MIN:
             frames = bytes(frames)
@@ -164,12 +170,12 @@ class Block:
                 field="block", problem="its checksum is wrong: it was changed on its way"
             )
         if not attributes & ATTRIBUTE_KAFKA:
-            return cls(attributes, data_crc32c, lengths, frames)
-        is_batch = attributes == ATTRIBUTE_KAFKA and lengths[0] >= KAFKA_HEADER_SIZE
+            return cls(attributes, data_crc32c, record_count, lengths, frames)
+        is_batch = attributes == ATTRIBUTE_KAFKA and frames_size >= PREFIX_SIZE + KAFKA_HEADER_SIZE
         if not is_batch or kafka_offset_count(frames) != record_count:
             problem = f"it is not a Kafka record batch of {record_count} offsets"
             raise InvalidRequest(field="block", problem=problem)
-        return cls(attributes, data_crc32c, lengths, frames, (record_count,))
+        return cls(attributes, data_crc32c, record_count, lengths, frames, (record_count,))
 
     def encode(self) -> bytes:
         """Return the encoded block.  The top of this file describes the format."""
@@ -181,7 +187,7 @@ class Block:
         header = HEADER.pack(
             self.record_count, self.attributes, 0, self.data_crc32c, len(self.frames)
         )
-        return header, self.lengths.tobytes(), self.frames
+        return header, self.packed_lengths, self.frames
 
     def records(self) -> Iterator[bytes]:
         """Yield the data of each frame: a record or a Kafka batch."""
@@ -189,7 +195,7 @@ class Block:
 
     def kafka_timestamp_ms(self) -> int:
         """Return the greatest timestamp in the Kafka batches, as their producers set it."""
-        if len(self.lengths) == 1:
+        if len(self.packed_lengths) == LENGTH_SIZE:
             return kafka_timestamp_ms(self.frames)
         return int(kafka_timestamps(self.frames, frame_positions(self.lengths)).max())
 
@@ -233,13 +239,13 @@ def frame_positions(lengths: npt.NDArray[np.uint32]) -> npt.NDArray[np.uint64]:
     return positions
 
 
-def frames_match(frames: bytes | memoryview, lengths: npt.NDArray[np.uint32]) -> bool:
-    """Tell whether `frames` has exactly one frame for each of `lengths`, including prefixes."""
-    count = len(lengths)
-    if count == 1:
-        length = int(lengths[0])
+def frames_match(frames: bytes | memoryview, packed_lengths: bytes) -> bool:
+    """Tell whether `frames` has exactly one frame for each of the lengths, including prefixes."""
+    if len(packed_lengths) == LENGTH_SIZE:
+        length = int.from_bytes(packed_lengths, "little")
         return len(frames) == length + PREFIX_SIZE and PREFIX.unpack_from(frames)[0] == length
-    if int(lengths.sum(dtype=np.uint64)) + PREFIX_SIZE * count != len(frames):
+    lengths = np.frombuffer(packed_lengths, dtype="<u4")
+    if int(lengths.sum(dtype=np.uint64)) + PREFIX_SIZE * len(lengths) != len(frames):
         return False
     # View the frames as a number at every byte.  Then each record needs one look-up, at the start of its frame.
     numbers = np.ndarray(len(frames) - PREFIX_SIZE + 1, dtype="<u8", buffer=frames, strides=(1,))

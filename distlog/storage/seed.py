@@ -125,7 +125,7 @@ class SeedSegment:
             frames = self._frames(row)
             positions = self.positions[first : first + row.record_count + 1]
             lengths = np.diff(positions) - np.uint64(PREFIX_SIZE)
-            if not frames_match(frames, lengths.astype(np.uint32)):
+            if not frames_match(frames, lengths.astype("<u4").tobytes()):
                 problem = "a record's prefix has changed while it was read"
                 raise CorruptBatch(path=self.path, position=row.position, problem=problem)
             yield row._replace(data_crc32c=crc32c(frames)), frames, positions[:-1]

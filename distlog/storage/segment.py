@@ -132,7 +132,7 @@ class Segment:
     def has_room(self, block: Block, limits: SegmentLimits) -> bool:
         """Tell whether `block` belongs in this segment.  An empty segment takes any block."""
         record_count = self.next_offset - self.base_offset
-        frame_count = len(block.lengths)
+        frame_count = block.frame_count
         added_count = block.record_count if block.offset_counts else frame_count
         return not record_count or (
             self.store_size + len(block.frames) <= limits.store_size_max
@@ -146,7 +146,7 @@ class Segment:
         assert active is not None, "only the active segment is written"
         files = active.open()
         frames, next_offset, position = block.frames, self.next_offset, files.store.size
-        record_count = frame_count = len(block.lengths)
+        record_count = frame_count = block.frame_count
         unindexed_count, ahead_s = self.unindexed_count, self.ahead_s
         if block.attributes & ATTRIBUTE_KAFKA:
             record_count = block.record_count
@@ -389,9 +389,9 @@ class Segment:
 
 def _index_rows(block: Block, offset: int, position: int) -> bytes:
     """Return the index rows of a block: the first offset of each frame, and its position in the store."""
-    if len(block.lengths) == 1:
+    if block.frame_count == 1:
         return INDEX_ROW.pack(offset, position)
-    rows = np.empty((len(block.lengths) + 1, 2), dtype="<u8")
+    rows = np.empty((block.frame_count + 1, 2), dtype="<u8")
     rows[0] = offset, position
     rows[1:, 0] = block.offset_counts or 1
     rows[1:, 1] = block.lengths

@@ -8,7 +8,6 @@ from typing import Any
 
 import grpc
 import grpc.aio
-import numpy as np
 import pytest
 
 from distlog import errors
@@ -272,9 +271,8 @@ def test_largest_batch_fits_into_a_message() -> None:
     async def body(server: Serving) -> None:
         # Empty records have the most length prefixes for their size.
         count = server_limits.batch_size_max // 8
-        lengths = np.zeros(count, dtype="<u4")
         frames = bytes(8 * count)
-        block = Block(0, crc32c(frames), lengths, frames)
+        block = Block(0, crc32c(frames), count, bytes(4 * count), frames)
         sent = log_pb2.ProduceBatchRequest(block=block.encode())
         (response,) = [each async for each in server.log.ProduceBatch(iter([sent]))]
         assert response.record_count == count
