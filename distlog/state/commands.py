@@ -14,6 +14,8 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from msgspec import Struct
+
 from distlog.errors import EntryCorrupt, EntryUnknown, InvalidRequest
 from distlog.records.block import ATTRIBUTES_KNOWN, Block
 from distlog.records.block import HEADER as BLOCK_HEADER
@@ -189,8 +191,8 @@ ANY_PREVIOUS_OFFSET = (1 << 64) - 1
 KAFKA_SEQUENCE_COUNT = 1 << 31
 
 
-@dataclass(frozen=True, slots=True)
-class ProducerStamp:
+# Each append creates the next two on every node, and a frozen dataclass takes ten times as long for that.
+class ProducerStamp(Struct, frozen=True, gc=False):
     """Identifies an append by its producer, epoch and sequence.  Sequences start at 0 in each epoch and partition."""
 
     producer_id: int
@@ -207,8 +209,7 @@ class ProducerStamp:
         return self.sequence + 1
 
 
-@dataclass(frozen=True, slots=True)
-class Append:
+class Append(Struct, frozen=True):
     """Append a block's records to the partition with this id."""
 
     partition_id: int

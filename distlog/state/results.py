@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from msgspec import Struct
+
 from distlog.errors import DistlogError
 from distlog.storage.retention import Retention
 
 
-@dataclass(frozen=True, slots=True)
-class AppendResult:
+class AppendResult(Struct, frozen=True, gc=False):
     """The records have the offsets [base_offset, base_offset + record_count)."""
 
     base_offset: int

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.replicated_log import ReplicatedLog
@@ -229,7 +229,7 @@ def only_windows_fence(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def lax(table: TransactionTable, stamp: ProducerStamp, partition_id: int) -> Any:
         row = table.by_producer(stamp.producer_id)
-        return check(table, replace(stamp, epoch=row.epoch) if row else stamp, partition_id)
+        return check(table, structs.replace(stamp, epoch=row.epoch) if row else stamp, partition_id)
 
     monkeypatch.setattr(TransactionTable, "check_append", lax)
     monkeypatch.setattr(TransactionCoordinator, "check_producer", lambda *_: None)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+import msgspec
 import numpy as np
 import numpy.typing as npt
 
@@ -269,6 +270,14 @@ def command_json(command: Command) -> dict[str, Any]:
     if isinstance(command, Atomic):
         parts = [command_json(part) for part in command.parts]
         return fields | {"parts": parts, "previous_offsets": command.previous_offsets}
+    if isinstance(command, Append):
+        return fields | {
+            "topic_id": command.partition_id,
+            "record_count": command.block.record_count,
+            "size": command.block.size,
+            "producer": command.producer and msgspec.structs.asdict(command.producer),
+            "expected_offset": command.expected_offset,
+        }
     if isinstance(command, SetUser):
         # The keys would allow to guess passwords.
         mechanisms = [each.mechanism.sasl_name for each in command.user.credentials]

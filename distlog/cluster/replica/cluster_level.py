@@ -77,11 +77,12 @@ NEGATIVE_OFFSETS = Need(NEGATIVE_OFFSETS_LEVEL, "Negative committed offsets")
 def need_of(command: Command) -> Need:
     """Return the level that the cluster must have before `command` is applied."""
     match command:
-        case Append(expected_offset=int()):
-            return CONDITIONS
-        case Append(block=block, producer=stamp):
-            if block.attributes & ATTRIBUTE_KAFKA:
+        case Append():
+            if command.expected_offset is not None:
+                return CONDITIONS
+            if command.block.attributes & ATTRIBUTE_KAFKA:
                 return KAFKA_BATCHES
+            stamp = command.producer
             return KAFKA_PRODUCERS if stamp is not None and stamp.is_kafka else NOTHING_NEW
         case Atomic() | CommitOffsets(only_forward=True):
             return ATOMIC_WRITES

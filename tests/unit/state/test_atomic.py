@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
+from msgspec import structs
 
 from distlog.errors import InvalidRequest, OffsetMismatch, OutOfSequence, TopicNotFound
 from distlog.records.block import Block
@@ -65,7 +64,7 @@ def test_repeated_partition_or_second_producer_is_refused(replica: Replica, seco
 
 
 def test_earlier_append_of_the_entry_fails_the_condition(replica: Replica) -> None:
-    command = Atomic((append(DEFAULT), replace(append(ORDERS), expected_offset=0)))
+    command = Atomic((append(DEFAULT), structs.replace(append(ORDERS), expected_offset=0)))
     _, result = replica.apply(append(ORDERS, 0, OTHER_PRODUCER), command)
     assert isinstance(result, OffsetMismatch)
     assert counts(replica) == (0, 1)

@@ -10,6 +10,7 @@ from random import Random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 
 from distlog.errors import CorruptCheckpoint, DiskFailed, FormatUnsupported, StorageFull
 from distlog.records.block import crc32c
@@ -406,7 +407,7 @@ def busy_replica() -> Replica:
         replica.apply(
             append(b"%d" % number),
             append(b"a" * 2000, b"b", partition_id=orders.topic_id),
-            append(b"p%d" % number, stamp=replace(producer, sequence=number)),
+            append(b"p%d" % number, stamp=structs.replace(producer, sequence=number)),
             timestamp_ms=number,
         )
     return replica

@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from distlog.errors import (
     CorruptCheckpoint,
@@ -182,7 +183,7 @@ def test_append_needs_an_open_transaction_and_its_flag() -> None:
     append = state.batch(producer, FIRST, b"value")
     assert isinstance(state.apply(append), TransactionStateInvalid)
     state.apply(BeginTransaction(producer))
-    plain = replace(append, producer=ProducerStamp(producer.producer_id, 0, 0, True))
+    plain = structs.replace(append, producer=ProducerStamp(producer.producer_id, 0, 0, True))
     assert isinstance(state.apply(plain), TransactionStateInvalid)
     assert [state.apply(append).duplicate for _ in range(2)] == [False, True]
 
