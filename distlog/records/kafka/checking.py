@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from distlog.records.block import crc32c
@@ -53,12 +54,14 @@ COPIED_SIZE_MAX = 32 << 10
 TIMESTAMP_MAX = 1 << 62
 # A record without key, value and headers.
 RECORD_SIZE_MIN = 7
-KEY_AND_VALUE = range(2)
+# Up to this count, `greatest_delta` is faster than NumPy, whose calls alone take as long.
+FEW_COUNT_MAX = 400
 # The largest that a number of two bytes can be, with its sign.
 NUMBER_MAX = (1 << 14) - 1
 
 
-class CheckedBatch(NamedTuple):
+@dataclass(slots=True)
+class CheckedBatch:
     """A record batch that every Kafka client can read, with fields of its header."""
 
     # The bytes to store: those that were checked, or a copy with the right greatest timestamp.
@@ -191,7 +194,7 @@ def _check_records(
     if record_count * RECORD_SIZE_MIN > len(data) - position:
         problem = f"its {len(data) - position} bytes of records cannot be {record_count} records"
         raise BatchMalformed(problem)
-    if record_count < COLUMNS_COUNT_MIN and rules is None:
+    if record_count <= FEW_COUNT_MAX and rules is None:
         delta = greatest_delta(data, position, record_count)
         if delta is not None:
             return first_timestamp + delta
@@ -230,43 +233,50 @@ def greatest_delta(data: bytes | memoryview, position: int, record_count: int) -
     This reads only the usual records: numbers of one or two bytes, and no headers.  It is one long function because every single record
     passes it.
     """
-    greatest = 0
+    greatest = signs = 0
     try:
-        for number in range(record_count):
-            # In each number, the lowest bit is the sign, and the highest bit of a byte says whether another one follows.
+        # In each number, the lowest bit is the sign, and the highest bit of a byte says whether another one follows.
+        for expected in range(0, 2 * record_count, 2):
             size = data[position]
-            position += 1
             if size > 127:
+                position += 1
                 size += (data[position] << 7) - 128
-                position += 1
-            end = position + (size >> 1)
-            attributes, delta = data[position], data[position + 1]
-            position += 2
+            last = position + (size >> 1)
+            attributes, delta = data[position + 1], data[position + 2]
             if delta > 127:
-                delta += (data[position] << 7) - 128
                 position += 1
-            if attributes > ATTRIBUTES_MAX or data[position] != number << 1:
+                delta += (data[position + 2] << 7) - 128
+            if delta > greatest:
+                greatest = delta
+            offset = data[position + 3]
+            if offset > 127:
+                position += 1
+                offset += (data[position + 3] << 7) - 128
+            position += 4
+            key = data[position]
+            if key > 127:
+                position += 1
+                key += (data[position] << 7) - 128
+            elif key == NULL:
+                key = 0
+            position += 1 + (key >> 1)
+            value = data[position]
+            if value > 127:
+                position += 1
+                value += (data[position] << 7) - 128
+            elif value == NULL:
+                value = 0
+            position += 1 + (value >> 1)
+            # The last byte is the number of headers.
+            if position != last or data[last] or offset != expected or attributes > ATTRIBUTES_MAX:
                 return None
-            greatest = max(greatest, delta >> 1)
+            signs |= size | delta | key | value
             position += 1
-            signs = size | delta
-            for _ in KEY_AND_VALUE:
-                field = data[position]
-                position += 1
-                if field == NULL:
-                    continue
-                if field > 127:
-                    field += (data[position] << 7) - 128
-                    position += 1
-                signs |= field
-                position += field >> 1
-            # A negative number, one of more than two bytes, or a header.
-            if signs & 1 or signs > NUMBER_MAX or data[position] or position + 1 != end:
-                return None
-            position = end
     except IndexError:
         return None
-    return greatest if position == len(data) else None
+    # No number is negative, or has more than two bytes.
+    is_usual = not signs & 1 and signs <= NUMBER_MAX
+    return greatest >> 1 if is_usual and position == len(data) else None
 
 
 def _with_greatest_timestamp(batch: bytes | memoryview, greatest_timestamp: int) -> bytes:
