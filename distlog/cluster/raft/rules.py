@@ -233,11 +233,11 @@ class CaughtUp:
 
 
 class CommitGate:
-    """Holds back each follower's newest acknowledgement until the leader's own copy of the entries is durable.
+    """Counts a follower's acknowledgement only as far as the leader's own copy of the entries is durable.
 
     pysyncobj counts the leader's copy at once.  With one follower's acknowledgement it would commit entries that are durable on only one
-    disk of three.  A commit needs at least one follower's acknowledgement, so it is enough to delay those.  The gate releases them after
-    the leader's fsync, or with durability OS after its write.
+    disk of three.  A commit needs at least one follower's acknowledgement, so it is enough to delay those.  An acknowledgement covers all
+    earlier entries, so the gate releases it piece by piece: after each of the leader's fsyncs, or with durability OS after each write.
     """
 
     def __init__(self) -> None:
@@ -245,25 +245,20 @@ class CommitGate:
         self._held: dict[str, AppendReply] = {}
 
     def admit(self, voter: str, reply: AppendReply, acknowledgeable_index: int) -> AppendReply:
-        """Return the reply to deliver now.  If it is ahead of `acknowledgeable_index`, hold it and return a copy without `success`."""
+        """Return the reply to deliver now.  If it is ahead of `acknowledgeable_index`, hold it and return a copy that ends there."""
         if not reply.success or reply.next_index - 1 <= acknowledgeable_index:
             return reply
         held = self._held.get(voter)
         if held is None or held.next_index <= reply.next_index:
-            self._held[voter] = msgspec.structs.replace(reply, reset=False)
-        # The reply still shows that the voter is alive.
-        return msgspec.structs.replace(reply, success=False)
+            self._held[voter] = reply
+        return msgspec.structs.replace(reply, next_index=acknowledgeable_index + 1)
 
     def release(self, acknowledgeable_index: int) -> list[tuple[str, AppendReply]]:
-        """Remove and return the held acknowledgements up to `acknowledgeable_index`."""
-        ready = [
-            (voter, reply)
-            for voter, reply in self._held.items()
-            if reply.next_index - 1 <= acknowledgeable_index
+        """Return the held acknowledgements as far as `acknowledgeable_index`, and keep those that go further."""
+        held, self._held = self._held, {}
+        return [
+            (voter, self.admit(voter, each, acknowledgeable_index)) for voter, each in held.items()
         ]
-        for voter, _ in ready:
-            del self._held[voter]
-        return ready
 
     def drop(self, voter: str) -> None:
         """Forget a voter whose connection is gone."""

@@ -9,7 +9,7 @@ import pytest
 
 from distlog.cluster.raft import messages
 from distlog.cluster.raft.messages import AppendEntries, AppendReply, VoteReply
-from distlog.cluster.raft.rules import ConsensusViolated, complete_rules
+from distlog.cluster.raft.rules import CommitGate, ConsensusViolated, complete_rules
 from distlog.cluster.raft.voter import RestorePoint
 from distlog.state.commands import ENTRY_TYPE_OPAQUE, HIGHEST_LEVEL
 from tests.support.election_schedules import (
@@ -56,6 +56,15 @@ def test_v01_leader_counts_itself_after_fsync() -> None:
     cluster["a"].sync()
     cluster.tick("a")
     assert cluster.acknowledged() == [b"z"]
+
+
+def test_v01_leader_commits_what_it_has_synced_while_followers_are_ahead() -> None:
+    gate = CommitGate()
+    ahead = AppendReply(sender_term=1, number=1, next_index=10, success=True, reset=False)
+    assert gate.admit("b", ahead, 5).next_index == 6
+    assert [reply.next_index for _, reply in gate.release(7)] == [8]
+    assert gate.release(12) == [("b", ahead)]
+    assert gate.release(13) == []
 
 
 def test_v01_without_commit_gate_leader_acks_early() -> None:
