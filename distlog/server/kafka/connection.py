@@ -98,6 +98,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._produce_count = 0
         # The next request begins after the response to the last one.
         self._awaits_responses = False
+        # A call of `flush` is scheduled.
+        self._is_flush_due = False
         # The next request begins after its end.
         self._task: asyncio.Task[None] | None = None
         # The request ends if its client disconnects, so the node reads the connection until the next bytes come.
@@ -257,7 +259,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         assert self._caller is not None, "a connection that is not made sends nothing"
         if self._is_bare:
             frame = with_header(frame)
-        request = Request(frame, APIS, self._caller, self._loop.time(), self.flush)
+        request = Request(frame, APIS, self._caller, self._loop.time(), self._responded)
         api, size, requests = request.api, request.size, self._requests
         if requests and api.handle is not None:
             self._awaits_responses = True
@@ -392,9 +394,18 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     # --- Responses -------------------------------------------------------------------------------
 
+    def _responded(self) -> None:
+        """Send a lone response at once.  Pipelined requests usually end together, and their responses then share one write."""
+        if len(self._requests) == 1:
+            self.flush()
+        elif not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self.flush)
+
     def flush(self) -> None:
         """Send the responses that are next in order."""
         requests, transport = self._requests, self._transport
+        self._is_flush_due = False
         if self._is_closed:
             return
         ready: list[bytes | memoryview] = []
