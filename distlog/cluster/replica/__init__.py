@@ -2,6 +2,7 @@
 
     replicated_log      the entry point for services: append, read, wait, change topics
       proposals         packs waiting commands into entries, and returns their results
+      gathering         how long those commands wait for others
       replica           the loop: receive, propose, tick, sync, apply
         members         adds, promotes and removes members, one change at a time
         checkpoints     writes checkpoints, compacts the journal, and recovers at startup

@@ -25,6 +25,7 @@ from distlog.cluster.raft.space import (
     Space,
 )
 from distlog.cluster.replica.cluster_level import ClusterLevel
+from distlog.cluster.replica.gathering import Gathering
 from distlog.errors import (
     DescriptorsExhausted,
     DistlogError,
@@ -53,6 +54,7 @@ from distlog.errors import (
     UpgradeNeeded,
     UserNotFound,
 )
+from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.records.partitions import TopicPartition
 from distlog.state.archive import ArchiveSegment, TrimLocal
 from distlog.state.cleaning_commands import AbandonCleaning, CleaningCommand, FinishCleaning
@@ -82,11 +84,8 @@ ENTRY_SIZE_TARGET = 1 << 20
 # A lone append is proposed at once.  Later ones wait for the entry in flight, and then share one entry and its fsyncs, which makes each
 # cheaper.  Once this many bytes are queued they no longer wait, because their own transfer time dominates.
 WAITING_SIZE_MAX = 256 << 10
-# Clients usually send again as soon as they are answered, and their requests arrive one by one.  If the next entry held only the first
-# request, all others would wait for it, and clients would take turns.  So the leader delays the entry until as many commands wait as there
-# are active callers, until none has arrived for GATHER_PAUSE_S, or at most for GATHER_TIME_MAX_S.
-GATHER_PAUSE_S = 0.001
-GATHER_TIME_MAX_S = 0.005
+# Kafka batches that are larger together are no stream of tiny ones (gathering.py).
+STREAM_SIZE_MAX = 32 << 10
 
 # Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
 # could free space.  Ending a transaction frees none, but it writes to no log, and readers wait for it.
@@ -170,10 +169,7 @@ class Proposals:
         # Entry number -> its proposals, until the entry is applied.
         self._proposed: dict[int, list[Proposal]] = {}
         self._entry_count = 0
-        # The next entry waits for this many commands (0: it does not wait), but not beyond this deadline.
-        self._gathering_count = 0
-        self._gathering_until = 0.0
-        self._gathering: asyncio.TimerHandle | None = None
+        self.gathering = Gathering(clock, kick)
         # Total bytes of the commands in `waiting` and `_proposed`.
         self._size = 0
         # Callbacks of settled commands, with their results.  `answer` calls them.
@@ -228,6 +224,9 @@ class Proposals:
             self.waiting.append(proposal)
             self._waiting_size += size
             self._size += size
+            self.gathering.arrived(
+                self._waiting_size <= STREAM_SIZE_MAX and _is_kafka_batch(command)
+            )
             if self._may_go:
                 self._kick()
 
@@ -271,6 +270,7 @@ class Proposals:
             self._refuse_waiting(self._unless_it_frees)
             if not self.waiting:
                 return ()
+        self.gathering.proposed()
         timestamp_ms = self._clock.wall_ms()
         entries: list[tuple[bytes, Done]] = []
         if self._level_wanted and self._needs_level():
@@ -321,7 +321,7 @@ class Proposals:
         """Tell whether to propose the waiting commands now, rather than wait for the entry in flight or for more commands."""
         if self._waiting_size >= WAITING_SIZE_MAX:
             return True
-        return not self._proposed and len(self.waiting) >= self._gathering_count
+        return not self._proposed and not self.gathering.is_on
 
     def _unless_it_frees(self, command: Command) -> DistlogError | None:
         return None if isinstance(command, FREEING) else self._space.refusal()
@@ -363,7 +363,7 @@ class Proposals:
         if proposals is None:
             # This node has lost leadership meanwhile, and the waiters already got OutcomeUnknown.
             return
-        self._gather(len(proposals))
+        self.gathering.answered(len(proposals))
         if self.waiting and self._may_go:
             # There is room for another entry.
             self._kick()
@@ -409,38 +409,6 @@ class Proposals:
         if self._answers:
             self._loop.call_soon(self.answer)
 
-    def _gather(self, answered_count: int) -> None:
-        """Delay the next entry until the callers that are answered now have sent again.  A lone caller is not delayed."""
-        self._end_gathering()
-        expected_count = answered_count + len(self.waiting)
-        if expected_count > 1:
-            self._gathering_count = expected_count
-            self._gathering_until = self._clock.monotonic() + GATHER_TIME_MAX_S
-            self._watch_gathering()
-
-    def _watch_gathering(self) -> None:
-        self._gathering = self._loop.call_later(
-            GATHER_PAUSE_S, self._note_arrivals, len(self.waiting)
-        )
-
-    def _note_arrivals(self, count_before: int) -> None:
-        if (
-            len(self.waiting) > count_before
-            and self._clock.monotonic() < self._gathering_until
-            and not self._may_go
-        ):
-            self._watch_gathering()
-            return
-        self._end_gathering()
-        if self.waiting:
-            self._kick()
-
-    def _end_gathering(self) -> None:
-        self._gathering_count = 0
-        if self._gathering is not None:
-            self._gathering.cancel()
-            self._gathering = None
-
     def _forget(self, proposal: Proposal) -> None:
         self._size -= proposal.size
         self._admission.settle(proposal.command)
@@ -452,7 +420,7 @@ class Proposals:
         self._size = 0
         self._level_wanted = 0
         self._level.abandon()
-        self._end_gathering()
+        self.gathering.end()
         self._admission.clear()
         for proposal in waiting:
             self._settle(proposal, refusal())
@@ -460,6 +428,10 @@ class Proposals:
             for proposal in proposals:
                 self._settle(proposal, OutcomeUnknown(cause=cause))
         self._answer_soon()
+
+
+def _is_kafka_batch(command: Command) -> bool:
+    return isinstance(command, Append) and command.block.attributes == ATTRIBUTE_KAFKA
 
 
 def _end_of_entry(
