@@ -17,7 +17,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import chain
+from itertools import accumulate, chain
 
 import google_crc32c
 import numpy as np
@@ -29,6 +29,7 @@ HEADER = struct.Struct("<IHHII")
 PREFIX = struct.Struct("<Q")
 PREFIX_SIZE = 8
 # The first bytes of a prefix are also its length, as both are little-endian.
+LENGTH = struct.Struct("<I")
 LENGTH_SIZE = 4
 # Attribute bit 0: the records are serialized `log.v1.Record` messages (key, headers, value), not plain values.
 ATTRIBUTE_STRUCTURED = 1
@@ -50,6 +51,8 @@ _GREATEST_TIMESTAMP_POSITION = 35
 
 # Below this size, copying bytes is faster than creating an array.
 VIEW_SIZE_MIN = 4 << 10
+# Up to this many frames, a loop is faster than the calls of NumPy.
+LOOP_COUNT_MAX = 32
 
 
 def crc32c(data: bytes | bytearray | memoryview) -> int:
@@ -197,7 +200,11 @@ class Block:
         """Return the greatest timestamp in the Kafka batches, as their producers set it."""
         if len(self.packed_lengths) == LENGTH_SIZE:
             return kafka_timestamp_ms(self.frames)
-        return int(kafka_timestamps(self.frames, frame_positions(self.lengths)).max())
+        if self.frame_count > LOOP_COUNT_MAX:
+            return int(kafka_timestamps(self.frames, frame_positions(self.lengths)).max())
+        sizes = [PREFIX_SIZE + length for (length,) in LENGTH.iter_unpack(self.packed_lengths)]
+        positions = accumulate(sizes[:-1], initial=0)
+        return max([kafka_timestamp_ms(self.frames, position) for position in positions])
 
 
 def kafka_offset_count(frames: bytes | memoryview, position: int = 0) -> int:
