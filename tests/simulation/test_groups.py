@@ -134,6 +134,39 @@ def test_concurrent_commits_share_entries() -> None:
     simulated(story)
 
 
+@pytest.mark.parametrize("member_count", [1, 40])
+def test_members_that_wait_for_commits_get_the_short_delay(member_count: int) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, now = await led(cluster), asyncio.get_running_loop().time
+
+        async def member(number: int) -> None:
+            for _ in range(20):
+                await log.groups.commit(f"group {number}", [NewOffset("default", 0, 0)])
+
+        # The first commit raises the cluster level.
+        await member(0)
+        began_at = now()
+        await asyncio.gather(*map(member, range(member_count)))
+        assert now() - began_at < 30 * group_commits.GATHER_COMMITS_S
+
+    simulated(story, ("n1",))
+
+
+def test_steady_commits_share_fewer_entries() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, commits = await led(cluster), []
+        before = log.status().last_index
+        for number in range(1000):
+            name = f"group {number % 100}"
+            commits.append(log.groups.begin_commit(name, [NewOffset("default", 0, 0)])[1])
+            await asyncio.sleep(0.001)
+        async with asyncio.timeout(0.1):
+            await asyncio.gather(*filter(None, commits))
+        assert log.status().last_index - before < 28
+
+    simulated(story, ("n1",))
+
+
 def test_batched_commit_fails_fast_on_leader_change(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -2,6 +2,9 @@
 
 The first commit is proposed at once, and those that arrive within the next 20 ms share an entry.  Each stays a command of its own, so it
 succeeds or fails as it would alone.
+
+A Raft round costs as much as dozens of commits.  So while many members of the last batch have not committed again, the next batch waits
+for them, up to 50 ms.  Members that commit as fast as they are answered are back in time, and do not wait longer.
 """
 
 from __future__ import annotations
@@ -20,6 +23,10 @@ from distlog.state.commands import Command, CommitOffsets
 Commit = tuple[CommitOffsets, int, asyncio.Future[None]]
 # Commits that arrive within this time after the last batch share an entry.
 GATHER_COMMITS_S = 0.02
+# A batch waits up to this much longer for the members of the last one, and checks at this interval.
+EXTRA_WAIT_MAX_S, EXTRA_WAIT_STEP_S = 0.03, 0.01
+# It does not wait for this many of them, or for this part of them.
+ABSENT_COUNT_MAX, ABSENT_PART_MAX = 4, 1 / 4
 # Limits on the commits that wait for an entry, and on their offsets.
 COMMITS_WAITING_MAX, OFFSETS_WAITING_MAX = 10_000, 500_000
 # A batch ends after this many offsets, because proposing and applying each takes microseconds of the event loop.
@@ -45,6 +52,9 @@ class CommitQueue:
         self._commits: deque[Commit] = deque()
         self._waiting_offset_count = 0
         self._commits_leave_s = 0.0
+        # Group and id of the last batch's members that have not committed again, and how many the next batch may leave out.
+        self._absent: set[tuple[str, str]] = set()
+        self._absent_count_max = 0.0
         # The commits that were stored since the node started.
         self.stored_count = 0
 
@@ -60,15 +70,24 @@ class CommitQueue:
         weight = len(command.offsets) + metadata_length // METADATA_PER_OFFSET
         self._commits.append((command, weight, future))
         self._waiting_offset_count += weight
+        self._absent.discard((command.group, command.member_id))
         if len(self._commits) == 1:
-            loop.call_later(
-                max(0.0, self._commits_leave_s - self._clock.monotonic()), self._propose_commits
-            )
+            loop.call_later(max(0.0, self._commits_leave_s - self._clock.monotonic()), self._gather)
         return future
+
+    def _gather(self) -> None:
+        """Propose the next batch, unless it should wait for more members."""
+        left_s = self._commits_leave_s + EXTRA_WAIT_MAX_S - self._clock.monotonic()
+        # Timers may be a millisecond early.
+        if len(self._absent) > self._absent_count_max and left_s > EXTRA_WAIT_STEP_S / 2:
+            asyncio.get_running_loop().call_later(min(left_s, EXTRA_WAIT_STEP_S), self._gather)
+        else:
+            self._propose_commits()
 
     def _propose_commits(self) -> None:
         """Propose the next batch of the waiting commits, in the order of their arrival."""
         self._commits_leave_s = self._clock.monotonic() + GATHER_COMMITS_S
+        self._absent.clear()
         try:
             self._lead()
         except DistlogError as error:
@@ -82,10 +101,12 @@ class CommitQueue:
             if future.cancelled():
                 continue
             room -= weight
+            self._absent.add((command.group, command.member_id))
             try:
                 self._propose(command).add_done_callback(partial(self._commit_settled, future))
             except DistlogError as error:
                 future.set_exception(error)
+        self._absent_count_max = max(ABSENT_COUNT_MAX, ABSENT_PART_MAX * len(self._absent))
         if self._commits:
             asyncio.get_running_loop().call_later(GATHER_COMMITS_S, self._propose_commits)
 
