@@ -10,16 +10,20 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
 
+import cramjam
 import numpy as np
 
 from distlog.records.kafka.control import control_batch
 from distlog.records.kafka.encoding import encode_all_placed, encode_batch
 from distlog.records.kafka.header import OFFSET_COUNT_MAX
 from distlog.records.kafka.packing import PACKERS
-from distlog.records.kafka.unpacking import CODEC_NAMES, LZ4, NONE, SNAPPY
+from distlog.records.kafka.unpacking import CODEC_NAMES, LZ4, NONE, SNAPPY, ZSTD
 
 # The times in one batch differ by less than this from its first, so that every timestamp delta fits in 8 bytes.
 TIME_DISTANCE_MAX_MS = 1 << 53
+# A batch of this size fits an entry of every cluster.  A producer may have compressed one large record better than `PACKERS` do, and
+# every pass would fail on it.  So a larger batch is compressed again, with these levels.
+PACKED_SIZE_MAX, ZSTD_LEVELS = 7 << 20, (3, 19)
 
 
 class SparseBatches:
@@ -80,11 +84,21 @@ class SparseBatches:
         data = encode_all_placed(
             np.array(offsets) - base_offset, self._fields, np.array(self._times) - first
         )
-        # See PACKERS for why not LZ4.
-        codec = SNAPPY if self._codec == LZ4 else self._codec
-        if codec != NONE:
-            data = PACKERS[CODEC_NAMES[codec]](data)
+        data, codec = (data, NONE) if self._codec == NONE else _packed(data, self._codec)
         self.next_offset = offsets[-1] + 1
         self._offsets, self._times, self._fields, self._size, self._codec = [], [], [], 0, NONE
         count = self.next_offset - base_offset
         yield encode_batch(data, len(offsets), 0, 0, first, codec, last - first, count)
+
+
+def _packed(data: bytes, codec: int) -> tuple[bytes, int]:
+    """Return compressed records and their codec: the producer's, if that is possible and leaves them small enough."""
+    # See PACKERS for why not LZ4.
+    codec = SNAPPY if codec == LZ4 else codec
+    packed = PACKERS[CODEC_NAMES[codec]](data)
+    for level in ZSTD_LEVELS:
+        if len(packed) > PACKED_SIZE_MAX:
+            stronger = bytes(cramjam.zstd.compress(data, level))
+            if len(stronger) < len(packed):
+                packed, codec = stronger, ZSTD
+    return packed, codec

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from random import Random
 
 import pytest
 from aiokafka.record.memory_records import MemoryRecords
 
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.errors import InvalidRequest, OffsetMismatch, TopicNotFound
 from distlog.records.block import ATTRIBUTE_KAFKA, Block
 from distlog.records.kafka.encoding import encode_fields
@@ -99,6 +101,20 @@ def test_wide_gaps_and_distant_times_split_batches() -> None:
         assert header[5] & CODEC_MASK == NONE
         offset += header[6] + 1
     assert (found, offset) == (records, 10**10 + 1)
+
+
+@pytest.mark.parametrize(("codec", "period"), [(LZ4, 6000), (ZSTD, 3_000_000)])
+def test_large_compressed_record_still_fits_an_entry(codec: int, period: int) -> None:
+    # Producers with LZ4, and with a high level of zstd, fit these values into 4 MB.
+    random = Random(1)
+    repeat_count = 10 if codec == LZ4 else 4
+    parts = range(500 if codec == LZ4 else 1)
+    value = b"".join(random.randbytes(period) * repeat_count for _ in parts)
+    batches = SparseBatches(0, 1 << 20)
+    (batch,) = *batches.add([0], [1], [encode_fields(value, b"k", ())], codec), *batches.flush()
+    assert len(batch) < RaftSettings().entry_size_max - 1000
+    stored = StoredBatch(0, 1, ATTRIBUTE_KAFKA, 0, 0, 0, 0, Block.from_kafka(batch).frames)
+    assert [each.value == value for each in records_of(stored)] == [True]
 
 
 def test_forgotten_pass_only_delays_tombstones() -> None:
