@@ -578,7 +578,8 @@ class Client:
     ) -> TimePosition:
         """Find the first record with a time of at least `timestamp_ms` (milliseconds since the Unix epoch).
 
-        Returns the high watermark if there is none.  local: do not ask the leader for newer records.
+        Returns the high watermark if there is none.  Aborted records do not count, but those of open transactions do.
+        local: do not ask the leader for newer records.
         """
         consistency = log_pb2.CONSISTENCY_LOCAL if local else log_pb2.CONSISTENCY_LINEARIZABLE
         request = log_pb2.OffsetForTimeRequest(

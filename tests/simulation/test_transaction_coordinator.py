@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from distlog.client.values import TimePosition
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.transaction_coordinator import ConnectionOutdated
 from distlog.errors import (
@@ -89,6 +90,59 @@ def test_group_consumer_waits_for_staged_offsets() -> None:
         assert not first.done()
         await end(log, producer)
         assert await first == b"next"
+
+    simulated(story, ("n1",))
+
+
+@pytest.mark.parametrize("offset", [-1, 99])
+def test_commit_outside_the_log_stops_at_an_open_transaction(offset: int) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        await log.propose_append(DEFAULT, block(b"old"))
+        producer = await written(log)
+        await log.groups.commits.add(CommitOffsets("g", "", -1, (CommittedOffset(1, 0, offset),)))
+        assert [each.offset for each in log.groups.progress(log.groups.describe("g"))] == [1]
+        async with client_of(cluster) as client, client.consume(group="g") as consumer:
+            first = asyncio.ensure_future(anext(aiter(consumer)))
+            await asyncio.sleep(5.0)
+            await end(log, producer)
+            assert (await asyncio.wait_for(first, 5.0)).value == b"a"
+
+    simulated(story, ("n1",))
+
+
+def test_batches_leave_out_aborted_records_before_the_start() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        producer = await written(log)
+        header = producer.producer_id, producer.epoch, 1
+        secret = Block.from_kafka(kafka_batch([b"secret"], producer=header, is_transactional=True))
+        # These two share an entry, and so a stored batch.
+        await asyncio.gather(
+            log.propose_append(DEFAULT, secret, ProducerStamp(*header, True, True)),
+            log.propose_append(DEFAULT, Block.from_kafka(kafka_batch([b"public"]))),
+        )
+        await end(log, producer, commit=False)
+        await log.trim_topic(DEFAULT, 2)
+        async with client_of(cluster) as client, client.consume(start=2) as consumer:
+            frames = bytes((await anext(aiter(consumer.batches()))).frames)
+        assert b"public" in frames
+        assert b"secret" not in frames
+
+    simulated(story, ("n1",))
+
+
+def test_search_by_time_skips_aborted_records() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        producer = await written(log)
+        async with client_of(cluster) as client:
+            assert (await client.offset_for_time(1000)).offset == 0, "it may still commit"
+            await end(log, producer, commit=False)
+            assert await client.offset_for_time(1000) == TimePosition(1, False)
+            for time_ms in (999, 1001):
+                await log.propose_append(DEFAULT, Block.from_kafka(kafka_batch([b"x"], time_ms)))
+            assert await client.offset_for_time(1000) == TimePosition(2, True)
 
     simulated(story, ("n1",))
 

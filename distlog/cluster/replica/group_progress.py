@@ -38,7 +38,9 @@ def progress_of(
             found[TopicPartition(topic.name, committed.partition)] = PartitionProgress(
                 topic.name,
                 committed.partition,
-                committed.resume_offset(read.start_offset, log.next_offset),
+                committed.resume_offset(
+                    read.start_offset, state.stable_offset(read), log.next_offset
+                ),
                 read.start_offset,
                 log.next_offset,
                 committed.metadata,

@@ -153,7 +153,9 @@ class GroupService:
         offsets = {}
         for partition, committed in found.items():
             extent = self._log.extent(partition)
-            offsets[partition] = committed.resume_offset(extent.start_offset, extent.high_watermark)
+            offsets[partition] = committed.resume_offset(
+                extent.start_offset, extent.stable_offset, extent.high_watermark
+            )
         hidden = await _hidden_topics(access, (partition.topic for partition in found))
         # A member commits the offsets that it was given in place of Kafka's.  Otherwise the end would move on, and a job that finds
         # nothing to read would skip the new records at each run.

@@ -102,11 +102,14 @@ class CommittedOffset(NamedTuple):
     leader_epoch: int = -1
     metadata: str = ""
 
-    def resume_offset(self, start_offset: int, high_watermark: int) -> int:
-        """Return the offset as gRPC clients see it: EARLIEST is the start, and any other negative or too large one is the end."""
+    def resume_offset(self, start_offset: int, stable_offset: int, high_watermark: int) -> int:
+        """Return the offset as gRPC clients see it: EARLIEST is the start, and any other negative or too large one is the end.
+
+        The end lies before open transactions, whose records the group would otherwise never read.
+        """
         if self.offset == EARLIEST:
             return start_offset
-        return self.offset if 0 <= self.offset <= high_watermark else high_watermark
+        return self.offset if 0 <= self.offset <= high_watermark else stable_offset
 
 
 class DeletionCause(StrEnum):
