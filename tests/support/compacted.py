@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
@@ -12,7 +13,7 @@ from distlog.cluster.replica.cleaner import CleanBatch, PassEnd, clean
 from distlog.cluster.replica.compaction import plan_pass
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, Block
 from distlog.records.kafka import KafkaRecord, records_of
-from distlog.records.kafka.fetching import native_records
+from distlog.records.kafka.fetching import kafka_frames
 from distlog.state.checkpoint import Role
 from distlog.state.cleaning_commands import AppendCleaned, BeginCleaning, FinishCleaning
 from distlog.state.commands import Command
@@ -65,9 +66,17 @@ def records_in(batches: Sequence[StoredBatch], offset: int) -> list[KafkaRecord]
     return [
         record
         for batch in batches
-        for record in (records_of if batch.attributes & ATTRIBUTE_KAFKA else native_records)(batch)
+        for record in records_of(
+            batch if batch.attributes & ATTRIBUTE_KAFKA else _as_fetched(batch)
+        )
         if record.offset >= offset
     ]
+
+
+def _as_fetched(batch: StoredBatch) -> StoredBatch:
+    """Return the records of gRPC clients as a Kafka consumer gets them."""
+    block = Block.from_kafka(b"".join(kafka_frames(batch, batch.base_offset, 0)))
+    return replace(batch, attributes=ATTRIBUTE_KAFKA, frames=bytes(block.frames))
 
 
 def pass_commands(

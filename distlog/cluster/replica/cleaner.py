@@ -24,7 +24,7 @@ from distlog.base.disk import Disk
 from distlog.errors import CorruptBatch
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
 from distlog.records.kafka import BatchRefused
-from distlog.records.kafka.fetching import native_records
+from distlog.records.kafka.fetching import native_keyed_records
 from distlog.records.kafka.header import CODEC_MASK, HEADER
 from distlog.records.kafka.reading import KeyedRecords, kafka_batches, keyed_records
 from distlog.records.kafka.sparse import SparseBatches
@@ -278,7 +278,7 @@ def _split(row: StoredBatch, path: str) -> Iterator[_Frame]:
 def _records(frame: _Frame) -> KeyedRecords:
     try:
         if frame.kafka is None:
-            return KeyedRecords.of(native_records(frame.row))
+            return native_keyed_records(frame.row)
         return keyed_records(frame.kafka, frame.base_offset)
     except (BatchRefused, ValueError) as error:
         raise _damage(frame.path, frame.base_offset, error) from error

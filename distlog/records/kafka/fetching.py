@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import compress, starmap
 from typing import Protocol
 
 from google.protobuf.message import DecodeError
@@ -10,7 +12,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTE_STRUCTURED, split_exactly
 from distlog.records.block import PREFIX as FRAME_PREFIX
 from distlog.records.block import PREFIX_SIZE as FRAME_PREFIX_SIZE
-from distlog.records.kafka.encoding import encode_batch, encode_record, encode_values
+from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_record, encode_values
 from distlog.records.kafka.header import (
     LAST_OFFSET_DELTA,
     LAST_OFFSET_DELTA_POSITION,
@@ -18,8 +20,7 @@ from distlog.records.kafka.header import (
     PREFIX_SIZE,
     SIZE_START,
 )
-from distlog.records.kafka.reading import StoredRecords
-from distlog.records.kafka.records import KafkaRecord
+from distlog.records.kafka.reading import KeyedRecords, StoredRecords
 
 
 class FetchableBatch(StoredRecords, Protocol):
@@ -82,13 +83,29 @@ def encoded_records(frames: bytes | memoryview, record_count: int, attributes: i
     return encode_values(data)
 
 
-def native_records(stored: StoredRecords) -> list[KafkaRecord]:
-    """Return the records of gRPC clients as a Kafka consumer sees them.  Raises ValueError if the frames are malformed."""
-    data, time_ms = split_exactly(bytes(stored.frames), stored.record_count), stored.timestamp_ms
-    records = enumerate(data, stored.base_offset)
-    if stored.attributes & ATTRIBUTE_STRUCTURED:
-        return [KafkaRecord(offset, *_fields(each), time_ms) for offset, each in records]
-    return [KafkaRecord(offset, value, None, (), time_ms) for offset, value in records]
+def native_keyed_records(stored: StoredRecords) -> KeyedRecords:
+    """Return the records of gRPC clients as `keyed_records` does.  Raises ValueError if the frames are malformed."""
+    count, first = stored.record_count, stored.base_offset
+    data = split_exactly(bytes(stored.frames), count)
+    is_structured = stored.attributes & ATTRIBUTE_STRUCTURED
+
+    def fields(flags: Sequence[bool]) -> list[bytes]:
+        if is_structured:
+            return list(starmap(encode_fields, map(_fields, compress(data, flags))))
+        return [encode_fields(value, None, ()) for value in compress(data, flags)]
+
+    keys = _keys(data) if is_structured else [None] * count
+    times = [stored.timestamp_ms] * count
+    return KeyedRecords(range(first, first + count), times, keys, [False] * count, fields)
+
+
+def _keys(data: Sequence[bytes]) -> list[bytes | None]:
+    """Return the keys of records that are stored as `Record` messages."""
+    try:
+        records = map(log_pb2.Record.FromString, data)
+        return [each.key or (b"" if each.HasField("key") else None) for each in records]
+    except DecodeError:
+        return [_fields(each)[1] for each in data]
 
 
 def _fields(data: bytes) -> tuple[bytes, bytes | None, tuple[tuple[str, bytes], ...]]:
