@@ -461,6 +461,9 @@ def _encode_append(command: Append, parts: list[bytes | memoryview]) -> None:
 def _encode_body(command: Atomic | OtherCommand) -> tuple[int, int, bytes]:
     """Return kind, flags and body."""
     match command:
+        case CommitOffsets(group, member_id, generation, offsets, only_forward):
+            body = encode_commit(group, member_id, generation, offsets)
+            return COMMIT_OFFSETS, FLAG_FORWARD * only_forward, body
         case CreateTopic():
             return _encode_create(command)
         case SetTopicSettings(topic_id, change):
@@ -483,9 +486,6 @@ def _encode_body(command: Atomic | OtherCommand) -> tuple[int, int, bytes]:
             return RAISE_LEVEL, 0, RAISE_LEVEL_BODY.pack(level)
         case AddPartitions(topic_id, partition_count):
             return ADD_PARTITIONS, 0, ADD_PARTITIONS_BODY.pack(topic_id, partition_count)
-        case CommitOffsets(group, member_id, generation, offsets, only_forward):
-            body = encode_commit(group, member_id, generation, offsets)
-            return COMMIT_OFFSETS, FLAG_FORWARD * only_forward, body
         case Atomic(parts=parts, previous_offsets=previous_offsets):
             previous = b"".join(map(PREVIOUS_OFFSET.pack, previous_offsets))
             return ATOMIC, 0, ATOMIC_HEAD.pack(len(parts)) + previous

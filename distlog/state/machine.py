@@ -355,6 +355,8 @@ class StateMachine:
         match command:
             case Append():
                 return self.check_append(command, expected)
+            case CommitOffsets(group, member_id, generation, offsets):
+                return self.groups.check_commit(group, member_id, generation, offsets)
             case Atomic():
                 return self._check_atomic(command)
             case OpenProducer():
@@ -382,8 +384,6 @@ class StateMachine:
                 return self.transactions.check(command)
             case SpillAborted():
                 return self.transactions.partitions.check_spill(command)
-            case CommitOffsets(group, member_id, generation, offsets):
-                return self.groups.check_commit(group, member_id, generation, offsets)
             case StoreGroup(stored):
                 return self.groups.check_store(stored)
             case DeleteOffsets(group, partitions):
@@ -697,6 +697,8 @@ class StateMachine:
         if refused is not None:
             return refused
         match command:
+            case CommitOffsets():
+                return self._apply_group(command)
             case CreateTopic(name, limits, retention, partition_count, settings):
                 topic_id, *others = self._new_ids(partition_count)
                 raft_index = self.last_applied_index

@@ -86,6 +86,8 @@ def need_of(command: Command) -> Need:
             return KAFKA_PRODUCERS if stamp is not None and stamp.is_kafka else NOTHING_NEW
         case Atomic() | CommitOffsets(only_forward=True):
             return ATOMIC_WRITES
+        case CommitOffsets(offsets=offsets):
+            return NEGATIVE_OFFSETS if any(each.offset < 0 for each in offsets) else GROUPS
         case OpenProducer(is_kafka=True):
             return KAFKA_PRODUCERS
         case ChangePolicy(added=added) if any(map(_is_for_transactions, added)):
@@ -103,11 +105,9 @@ def need_of(command: Command) -> Need:
             return PARTITIONS
         case AddPartitions():
             return PARTITIONS
-        case CommitOffsets(offsets=offsets) if any(each.offset < 0 for each in offsets):
-            return NEGATIVE_OFFSETS
         case StoreGroup(stored) if stored.has_epochs:
             return MEMBER_EPOCHS
-        case CommitOffsets() | StoreGroup() | DeleteOffsets():
+        case StoreGroup() | DeleteOffsets():
             return GROUPS
         case ExpireGroups() | SetOffsetLifetime():
             return GROUP_LIFETIME

@@ -168,7 +168,9 @@ class FieldReader:
         return found
 
     def text(self) -> str:
-        return self._take(self.unpack(TEXT_SIZE)[0]).decode()
+        (size,) = TEXT_SIZE.unpack_from(self._data, self._position)
+        self._position += TEXT_SIZE.size
+        return self._take(size).decode() if size else ""
 
     def data(self) -> bytes:
         return self._take(self.unpack(BYTES_SIZE)[0])

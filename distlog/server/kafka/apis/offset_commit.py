@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import lru_cache
 
 from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.errors import (
@@ -17,6 +18,7 @@ from distlog.errors import (
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirmed_refusal
 from distlog.server.common.gate import Access
+from distlog.server.kafka.codec import encode
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, group_code_of, offset_code_of
 from distlog.server.kafka.leadership import member_code
@@ -36,6 +38,7 @@ from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.limits import SESSIONS
 
 UNCONFIRMED = OutcomeUnknown(cause="no majority confirmed it in time")
+CACHED_PARTITION_COUNT_MAX = 64
 
 
 def begin(context: KafkaContext, request: Request, body: OffsetCommitRequest) -> Rest:
@@ -154,6 +157,13 @@ class PendingCommit:
     def respond(self, code: int) -> None:
         """Send the response.  code: the error for all partitions; 0: each has its own, or none."""
         request, errors, topics = self._request, iter(self._errors), []
+        if len(self.body.topics) == 1 and not (code or self._topic_codes[0] or any(self._errors)):
+            (only,) = self.body.topics
+            if len(only.partitions) <= CACHED_PARTITION_COUNT_MAX:
+                numbers = tuple([each.partition_index for each in only.partitions])
+                body = _accepted(request.version, only.name, only.topic_id, numbers)
+                request.respond((request.response_header() + body,))
+                return
         for topic, refused in zip(self.body.topics, self._topic_codes, strict=True):
             partitions = [
                 OffsetCommitResponsePartition(
@@ -168,6 +178,17 @@ class PendingCommit:
                 )
             )
         request.respond(request.encode(OffsetCommitResponse(topics=topics)))
+
+
+@lru_cache(maxsize=1024)
+def _accepted(version: int, name: str, topic_id: bytes, numbers: tuple[int, ...]) -> bytes:
+    """Return the body of a response without errors.  A member gets the same one again and again."""
+    partitions = [
+        OffsetCommitResponsePartition(partition_index=each, error_code=0) for each in numbers
+    ]
+    topic = OffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=partitions)
+    is_flexible = version >= OFFSET_COMMIT.flexible_from
+    return encode(OffsetCommitResponse(topics=[topic]), version, is_flexible)
 
 
 APIS = (Api(OFFSET_COMMIT, 1, 10, Operation.COMMIT_OFFSETS, begin=begin),)
