@@ -251,6 +251,13 @@ def frames_match(frames: bytes | memoryview, packed_lengths: bytes) -> bool:
     if len(packed_lengths) == LENGTH_SIZE:
         length = int.from_bytes(packed_lengths, "little")
         return len(frames) == length + PREFIX_SIZE and PREFIX.unpack_from(frames)[0] == length
+    if len(packed_lengths) <= LENGTH_SIZE * LOOP_COUNT_MAX:
+        position, last = 0, len(frames) - PREFIX_SIZE
+        for (length,) in struct.iter_unpack("<I", packed_lengths):
+            if position > last or PREFIX.unpack_from(frames, position)[0] != length:
+                return False
+            position += PREFIX_SIZE + length
+        return position == len(frames)
     lengths = np.frombuffer(packed_lengths, dtype="<u4")
     if int(lengths.sum(dtype=np.uint64)) + PREFIX_SIZE * len(lengths) != len(frames):
         return False

@@ -9,9 +9,12 @@ from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     ATTRIBUTES_KNOWN,
     HEADER,
+    LOOP_COUNT_MAX,
     PREFIX,
     Block,
     crc32c,
+    frame_positions,
+    frames_match,
     kafka_offset_count,
     kafka_timestamp_ms,
 )
@@ -83,3 +86,16 @@ def encoded(frame: bytes, record_count: int, attributes: int = ATTRIBUTE_KAFKA) 
 def test_kafka_block_with_wrong_count_is_refused(data: bytes) -> None:
     with pytest.raises(InvalidRequest, match="not a Kafka record batch of"):
         Block.decode(data, known=ATTRIBUTES_KNOWN)
+
+
+@pytest.mark.parametrize("count", [1, 2, LOOP_COUNT_MAX, LOOP_COUNT_MAX + 1])
+def test_frames_match_only_their_own_lengths(count: int) -> None:
+    block = Block.from_records([b"x" * (number % 3) for number in range(count)])
+    frames, lengths = bytes(block.frames), block.packed_lengths
+    assert frames_match(frames, lengths)
+    assert not frames_match(frames + b"\0", lengths)
+    assert not any(frames_match(frames[:size], lengths) for size in range(len(frames)))
+    for place in range(len(lengths)):
+        assert not frames_match(frames, lengths[:place] + b"\xff" + lengths[place + 1 :])
+    for position in frame_positions(block.lengths).tolist():
+        assert not frames_match(frames[: position + 7] + b"\1" + frames[position + 8 :], lengths)
