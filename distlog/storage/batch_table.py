@@ -21,7 +21,7 @@ import numpy as np
 import numpy.typing as npt
 
 from distlog.errors import CorruptBatch
-from distlog.records.block import crc32c
+from distlog.records.block import crc32c, crc32c_of_bytes
 from distlog.storage.mapped_file import MappedFile
 
 ROW = struct.Struct("<QQIIqQQHHIII")
@@ -92,7 +92,7 @@ def decode_row(data: bytes) -> BatchRow | None:
     if len(data) != ROW_SIZE:
         return None
     fields = ROW.unpack(data)
-    if fields[11] != crc32c(data[:_CHECKED_SIZE]) or not fields[2]:
+    if fields[11] != crc32c_of_bytes(data[:_CHECKED_SIZE]) or not fields[2]:
         return None
     return BatchRow._make(fields[:11])
 

@@ -1,4 +1,4 @@
-"""The bytes of Fetch requests and responses, without an object for each partition and without a copy of the records."""
+"""The bytes of Fetch requests and responses, without an object for each partition and without a copy of large batches."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ START_OFFSET = struct.Struct(">q")
 # error i16, session i32
 SESSION = struct.Struct(">hi")
 THROTTLE_TIME_MS = bytes(4)
+# Up to this average size, copying the parts of a partition costs less than handing each to the socket.
+JOINED_PART_SIZE_MAX = 2 << 10
 
 
 class PackedTopic(Message, frozen=True):
@@ -69,7 +71,7 @@ class ResponseWriter:
         # What follows the head of a partition without records.
         self._no_records = self._size_of(0) + self._no_tags
         self._parts: list[bytes | memoryview] = []
-        # The fields since the last records.
+        # The fields and small records since the last large ones.
         self._fields: list[bytes | memoryview] = []
         self._topic_count = 0
 
@@ -129,7 +131,9 @@ class ResponseWriter:
 
     def _add_partition(self, partition: SessionPartition) -> None:
         self._fields += partition.head, self._size_of(partition.size)
-        if partition.size:
+        if partition.size <= len(partition.parts) * JOINED_PART_SIZE_MAX:
+            self._fields.append(b"".join(partition.parts))
+        else:
             self._parts += (b"".join(self._fields), *partition.parts)
             self._fields = []
         self._fields.append(self._no_tags)

@@ -67,6 +67,8 @@ SMALL_FETCH_SIZE = 64 << 10
 # Only reading a batch shows whether it fits.  A request reads no further partitions after it has dropped this part of what it delivers,
 # and at least this size.  The client gets them with its next requests.
 DROPPED_PART_MAX, DROPPED_SIZE_MIN = 1 / 4, 64 << 10
+# Other tasks run after a request has read so many parts, two for each batch: some milliseconds of work.
+PARTS_PER_STEP = 1000
 
 
 async def fetch(context: KafkaContext, request: Request, body: PackedFetchRequest) -> Parts:
@@ -226,10 +228,10 @@ class Fetch:
         """Read more of every due partition, up to the limit."""
         context = self._context
         refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
-        dropped_size = 0
+        dropped_size = part_count = 0
         async for each in paced(self._take_due()):
             self._read[each] = None
-            before, each.download = each.size, None
+            before, part_count_before, each.download = each.size, len(each.parts), None
             is_full = dropped_size > max(DROPPED_SIZE_MIN, self._size * DROPPED_PART_MAX)
             try:
                 if self._may_read(each):
@@ -243,6 +245,10 @@ class Fetch:
             self._size += each.size - before
             if each.code or each.has_more or each.preferred_replica >= 0:
                 self._is_ready = True
+            part_count += len(each.parts) - part_count_before
+            if part_count >= PARTS_PER_STEP:
+                part_count = 0
+                await asyncio.sleep(0)
 
     def _may_read(self, wanted: SessionPartition) -> bool:
         """Check the topic, the permission and this node's role; set the error if one of them fails."""
@@ -290,10 +296,12 @@ class Fetch:
             waits=False,
         )
         for number, batch in enumerate(batches):
-            # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first one may exceed that.
-            may_exceed = not wanted.size and not batch.attributes & ATTRIBUTE_KAFKA
-            room = response_left if may_exceed else size_left
-            parts = await _frames_of(context, batch, wanted.offset, room, is_first=is_first)
+            if batch.attributes & ATTRIBUTE_KAFKA:
+                parts = kafka_frames(batch, wanted.offset, size_left, at_least_one=is_first)
+            else:
+                # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first one may exceed it.
+                room = size_left if wanted.size else response_left
+                parts = await _converted(context, batch, wanted.offset, room, is_first=is_first)
             if not parts:
                 return sum(len(each.frames) for each in batches[number:])
             if wanted.size and INT64.unpack_from(parts[0])[0] < wanted.offset:
@@ -367,12 +375,12 @@ class Fetch:
         return writer.finish(Code.NONE, session.key if isinstance(session.key, int) else 0)
 
 
-async def _frames_of(
+async def _converted(
     context: KafkaContext, batch: StoredBatch, offset: int, size_max: int, *, is_first: bool
-) -> Parts:
-    """Return a stored batch as Kafka batches.  Records of gRPC clients are converted, many of them in the worker."""
+) -> list[bytes | memoryview]:
+    """Return records of gRPC clients as a Kafka batch.  The worker converts large ones."""
     frames = partial(kafka_frames, batch, offset, size_max, at_least_one=is_first)
-    if batch.attributes & ATTRIBUTE_KAFKA or len(batch.frames) < CONVERTED_SIZE_MAX:
+    if len(batch.frames) < CONVERTED_SIZE_MAX:
         return frames()
     return await context.worker.submit(frames)
 

@@ -307,9 +307,13 @@ def test_topic_deleted_during_fetch_is_missing() -> None:
     serve(body)
 
 
-def test_many_partitions_yield_to_other_tasks() -> None:
+@pytest.mark.parametrize(("partition_count", "batch_count"), [(3000, 0), (40, 500)])
+def test_large_fetch_yields_to_other_tasks(partition_count: int, batch_count: int) -> None:
     async def body(server: Serving) -> None:
-        await server.fake.add_partitions("default", 3000)
+        await server.fake.add_partitions("default", partition_count)
+        block = Block.from_kafka(BATCH)
+        for number in range(partition_count * batch_count):
+            server.fake.append_block(block, log_name("default", number % partition_count))
         client = await server.connect()
         turns = 0
 
@@ -320,10 +324,12 @@ def test_many_partitions_yield_to_other_tasks() -> None:
                 await asyncio.sleep(0)
 
         counting = asyncio.create_task(count_turns())
-        client.send(Key.FETCH, 12, fetch_values({"default": dict.fromkeys(range(3000), 0)}))
+        client.send(
+            Key.FETCH, 12, fetch_values({"default": dict.fromkeys(range(partition_count), 0)})
+        )
         answer = await client.receive(Key.FETCH, 12)
         counting.cancel()
-        assert len(answer.responses[0].partitions) == 3000
+        assert len(answer.responses[0].partitions) == partition_count
         assert turns > 30
 
     serve(body)
