@@ -37,6 +37,7 @@ from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import Calls, CallStats
 from distlog.server.kafka.context import KafkaStats
 from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.fetch_sessions import FetchSessions
 from distlog.server.kafka.limits import KafkaLimits
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.groups.classic import GroupState
@@ -79,6 +80,8 @@ class KafkaCounters(Protocol):
     def stats(self) -> KafkaStats: ...
     @property
     def limits(self) -> KafkaLimits: ...
+    @property
+    def fetch_sessions(self) -> FetchSessions: ...
     @property
     def connection_count(self) -> int: ...
 

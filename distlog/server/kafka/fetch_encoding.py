@@ -41,7 +41,7 @@ class PackedTopic(Message, frozen=True):
 class PackedFetchRequest(FetchRequest, frozen=True):
     topics: Sequence[PackedTopic]  # type: ignore[assignment]
 
-    FIELDS = tuple(
+    FIELDS = tuple(  # type: ignore[assignment]
         replace(each, kind=PackedTopic) if each.kind is FetchTopic else each
         for each in FetchRequest.FIELDS
     )
