@@ -218,7 +218,7 @@ CHAPTERS = (
             _gauge("kafka_fetch_sessions_bytes", "The estimated memory of the fetch sessions."),
             _gauge("kafka_fetch_sessions_max_bytes", "The limit of kafka_fetch_sessions_bytes."),
             _counter(
-                "kafka_fetch_sessions_dropped_total",
+                "kafka_fetch_sessions_dropped",
                 "Fetch sessions that were evicted or not kept at the limit. Their consumers go on, and cost more processor time.",
             ),
         ),
