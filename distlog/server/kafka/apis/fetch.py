@@ -299,7 +299,7 @@ class Fetch:
             if batch.attributes & ATTRIBUTE_KAFKA:
                 parts = kafka_frames(batch, wanted.offset, size_left, at_least_one=is_first)
             else:
-                # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first one may exceed it.
+                # A full batch of distlog's producer is a little larger than the default limit of a partition, so the first may exceed it.
                 room = size_left if wanted.size else response_left
                 parts = await _converted(context, batch, wanted.offset, room, is_first=is_first)
             if not parts:
