@@ -167,6 +167,7 @@ crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every 
 	    --full-matrix --full-counts --timeout 0
 
 bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs/operate/performance.md; BENCH=--full or BENCH=--quick
+	python -m benchmarks.usual --write $(BENCH)
 	python -m benchmarks.speed --write $(BENCH)
 	python -m benchmarks.operations --write $(BENCH)
 	python -m benchmarks.clients $(BENCH)

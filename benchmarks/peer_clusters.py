@@ -1,4 +1,4 @@
-"""Three nodes of etcd or of Kafka on loopback, for `python -m benchmarks.speed`."""
+"""Three nodes of etcd or of Kafka on loopback."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 import grpc
@@ -25,6 +26,14 @@ JAVA = (
 )
 CLUSTER_ID = "ZGlzdGxvZy1iZW5jaG1hcg"
 START_DEADLINE_S = 300.0
+
+
+@dataclass(frozen=True, slots=True)
+class KafkaCluster:
+    """The addresses of the brokers, with commas, and their processes in the same order."""
+
+    brokers: str
+    pids: Sequence[int]
 
 
 def missing_peers() -> dict[str, str]:
@@ -65,8 +74,8 @@ def etcd_cluster(root: Path) -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def kafka_cluster(root: Path) -> Iterator[str]:
-    """Run three nodes of Kafka, each a broker and a controller; yield the brokers' addresses."""
+def kafka_cluster(root: Path) -> Iterator[KafkaCluster]:
+    """Run three nodes of Kafka, each a broker and a controller."""
     from confluent_kafka import KafkaException
     from confluent_kafka.admin import AdminClient
 
@@ -91,16 +100,26 @@ def kafka_cluster(root: Path) -> Iterator[str]:
             "controller.listener.names": "CONTROLLER",
             "log.dirs": root / name,
             "min.insync.replicas": 2,
+            # By default, the files of a deleted topic go a minute later, during another load.
+            "log.segment.delete.delay.ms": 200,
+            "log.initial.task.delay.ms": 200,
         }
         commands[name] = kafka_command(java, root / f"{name}.properties", settings)
-    with processes(root, commands):
+    with processes(root, commands) as started:
         admin = AdminClient({"bootstrap.servers": ",".join(brokers), "log_level": 0})
-        ends_at = time.monotonic() + START_DEADLINE_S
+        ends_at, broker_count = time.monotonic() + START_DEADLINE_S, 0
         while time.monotonic() < ends_at:
             with contextlib.suppress(KafkaException):
-                if len(admin.list_topics(timeout=1).brokers) == len(brokers):
-                    yield ",".join(brokers)
-                    return
+                broker_count = len(admin.list_topics(timeout=1).brokers)
+            if broker_count == len(brokers):
+                try:
+                    yield KafkaCluster(",".join(brokers), [process.pid for process in started])
+                finally:
+                    # The data is thrown away, and an orderly stop of all nodes at once is slow.
+                    for process in started:
+                        process.kill()
+                return
+            time.sleep(0.1)
         raise SystemExit(f"Kafka is not ready after {START_DEADLINE_S:g} s{_said(root)}")
 
 
@@ -115,7 +134,9 @@ def kafka_command(java: Sequence[str], file: Path, settings: Mapping[str, object
 
 
 @contextlib.contextmanager
-def processes(root: Path, commands: Mapping[str, Sequence[str]]) -> Iterator[None]:
+def processes(
+    root: Path, commands: Mapping[str, Sequence[str]]
+) -> Iterator[list[subprocess.Popen[bytes]]]:
     """Run a command for each node.  Its output goes to a file below `root`."""
     with contextlib.ExitStack() as stack:
         started = []
@@ -127,7 +148,7 @@ def processes(root: Path, commands: Mapping[str, Sequence[str]]) -> Iterator[Non
                 )
             )
         try:
-            yield
+            yield started
         finally:
             stop(started)
 

@@ -1,4 +1,4 @@
-"""The clients of `python -m benchmarks.speed`: the same loads on etcd, on Kafka, and on distlog by Kafka's protocol.
+"""Clients for one partition: of etcd, and of any cluster that speaks Kafka's protocol.
 
 An object names a topic.  It holds no connection, so another process can use it too.
 """
@@ -15,7 +15,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import cache
 from multiprocessing import get_context
 from multiprocessing.connection import Connection
-from typing import Any, Protocol
+from typing import Any
 
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
@@ -32,22 +32,6 @@ QUEUE_SIZE, QUEUE_PAUSE_S = 100_000_000, 0.005
 WARM_UP_S = 1.0
 
 
-class TopicRecords(Protocol):
-    """A topic of one of the systems."""
-
-    def sender(self) -> Callable[[bytes], None]:
-        """Return a function that produces one record and waits until it is acknowledged."""
-
-    def records(self) -> Iterator[bytes]:
-        """Yield all records of the topic, and wait for more."""
-
-    def produce(self, size: int, seconds: float) -> float:
-        """Produce as fast as possible; return acknowledged records a second."""
-
-    def consume(self) -> float:
-        """Consume all records of the topic; return records a second."""
-
-
 def in_own_process(load: Callable[..., float], *arguments: Any) -> float:
     """Run a load in a new process."""
     with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool:
@@ -57,7 +41,7 @@ def in_own_process(load: Callable[..., float], *arguments: Any) -> float:
 # --- Latency -------------------------------------------------------------------------------------
 
 
-def produce_ms(topic: TopicRecords, size: int, seconds: float) -> float:
+def produce_ms(topic: EtcdRecords, size: int, seconds: float) -> float:
     """Produce one record at a time; return the median of the time until it is acknowledged."""
     send, record = topic.sender(), b"x" * size
     for _ in range(WARM_UP_COUNT):
@@ -71,7 +55,7 @@ def produce_ms(topic: TopicRecords, size: int, seconds: float) -> float:
     return 1000 * statistics.median(taken)
 
 
-def tail_ms(topic: TopicRecords, size: int, seconds: float) -> float:
+def tail_ms(topic: EtcdRecords, size: int, seconds: float) -> float:
     """Produce records; return the median of the time until a consumer in another process has one."""
 
     def stamped() -> bytes:
@@ -96,7 +80,7 @@ def tail_ms(topic: TopicRecords, size: int, seconds: float) -> float:
         consumer.join()
 
 
-def _follow(topic: TopicRecords, count: int, there: Connection) -> None:
+def _follow(topic: EtcdRecords, count: int, there: Connection) -> None:
     records = topic.records()
     next(records)
     there.send(0.0)
@@ -119,39 +103,18 @@ def _answer(here: Connection) -> float:
 class KafkaTopicRecords:
     """A topic of a cluster that speaks Kafka's protocol, with the client confluent-kafka."""
 
-    def __init__(
-        self, addresses: str, topic: str, *, is_synced: bool = False, partition_count: int = 1
-    ) -> None:
-        """Create the topic.  is_synced: Kafka is to sync each write before it acknowledges it."""
+    def __init__(self, addresses: str, topic: str, *, partition_count: int = 1) -> None:
+        """Create the topic."""
         from confluent_kafka.admin import AdminClient
         from confluent_kafka.cimpl import NewTopic
 
         self._addresses = addresses
         self._topic = topic
-        config = {"flush.messages": "1"} if is_synced else {}
         admin = AdminClient({"bootstrap.servers": addresses, "log_level": 0})
-        new = NewTopic(topic, num_partitions=partition_count, replication_factor=3, config=config)
+        new = NewTopic(topic, num_partitions=partition_count, replication_factor=3)
         admin.create_topics([new], operation_timeout=TIMEOUT_S)[topic].result(TIMEOUT_S)
 
-    def sender(self) -> Callable[[bytes], None]:
-        from confluent_kafka import Producer
-
-        producer = Producer({"bootstrap.servers": self._addresses, "linger.ms": 0})
-        errors: list[Any] = []
-
-        def send(record: bytes) -> None:
-            producer.produce(self._topic, record, on_delivery=lambda error, _: errors.append(error))
-            ends_at = time.monotonic() + TIMEOUT_S
-            while not errors:
-                producer.poll(TIMEOUT_S)
-                if time.monotonic() > ends_at:
-                    raise SystemExit(f"a record has no answer after {TIMEOUT_S:g} s")
-            if error := errors.pop():
-                raise SystemExit(f"a record was refused: {error}")
-
-        return send
-
-    def _consumer(self, isolation_level: str = "read_committed") -> Any:
+    def _consumer(self, isolation_level: str) -> Any:
         from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
         # By default librdkafka pauses for up to a second when it has queued 100,000 records.
@@ -166,14 +129,8 @@ class KafkaTopicRecords:
         consumer.assign([TopicPartition(self._topic, 0, OFFSET_BEGINNING)])
         return consumer
 
-    def records(self) -> Iterator[bytes]:
-        consumer = self._consumer()
-        while True:
-            message = consumer.poll(TIMEOUT_S)
-            if message is not None and message.error() is None:
-                yield message.value()
-
     def produce(self, size: int, seconds: float) -> float:
+        """Write as fast as possible; return acknowledged records a second."""
         return kafka_rate(self._addresses, self._topic, size, seconds)
 
     def consume(self, isolation_level: str = "read_committed") -> float:
@@ -227,15 +184,6 @@ def kafka_rate(
     write_for(min(WARM_UP_S, seconds))
     began_at = time.perf_counter()
     return write_for(seconds) / (time.perf_counter() - began_at)
-
-
-def delete_topic(addresses: str, topic: str) -> None:
-    """Delete a topic, and its records on all nodes."""
-    from confluent_kafka.admin import AdminClient
-
-    # The client must live until the answer is there.
-    admin = AdminClient({"bootstrap.servers": addresses, "log_level": 0})
-    admin.delete_topics([topic])[topic].result(TIMEOUT_S)
 
 
 # --- etcd ----------------------------------------------------------------------------------------
@@ -322,10 +270,12 @@ class EtcdRecords:
         return {"key": self._prefix, "range_end": self._prefix[:-1] + b"0"}
 
     def sender(self) -> Callable[[bytes], None]:
+        """Return a function that writes one record and waits until it is acknowledged."""
         put, numbers = self._call("KV/Put", "Nothing"), itertools.count()
         return lambda record: put(self._put(next(numbers), record), timeout=TIMEOUT_S)
 
     def records(self) -> Iterator[bytes]:
+        """Yield all records, and wait for more."""
         classes = _messages()
         create = classes["WatchCreateRequest"](**self._range, start_revision=1)
 
@@ -344,6 +294,7 @@ class EtcdRecords:
                 yield event.kv.value
 
     def produce(self, size: int, seconds: float) -> float:
+        """Write as fast as possible; return acknowledged records a second."""
         classes, record = _messages(), b"x" * size
         transact = self._call("KV/Txn", "Nothing")
         under_way: deque[Any] = deque()
@@ -363,6 +314,7 @@ class EtcdRecords:
         return count / (time.perf_counter() - began_at)
 
     def consume(self) -> float:
+        """Read all records; return records a second."""
         read, request = self._call("KV/Range", "RangeResponse"), _messages()["RangeRequest"]
         where = self._range
         count, began_at = 0, time.perf_counter()

@@ -7,7 +7,7 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
@@ -68,22 +68,7 @@ def run(
     write: Writer | None = None,
 ) -> None:
     """Measure the sections that the command line names, and print their figures."""
-    parser = argparse.ArgumentParser(
-        description=description, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--runs", type=int, default=5, help="how often to measure each figure")
-    parser.add_argument("--only", nargs="+", choices=sections, help="measure only these sections")
-    parser.add_argument("--directory", type=Path, help="where to write temporary data")
-    scales = parser.add_mutually_exclusive_group()
-    scales.add_argument("--quick", action="store_true", help="tiny sizes, to see that it runs")
-    scales.add_argument("--full", action="store_true", help="10 GiB, 10,000 topics, 50 failovers")
-    if write is not None:
-        parser.add_argument(
-            "--write",
-            action="store_true",
-            help="update the manual, unless --only or --quick is given",
-        )
-    options = parser.parse_args(arguments)
+    options = parser_of(description, sections, can_write=write is not None).parse_args(arguments)
     scale = "quick" if options.quick else "full" if options.full else "normal"
     busy = busy_percent(0.1 if options.quick else 1)
     figures: list[Figure] = []
@@ -94,8 +79,35 @@ def run(
         for name in options.only or sections:
             print(f"measuring {name}", file=sys.stderr, flush=True)
             figures += sections[name](bench)
-    method = f"Medians of {bench.runs} runs on {machine()}, {time.strftime('%Y-%m-%d')}."
-    method += f" Other programs used {busy:.0f} % of the processors."
+    method = method_of(bench.runs, busy)
     print(f"{method}\n\n{table(figures)}")
     if write is not None and options.write and not (options.only or options.quick):
         write(figures, method)
+
+
+def parser_of(
+    description: str | None, sections: Collection[str], *, can_write: bool
+) -> argparse.ArgumentParser:
+    """Return a parser of the options that all programs have."""
+    parser = argparse.ArgumentParser(
+        description=description, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--runs", type=int, default=5, help="how often to measure each figure")
+    parser.add_argument("--only", nargs="+", choices=sections, help="measure only these sections")
+    parser.add_argument("--directory", type=Path, help="where to write temporary data")
+    scales = parser.add_mutually_exclusive_group()
+    scales.add_argument("--quick", action="store_true", help="tiny sizes, to see that it runs")
+    scales.add_argument("--full", action="store_true", help="10 GiB, 10,000 topics, 50 failovers")
+    if can_write:
+        parser.add_argument(
+            "--write",
+            action="store_true",
+            help="update the manual, unless --only or --quick is given",
+        )
+    return parser
+
+
+def method_of(runs: int, busy: float) -> str:
+    """Describe a run.  busy: the percentage of the processors that was in use before it."""
+    method = f"Medians of {runs} runs on {machine()}, {time.strftime('%Y-%m-%d')}."
+    return f"{method} Other programs used {busy:.0f} % of the processors."

@@ -1,10 +1,6 @@
-"""Throughput and latency of distlog, etcd and Kafka: three nodes of each on this machine, one Python client, in turns.
+"""Throughput and latency of distlog's own client beside etcd: three nodes of each on this machine, one Python client, in turns.
 
-distlog is measured with its own client and with confluent-kafka.  Kafka is measured twice too: by default it acknowledges a record before
-it is on disk; with `flush.messages=1` it syncs first, as distlog and etcd always do.  A system that is not installed is left out.
-
-All clusters run for the whole time, and every load has a client process of its own.  Kafka's JVMs are warmed up for a minute first.
-A whole run takes about ten minutes.
+Both sync each record before they acknowledge it.  etcd is left out if it is not installed.  `benchmarks.usual` compares distlog with Kafka.
 """
 
 from __future__ import annotations
@@ -19,12 +15,9 @@ from typing import NoReturn
 
 from benchmarks.figures import Figure
 from benchmarks.pages import write_table
-from benchmarks.peer_clusters import etcd_cluster, kafka_cluster, missing_peers
+from benchmarks.peer_clusters import etcd_cluster, missing_peers
 from benchmarks.peer_loads import (
     EtcdRecords,
-    KafkaTopicRecords,
-    TopicRecords,
-    delete_topic,
     in_own_process,
     produce_ms,
     tail_ms,
@@ -32,10 +25,8 @@ from benchmarks.peer_loads import (
 from benchmarks.program import Bench, run
 
 SMALL, LARGE = 100, 1024
-SECONDS, WARM_UP_S, TIME_MAX_S = 2.5, 60.0, 3600
-GRPC, KAFKA_PROTOCOL = "distlog, gRPC", "distlog, Kafka protocol"
-ETCD, KAFKA_SYNCED, KAFKA = "etcd", "Kafka, fsync", "Kafka, no fsync"
-SYSTEMS = (GRPC, KAFKA_PROTOCOL, ETCD, KAFKA_SYNCED, KAFKA)
+SECONDS, TIME_MAX_S = 2.5, 3600
+GRPC, ETCD = SYSTEMS = "distlog, gRPC", "etcd"
 UNITS = {
     "write 100 B records": "records/s",
     "write 1 KiB records": "MB/s",
@@ -45,16 +36,7 @@ UNITS = {
 }
 WRITE_SMALL, WRITE_LARGE, READ, ONE, TAIL = UNITS
 # For a load on a system: the system that is the baseline, and the bound for the ratio.
-TARGETS = {
-    (WRITE_SMALL, GRPC): (KAFKA, {"at_least": 2.0}),
-    (WRITE_LARGE, GRPC): (KAFKA, {"at_least": 1.3}),
-    (WRITE_SMALL, KAFKA_PROTOCOL): (GRPC, {"at_least": 1.0}),
-    (WRITE_LARGE, KAFKA_PROTOCOL): (GRPC, {"at_least": 1.2}),
-    (READ, KAFKA_PROTOCOL): (KAFKA, {"at_least": 1.2}),
-    (ONE, GRPC): (ETCD, {"at_most": 1.5}),
-    (ONE, KAFKA_PROTOCOL): (ETCD, {"at_most": 1.0}),
-    (TAIL, KAFKA_PROTOCOL): (ETCD, {"at_most": 1.0}),
-}
+TARGETS = {(ONE, GRPC): (ETCD, {"at_most": 1.5})}
 TOPICS = (f"speed-{number}" for number in count())
 
 # The result of each load on one system.
@@ -79,8 +61,8 @@ def grpc_run(bench: Bench) -> Run:
     }
 
 
-def topic_run(bench: Bench, create: Callable[[], TopicRecords]) -> Run:
-    """Measure a system with a client of `peer_loads`."""
+def etcd_run(bench: Bench, create: Callable[[], EtcdRecords]) -> Run:
+    """Measure etcd."""
     seconds = bench.size(0.01, SECONDS)
     small, large = create(), create()
     return {
@@ -92,42 +74,15 @@ def topic_run(bench: Bench, create: Callable[[], TopicRecords]) -> Run:
     }
 
 
-def kafka_run(bench: Bench, addresses: str, *, is_synced: bool = False) -> Run:
-    """Measure a cluster by Kafka's protocol."""
-    topics: list[str] = []
-
-    def create() -> TopicRecords:
-        topics.append(next(TOPICS))
-        return KafkaTopicRecords(addresses, topics[-1], is_synced=is_synced)
-
-    found = topic_run(bench, create)
-    for topic in topics:
-        delete_topic(addresses, topic)
-    return found
-
-
 def start_systems(bench: Bench, stack: ExitStack) -> dict[str, Callable[[], Run]]:
     """Start the systems that are installed; return a function for each that measures it once."""
-    missing = missing_peers()
-    for peer, remedy in missing.items():
-        print(f"{peer} is not installed: {remedy}", file=sys.stderr)
-    systems: dict[str, Callable[[], Run]] = {
-        GRPC: partial(grpc_run, bench),
-        KAFKA_PROTOCOL: partial(kafka_run, bench, bench.cluster.addresses("kafka")),
-    }
-    if "etcd" not in missing:
+    systems: dict[str, Callable[[], Run]] = {GRPC: partial(grpc_run, bench)}
+    if remedy := missing_peers().get(ETCD):
+        print(f"etcd is not installed: {remedy}", file=sys.stderr)
+    else:
         (bench.directory / "etcd").mkdir()
         leader = stack.enter_context(etcd_cluster(bench.directory / "etcd"))
-        systems[ETCD] = partial(topic_run, bench, lambda: EtcdRecords(leader, next(TOPICS)))
-    if "Kafka" not in missing:
-        (bench.directory / "kafka").mkdir()
-        brokers = stack.enter_context(kafka_cluster(bench.directory / "kafka"))
-        systems[KAFKA_SYNCED] = partial(kafka_run, bench, brokers, is_synced=True)
-        systems[KAFKA] = partial(kafka_run, bench, brokers)
-        topic, seconds = KafkaTopicRecords(brokers, "warm-up"), bench.size(0.01, WARM_UP_S / 2)
-        in_own_process(topic.produce, SMALL, seconds)
-        in_own_process(produce_ms, topic, SMALL, seconds)
-        delete_topic(brokers, "warm-up")
+        systems[ETCD] = partial(etcd_run, bench, lambda: EtcdRecords(leader, next(TOPICS)))
     return systems
 
 
@@ -171,7 +126,7 @@ def _out_of_time(*_: object) -> NoReturn:
 SECTIONS = {"systems": measure}
 
 if __name__ == "__main__":
-    # The clients of other systems can wait for ever.  Ending the program stops all nodes.
+    # The client of etcd can wait for ever.  Ending the program stops all nodes.
     signal.signal(signal.SIGALRM, _out_of_time)
     signal.alarm(TIME_MAX_S)
     run(__doc__, SECTIONS, write=write)

@@ -99,7 +99,7 @@ def commits(bench: Bench) -> list[Figure]:
             print(f"Kafka is not installed: {remedy}", file=sys.stderr)
         else:
             (bench.directory / "kafka").mkdir()
-            brokers = stack.enter_context(kafka_cluster(bench.directory / "kafka"))
+            brokers = stack.enter_context(kafka_cluster(bench.directory / "kafka")).brokers
             KafkaTopicRecords(brokers, topic, partition_count=max(PARTITION_COUNTS))
             systems[KAFKA] = partial(kafka_commits, brokers)
             in_own_process(

@@ -6,6 +6,7 @@ They share one cluster, and run some sections of each program.  `make bench BENC
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -22,9 +23,11 @@ from benchmarks import (
     storage,
     tiered,
     transactions,
+    usual,
     where_time_goes,
 )
 from benchmarks.program import Bench, Section
+from benchmarks.usual_loads import LOADS, Load
 
 SECTIONS = {
     **{f"storage-{name}": section for name, section in storage.SECTIONS.items()},
@@ -63,12 +66,32 @@ def test_overhead_runs_every_load(bench: Bench) -> None:
 def test_speed_leaves_out_missing_peers(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    missing = {"etcd": "install etcd-server", "Kafka": "run `make kafka-broker`"}
+    missing = {"etcd": "install etcd-server"}
     monkeypatch.setattr(speed, "missing_peers", lambda: missing)
     figures = speed.measure(bench)
     assert "etcd is not installed: install etcd-server" in capsys.readouterr().err
-    assert len(figures) == 2 * len(speed.UNITS)
+    assert len(figures) == len(speed.UNITS)
     assert all(figure.median > 0 for figure in figures)
+
+
+def test_usual_loads_survive_failure_and_missing_java(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(usual, "missing_peers", lambda: {"Kafka": "run `make kafka-broker`"})
+    monkeypatch.setattr(usual, "TOOLS", tmp_path)
+    monkeypatch.setitem(LOADS, "unread-16", Load(lambda _: {"leader": 1 / 0}, 1))
+    loads = ["unread-16", "steady-16", "large-16", "java-1"]
+    with pytest.raises(SystemExit, match="some loads have failed"):
+        usual.main(["--quick", "--directory", str(tmp_path), "--only", *loads])
+    out, err = capsys.readouterr()
+    assert "Kafka is not installed" in err
+    assert "The Java client is not installed" in err
+    assert out.count(" failed: ") == 1
+    assert "`unread-16` on distlog failed: ZeroDivisionError" in out
+    assert "| read 1 KiB, 16 partitions | " in out
+    assert "to a consumer, 16 partitions, p99 | " in out
+    assert "Java" not in out
+    assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.full_only

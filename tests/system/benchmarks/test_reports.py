@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from types import FrameType, SimpleNamespace
 from typing import cast
 
 import pytest
 
-from benchmarks import speed
+from benchmarks import speed, usual_report
 from benchmarks.figures import Figure, number, table
 from benchmarks.instrumented import REST, part_of
 from benchmarks.pages import PAGE, ROOT, write_table
@@ -51,6 +52,34 @@ def test_speed_target_needs_its_peer() -> None:
     assert missed == [f"{speed.ONE}: {speed.GRPC}"]
 
 
+def test_usual_targets_need_their_baselines() -> None:
+    results = usual_report.Results(["distlog", "release"], "abc123")
+    for key, value in (("java-1 rate", 30), ("small-256 record", 2), ("small-2560 record", 5)):
+        results.add(key, "distlog", value)
+    results.add("java-1 rate", "release", 10)
+    for turn, size_mib in ((0, 100), (1, 600), (1, 90), (2, 100)):
+        results.add_memory("distlog", turn, size_mib)
+    verdicts = [(figure.baseline_name, figure.is_met) for figure in results.targets()]
+    assert verdicts == [("abc123", True), ("256 partitions", False), ("", False)]
+
+
+def test_manual_leaves_out_the_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    page, readme, label = tmp_path / PAGE, tmp_path / "README.md", "write 100 B, 1 partition"
+    page.parent.mkdir(parents=True)
+    page.write_text(MARKED.replace("speed", "usual"))
+    readme.write_text(f"| {label} | 0 |")
+    monkeypatch.setattr(usual_report, "write_table", partial(write_table, root=tmp_path))
+    results = usual_report.Results(["distlog", "release"], "abc123")
+    for system, value in (("distlog", 1), ("distlog", 2), ("distlog", 6), ("release", 7)):
+        results.add("small-1 rate", system, value)
+    results.problems.append(("release", "small-1", "failed"))
+    results.write("Method.")
+    assert f"| {label} | 2 records/s | 1 to 6 |\n" in page.read_text()
+    assert readme.read_text() == f"| {label} | 2 records/s |"
+    assert "abc123" not in page.read_text()
+    assert results.comparison().count("abc123") == 2
+
+
 def test_write_replaces_table_and_headline(tmp_path: Path) -> None:
     page, readme = tmp_path / PAGE, tmp_path / "README.md"
     page.parent.mkdir(parents=True)
@@ -70,7 +99,7 @@ def test_readme_repeats_figures_of_the_manual() -> None:
     rows = re.findall(r"^\| [^|]+ \| \d[^|]+ \|$", readme, re.M)
     assert rows
     assert [row for row in rows if row not in page] == []
-    for program in ("speed", "operations"):
+    for program in ("usual", "speed", "operations"):
         assert f"<!-- benchmarks.{program} writes from here -->" in page
 
 
