@@ -136,7 +136,6 @@ class Comparison(contextlib.ExitStack):
 
         with memory_samples(topics.pids) as memory:
             topic = topics.topic(LOADS[load].partition_count)
-            rest()
             trial = Trial(system, topics, topic, self._options.seconds, self._java, rest)
             found = LOADS[load].measure(trial)
         texts = [f"{key} {number(value)}" for key, value in found.items()]

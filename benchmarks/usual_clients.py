@@ -25,7 +25,7 @@ TOOLS = Path(__file__).parents[1] / ".venv" / "kafka-tools"
 SMALL, LARGE = 100, 1024
 # Records a second of the steady load.
 RATE = 2000
-CONNECT_S, DRAIN_S = 30.0, 10.0
+CONNECT_S, DRAIN_S = 60.0, 10.0
 # The pause between two single writes.  It keeps them a small part of the load.
 PROBE_INTERVAL_S = 0.01
 STAMP = struct.Struct(f"d{SMALL - 8}x")
@@ -60,7 +60,7 @@ Steps = Iterator[Work | None]
 
 
 class ClientProcess(contextlib.AbstractContextManager["ClientProcess"]):
-    """Runs the steps of a client.  It begins to connect at once."""
+    """Runs the steps of a client.  It is connected when the constructor returns."""
 
     def __init__(self, steps: Callable[..., Steps], *arguments: object) -> None:
         # A new interpreter for each client would take longer than many loads.
@@ -70,9 +70,11 @@ class ClientProcess(contextlib.AbstractContextManager["ClientProcess"]):
         self._process = context.Process(target=_serve, args=(theirs, steps, arguments), daemon=True)
         self._process.start()
         theirs.close()
-
-    def wait_connected(self) -> None:
-        self._receive(CONNECT_S + DRAIN_S)
+        try:
+            self._receive(CONNECT_S + DRAIN_S)
+        except BaseException:
+            self.__exit__()
+            raise
 
     def start(self) -> None:
         self._pipe.send(None)
@@ -100,6 +102,8 @@ def _serve(pipe: Connection, steps: Callable[..., Steps], arguments: Sequence[ob
         for answer in steps(*arguments):
             pipe.send(answer)
             pipe.recv()
+    except LoadError as error:
+        pipe.send(error)
     except Exception as error:
         pipe.send(LoadError(f"{steps.__name__}: {error!r}"))
 
@@ -221,7 +225,7 @@ def follow(topic: Topic, seconds: float) -> Steps:
     """Receive the records of `steady`, and measure the delay of each."""
     consumer, count = _consumer(topic), int(RATE * seconds)
     if len(list(_values(consumer, len(topic.offsets), CONNECT_S))) < len(topic.offsets):
-        raise LoadError(f"the first records have not arrived after {CONNECT_S:g} s")
+        raise LoadError(f"the producer's first records have not arrived after {CONNECT_S:g} s")
     yield None
     began_at = time.monotonic()
     stamps = [

@@ -34,9 +34,9 @@ class Trial:
     spent_s: list[float] = field(default_factory=list)
 
     def run(self, *processes: ClientProcess) -> list[Work]:
-        """Let clients work together as soon as all are connected."""
-        for process in processes:
-            process.wait_connected()
+        """Let clients work together."""
+        # The first record of each partition creates its files.
+        self.rest()
         pids = self.topics.leader_first(self.topic)
         before_s = [processor_s(pid) for pid in pids]
         for process in processes:
@@ -81,7 +81,6 @@ def large(trial: Trial) -> dict[str, float]:
     with ClientProcess(clients.flood, trial.topic, LARGE, trial.seconds) as producer:
         (work,) = trial.run(producer)
     costs = trial.costs(megabyte=1e3 * trial.spent_s[0] / (work.count * LARGE / 1e6))
-    trial.rest()
     offsets = trial.check_stored(work)
     with ClientProcess(clients.read, trial.topic, offsets, trial.seconds / 2) as consumer:
         (read,) = trial.run(consumer)
@@ -91,8 +90,8 @@ def large(trial: Trial) -> dict[str, float]:
 def steady(trial: Trial) -> dict[str, float]:
     """Write at a steady rate to a consumer that waits."""
     with (
-        ClientProcess(clients.follow, trial.topic, trial.seconds) as consumer,
         ClientProcess(clients.steady, trial.topic, trial.seconds) as producer,
+        ClientProcess(clients.follow, trial.topic, trial.seconds) as consumer,
     ):
         received, written = trial.run(consumer, producer)
     trial.check_stored(written)
@@ -105,8 +104,8 @@ def steady(trial: Trial) -> dict[str, float]:
 def unread(trial: Trial) -> dict[str, float]:
     """Write at a steady rate without a consumer."""
     requests = 'distlog_kafka_requests_total{api="Produce"'
-    before = trial.metric(requests)
     with ClientProcess(clients.steady, trial.topic, trial.seconds) as producer:
+        before = trial.metric(requests)
         (work,) = trial.run(producer)
     trial.check_stored(work)
     leader_s, *followers_s = trial.spent_s
@@ -115,8 +114,7 @@ def unread(trial: Trial) -> dict[str, float]:
         "follower": 100 * sum(followers_s) / len(followers_s) / work.seconds,
     }
     if count := trial.metric(requests) - before:
-        # librdkafka has sent each partition's first record in a request of its own.
-        found["request"] = 1e6 * leader_s / (count - len(trial.topic.offsets))
+        found["request"] = 1e6 * leader_s / count
     return found
 
 
@@ -124,11 +122,11 @@ def pauses(trial: Trial) -> dict[str, float]:
     """Write single records to another topic beside the steady load, for long enough that distlog writes a checkpoint."""
     trial.seconds = max(trial.seconds, 2 * CHECKPOINT_INTERVAL_S)
     checkpoints = "distlog_raft_checkpoint_index"
-    before = trial.metric(checkpoints)
     with (
         ClientProcess(clients.steady, trial.topic, trial.seconds) as producer,
         ClientProcess(clients.single_writes, trial.topics.topic(1), trial.seconds) as probe,
     ):
+        before = trial.metric(checkpoints)
         written, probed = trial.run(producer, probe)
     if isinstance(trial.system, DistlogSystem) and trial.metric(checkpoints) == before:
         raise LoadError("no checkpoint was completed during the load")
@@ -138,6 +136,7 @@ def pauses(trial: Trial) -> dict[str, float]:
 
 def java(trial: Trial, settings: str = "") -> dict[str, float]:
     """Write records of 1 KiB with the Java client."""
+    trial.rest()
     work = trial.java.flood(trial.topic, trial.seconds, settings)
     trial.check_stored(work)
     return {"rate": work.count * LARGE / 1e6 / work.seconds}
