@@ -8,7 +8,9 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -83,11 +85,11 @@ def kafka_cluster(root: Path) -> Iterator[KafkaCluster]:
     brokers = [f"{HOST}:{port}" for port in ports[: len(NAMES)]]
     controllers = [f"{HOST}:{port}" for port in ports[len(NAMES) :]]
     java = [*JAVA, "-cp", f"{JARS}/*"]
-    commands = {}
+    nodes = {}
     for number, (name, broker, controller) in enumerate(
         zip(NAMES, brokers, controllers, strict=True), 1
     ):
-        settings = {
+        nodes[name] = {
             "process.roles": "broker,controller",
             "node.id": number,
             "controller.quorum.voters": ",".join(
@@ -104,7 +106,10 @@ def kafka_cluster(root: Path) -> Iterator[KafkaCluster]:
             "log.segment.delete.delay.ms": 200,
             "log.initial.task.delay.ms": 200,
         }
-        commands[name] = kafka_command(java, root / f"{name}.properties", settings)
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        files = [root / f"{name}.properties" for name in nodes]
+        formatted = pool.map(partial(kafka_command, java), files, nodes.values())
+        commands = dict(zip(nodes, formatted, strict=True))
     with processes(root, commands) as started:
         admin = AdminClient({"bootstrap.servers": ",".join(brokers), "log_level": 0})
         ends_at, broker_count = time.monotonic() + START_DEADLINE_S, 0
@@ -126,7 +131,17 @@ def kafka_cluster(root: Path) -> Iterator[KafkaCluster]:
 def kafka_command(java: Sequence[str], file: Path, settings: Mapping[str, object]) -> list[str]:
     """Write the settings of a Kafka node to `file`, and format its directory; return the command that runs it."""
     file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()), "utf-8")
-    command = [*java, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(file)]
+    # The optimizing compiler only slows down such a short program.
+    command = [
+        *java,
+        "-XX:TieredStopAtLevel=1",
+        "kafka.tools.StorageTool",
+        "format",
+        "-t",
+        CLUSTER_ID,
+        "-c",
+        str(file),
+    ]
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode:
         raise SystemExit(f"Kafka does not format its directory: {done.stdout}{done.stderr}")

@@ -71,6 +71,7 @@ class Comparison(contextlib.ExitStack):
             self._kafka_pids = cluster.pids
             for name in kafkas:
                 self._systems[name] = KafkaSystem(cluster, root, is_synced=name == KAFKA_SYNCED)
+            self._say(None, KAFKA, "the brokers are ready")
 
     def warm_up(self) -> None:
         """Run the loads on Kafka until the time is over, and discard the results.  Without Kafka, warm up only the Java client."""
