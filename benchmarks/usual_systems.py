@@ -25,7 +25,7 @@ from benchmarks.usual_clients import CONNECT_S, LoadError, Topic
 from tests.support.released import variables
 
 # Nodes are at rest when together they use less than this share of a core.  A load waits at most REST_WAIT_S for that.
-REST_SHARE, REST_WAIT_S = 0.15, 2.0
+REST_SHARE, REST_WAIT_S = 0.15, 1.0
 SAMPLE_INTERVAL_S = 0.1
 TOPIC_NAMES = (f"usual-{number}" for number in itertools.count())
 
