@@ -143,16 +143,16 @@ class Fetch:
     async def run(self) -> Parts:
         context, body, session = self._context, self._body, self._session
         await (self._name_all() if self._is_full else self._name_changes())
+        await self._read_due()
         self._keep_session()
         wait_s = min(body.max_wait_ms / 1000, context.limits.fetch_wait_max_s)
         deadline_s = self._request.began_at_s + (wait_s if session.partition_count else 0)
         loop = asyncio.get_running_loop()
-        while True:
-            await self._read_due()
-            is_ready = self._is_ready or context.is_stopping or self._size >= body.min_bytes
-            if is_ready or loop.time() >= deadline_s:
+        while self._size < body.min_bytes and loop.time() < deadline_s:
+            if self._is_ready or context.is_stopping:
                 break
             await self._wait(deadline_s)
+            await self._read_due()
         await self._check_again()
         return await self._respond()
 
@@ -195,6 +195,9 @@ class Fetch:
     def _keep_session(self) -> None:
         sessions, session = self._context.fetch_sessions, self._session
         key: Hashable = session.key
+        if key is None and all(code for _, code in self._resolved.values()):
+            # A client that may read none of its topics gets no memory.
+            return
         if self._body.session_epoch == OPENING_EPOCH:
             key = sessions.new_id()
         elif self._is_full:

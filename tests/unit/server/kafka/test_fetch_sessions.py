@@ -169,6 +169,16 @@ def test_other_subject_can_neither_use_nor_close_a_session(tmp_path: Path) -> No
     secured.serve(tmp_path, body)
 
 
+def test_client_without_permission_gets_no_session(tmp_path: Path) -> None:
+    async def body(server: secured.Secured) -> None:
+        session = session_of(await server.client("writer"))
+        for session.epoch in (0, -1):
+            answer = await session.fetch({"orders-1": {0: 0}, "no name": {0: 0}})
+            assert (answer.session_id, len(server.server.listener.fetch_sessions)) == (0, 0)
+
+    secured.serve(tmp_path, body)
+
+
 def test_idle_session_follows_the_policy(tmp_path: Path) -> None:
     async def body(server: secured.Secured) -> None:
         session, fake = session_of(await server.client("reader")), server.server.fake
