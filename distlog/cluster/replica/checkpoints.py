@@ -1,7 +1,7 @@
 """Writes checkpoints, deletes the files that a durable checkpoint makes obsolete, and recovers a replica at startup.
 
     due -> capture the state (loop) -> sync the logs, sync the journal if needed, write the file (worker)
-        -> compact the journal, unlink obsolete files (workers)
+        -> compact the journal, unlink obsolete files (worker)
 
 None of this runs inside a Raft tick, and only one checkpoint is in progress at a time.
 """
@@ -46,10 +46,8 @@ class CheckpointInterfaces:
     disk: Disk
     path: str
     clock: Clock
-    # Syncs logs, writes checkpoints, and unlinks the files that only an older checkpoint needed.
+    # Syncs logs, writes checkpoints, and unlinks obsolete files.  It is not the journal's worker, because an unlink can take 250 ms.
     worker: Worker
-    # Removes journal files.  It also writes the journal's blocks, so removals and writes stay in order.
-    journal_worker: Worker
     # Waits until all entries that this node may acknowledge are durable.
     flush_journal: Callable[[], Awaitable[None]]
     # Runs an action and stops the node if it raises.
@@ -219,7 +217,7 @@ class Checkpoints:
             return
         remove_files = self._journal.compact(first_kept)
         if remove_files is not None:
-            removed = self._interfaces.journal_worker.submit(remove_files)
+            removed = self._interfaces.worker.submit(remove_files)
             removed.add_done_callback(lambda done: self._interfaces.guarded(lambda: _removed(done)))
 
     def request(self, raft_index: int) -> None:

@@ -267,7 +267,6 @@ class Replica:
                 path=path,
                 clock=interfaces.clock,
                 worker=interfaces.checkpoint_worker,
-                journal_worker=interfaces.journal_worker,
                 flush_journal=self.journal_sync.flush,
                 guarded=self._guarded,
             ),

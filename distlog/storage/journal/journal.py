@@ -98,7 +98,7 @@ class Flush(NamedTuple):
 class Journal:
     """The journal of one Raft group.
 
-    Use it from one thread.  Only `SyncTicket.run` and the function that `compact` returns run in a worker.
+    Use it from one thread.  Only `SyncTicket.run` and the function that `compact` returns run in workers.
     """
 
     def __init__(
@@ -437,8 +437,8 @@ class Journal:
     def compact(self, raft_index: int) -> Callable[[], None] | None:
         """Drop the entries before `raft_index`.  The journal must hold that entry, and a durable checkpoint must cover it.
 
-        Returns a function that deletes the obsolete files, or None if there are none.  Call it in the worker that runs the tickets, because
-        deleting blocks and must happen in order.  If it fails or is never called, the files stay and do no harm.
+        Returns a function that deletes the obsolete files, or None if there are none.  It blocks.  Call all these functions in one worker,
+        because deletions must happen in order; tickets may run meanwhile.  If it fails or is never called, the files stay and do no harm.
         """
         # Until the entry is durable, recovery may need any file, because a crash could undo an earlier truncation.  Once it is durable, so
         # are the term and vote at the start of its file.
