@@ -381,6 +381,9 @@ class Node:
         logger.info("going over to a copied checkpoint raft_index=%d", image.raft_index)
         self.replicated_log.detach("this node replaces its state by a copied checkpoint")
         await replica.stop(with_checkpoint=False)
+        # Only the loop may write buffered batches, and a worker closes the logs.
+        for log in replica.state_machine.logs().values():
+            log.flush()
         # Wait until the replica has written its journal.
         await self._journal_worker.submit(_nothing)
         is_done, recovered = await self._checkpoint_worker.submit(self._change, replica, copied)

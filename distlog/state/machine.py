@@ -203,6 +203,7 @@ class StateMachine:
     ) -> None:
         """Use `open`."""
         self._topics = topics
+        self.write_buffers = topics.write_buffers
         self._is_closed = False
         self.producers = producers
         self.kafka_producers = kafka_producers

@@ -35,6 +35,7 @@ from distlog.storage.log_mark import MarkFile
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment import SegmentCache
 from distlog.storage.segment_files import SegmentLimits
+from distlog.storage.write_buffers import WriteBuffers
 
 LOG_NAME = re.compile(r"[0-9]{20}")
 # At shutdown, at most this many logs release their preallocated space, those with the most first.  Each may wait 20 ms for the file
@@ -365,6 +366,10 @@ class Topics:
         """Return the stores in which a read found damage since the last call."""
         damaged, self._cache.damaged = self._cache.damaged, set()
         return damaged
+
+    @property
+    def write_buffers(self) -> WriteBuffers:
+        return self._cache.buffers
 
     @property
     def is_short_of_files(self) -> bool:

@@ -3,6 +3,7 @@
     log              append, read, trim, roll and sync.  Only the state machine writes to a log
       segment        a range of offsets: active (the last one, which is written) or sealed; `SegmentCache` limits the open files
         index, batch_table, mapped_file, segment_files   the files of a segment, and their names
+        write_buffers  lets the small batches of a busy node wait in memory, and share their writes
       read_plan      reads and searches that another thread may run; retention: the segments that may be removed
       recovery       decides what to keep, cut, rebuild or set aside when a log is opened
       log_mark       the position up to which a log was synced: in a checkpoint, or in the file `synced`
@@ -18,6 +19,7 @@ docs/change/formats.md has every byte.  One thread owns a log.  Other threads ge
 Invariants
 - A batch exists if its row in the batch table is intact and its frames have the row's checksum.  The row is written last, so no batch
   is half appended, and the end of the data is never guessed from zeros.
+- A batch may be in memory only, until a sync or `Log.flush`.  Reads through the log see it; whoever opens the files must flush first.
 - Space is reserved before it is written.  A full disk raises StorageFull before anything has changed.
 - Everything before a mark was synced, names included, and is never cut away.  If it is damaged, reading it raises CorruptBatch, its
   files stay, and everything else remains readable.  Everything after the mark is intact or gone.  Only the mark tells corruption from

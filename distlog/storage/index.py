@@ -17,8 +17,11 @@ from distlog.errors import CorruptIndex, OffsetOutOfRange
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     KAFKA_HEADER_SIZE,
+    LENGTH,
+    LOOP_COUNT_MAX,
     PREFIX,
     PREFIX_SIZE,
+    Block,
     kafka_offset_count,
 )
 from distlog.storage.batch_table import BatchRow
@@ -51,6 +54,28 @@ def encode_rows(offsets: Numbers, positions: Numbers) -> bytes:
     rows[:, 0] = offsets
     rows[:, 1] = positions
     return rows.tobytes()
+
+
+def block_rows(block: Block, offset: int, position: int) -> bytes:
+    """Return the index rows of a block that is stored at this offset and position."""
+    frame_count = block.frame_count
+    if frame_count == 1:
+        return ROW.pack(offset, position)
+    if frame_count <= LOOP_COUNT_MAX:
+        parts = []
+        offset_counts = block.offset_counts or (1,) * frame_count
+        sizes = LENGTH.iter_unpack(block.packed_lengths)
+        for (size,), offset_count in zip(sizes, offset_counts, strict=True):
+            parts.append(ROW.pack(offset, position))
+            offset += offset_count
+            position += PREFIX_SIZE + size
+        return b"".join(parts)
+    rows = np.empty((frame_count + 1, 2), dtype="<u8")
+    rows[0] = offset, position
+    rows[1:, 0] = block.offset_counts or 1
+    rows[1:, 1] = block.lengths
+    rows[1:, 1] += PREFIX_SIZE
+    return np.add.accumulate(rows)[:-1].tobytes()
 
 
 def batch_rows(frames: bytes, row: BatchRow) -> tuple[Numbers, Numbers] | None:

@@ -239,6 +239,11 @@ class Log:
         self.last_timestamp_ms = timestamp_ms
         return base_offset
 
+    def flush(self) -> None:
+        """Write the buffered batches, for a reader that opens the files itself.  Syncs nothing.  Raises StorageFull."""
+        if self._active is not None:
+            self._active.files.flush()
+
     def limit(self, limits: SegmentLimits) -> None:
         """Set other limits for the segments, the active one included."""
         self._limits = limits
@@ -263,7 +268,8 @@ class Log:
     def _roll(self) -> Segment:
         """Seal the active segment and begin the next one."""
         assert self._active is not None
-        # First, because a full disk may refuse it.
+        # These two come first, because a full disk may refuse them.
+        self.flush()
         files = self._cache.with_room(
             lambda: SegmentFiles.create(
                 self._disk, self._path, self.next_offset, self._limits, self._cache.maps
@@ -457,9 +463,11 @@ class Log:
     def begin_sync(self) -> LogSync:
         """Return a function that makes everything up to its `mark`, taken now, durable.
 
-        Run it once, in a worker, before the next `begin_sync` or `close`.  If it raises DiskFailed, the process must stop.
+        Run it once, in a worker, before the next `begin_sync` or `close`.  If it raises DiskFailed, the process must stop.  After
+        StorageFull from either call, the next sync covers the same data.
         """
         assert self._active is not None, "a seed's directory is only read"
+        self.flush()
         if self._marks is None:
             self._marks = MarkFile.absent(self._disk, self._path)
             self._names_changed = True

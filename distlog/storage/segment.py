@@ -21,8 +21,6 @@ from itertools import islice
 from typing import TypeVar
 from weakref import WeakSet
 
-import numpy as np
-
 from distlog.base.disk import Disk, DiskFile
 from distlog.errors import CorruptBatch, CorruptIndex, DescriptorsExhausted, DistlogError
 from distlog.records.block import (
@@ -43,9 +41,8 @@ from distlog.storage.batch_table import (
     seconds_ahead,
 )
 from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
-from distlog.storage.index import ROW as INDEX_ROW
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
-from distlog.storage.index import Index
+from distlog.storage.index import Index, block_rows
 from distlog.storage.log_mark import LogMark, MarkFile
 from distlog.storage.mapped_file import MappedFile, Maps
 from distlog.storage.segment_files import (
@@ -58,6 +55,7 @@ from distlog.storage.segment_files import (
     segment_path,
 )
 from distlog.storage.stored_batch import StoredBatch
+from distlog.storage.write_buffers import SEGMENT_BUFFER_SIZE_MAX, WriteBuffers
 
 Result = TypeVar("Result")
 
@@ -132,12 +130,10 @@ class Segment:
     def has_room(self, block: Block, limits: SegmentLimits) -> bool:
         """Tell whether `block` belongs in this segment.  An empty segment takes any block."""
         record_count = self.next_offset - self.base_offset
-        frame_count = block.frame_count
-        added_count = block.record_count if block.offset_counts else frame_count
         return not record_count or (
             self.store_size + len(block.frames) <= limits.store_size_max
-            and record_count - self.unindexed_count + frame_count <= limits.row_count_max
-            and record_count + added_count <= RECORD_COUNT_MAX
+            and record_count - self.unindexed_count + block.frame_count <= limits.row_count_max
+            and record_count + block.record_count <= RECORD_COUNT_MAX
         )
 
     def append(self, block: Block, timestamp_ms: int, raft_index: int, term: int) -> None:
@@ -146,12 +142,13 @@ class Segment:
         assert active is not None, "only the active segment is written"
         files = active.open()
         frames, next_offset, position = block.frames, self.next_offset, files.store.size
-        record_count = frame_count = block.frame_count
+        record_count = block.record_count
         unindexed_count, ahead_s = self.unindexed_count, self.ahead_s
         if block.attributes & ATTRIBUTE_KAFKA:
-            record_count = block.record_count
-            unindexed_count += record_count - frame_count
-            ahead_s = max(ahead_s, seconds_ahead(block.kafka_timestamp_ms(), timestamp_ms))
+            unindexed_count += record_count - block.frame_count
+            latest_ms = block.kafka_timestamp_ms()
+            if latest_ms > timestamp_ms + 1000 * ahead_s:
+                ahead_s = seconds_ahead(latest_ms, timestamp_ms)
         # The fields of BatchRow.
         row = CHECKED.pack(
             next_offset,
@@ -168,7 +165,7 @@ class Segment:
         )
         row += CHECKSUM.pack(crc32c_of_bytes(row))
         active.changed = True
-        files.append(frames, _index_rows(block, next_offset, position), row)
+        files.append(frames, block_rows(block, next_offset, position), row, self._cache.buffers)
         self.next_offset = next_offset + record_count
         self.store_size = position + len(frames)
         self.batch_count += 1
@@ -347,6 +344,8 @@ class Segment:
 
     def frozen(self) -> Segment:
         """Return a copy of the active segment as it is now, for another thread to read."""
+        if self._active is not None:
+            self._active.flush()
         # Its cache lends no files, so each reader opens its own, which end where the data ends now.
         segment = Segment(self._disk, self._directory, self.base_offset, SegmentCache(open_max=0))
         segment.next_offset = self.next_offset
@@ -385,18 +384,6 @@ class Segment:
         self._cache.drop(self.path)
         if self._active is not None:
             self._active.close()
-
-
-def _index_rows(block: Block, offset: int, position: int) -> bytes:
-    """Return the index rows of a block: the first offset of each frame, and its position in the store."""
-    if block.frame_count == 1:
-        return INDEX_ROW.pack(offset, position)
-    rows = np.empty((block.frame_count + 1, 2), dtype="<u8")
-    rows[0] = offset, position
-    rows[1:, 0] = block.offset_counts or 1
-    rows[1:, 1] = block.lengths
-    rows[1:, 1] += PREFIX_SIZE
-    return np.add.accumulate(rows)[:-1].tobytes()
 
 
 def _frames_of(store: Store, rows: list[BatchRow]) -> list[bytes]:
@@ -474,8 +461,13 @@ class WrittenFiles:
         if self._files is not None:
             self._files.limit(limits)
 
+    def flush(self) -> None:
+        """Write the buffered batches.  Raises StorageFull, and then they stay buffered."""
+        if self._files is not None:
+            self._files.flush()
+
     def seal(self) -> None:
-        """Mark the segment complete, so that its sync cuts off the space beyond the data."""
+        """Mark the flushed segment complete, so that its sync cuts off the space beyond the data."""
         self._counts = self.counts
         self.is_sealed = True
         # The sync changes the sizes of the files.
@@ -499,7 +491,7 @@ class WrittenFiles:
         self.changed = False
 
     def sync(self) -> None:
-        """Make written data durable.  A worker may call this while the files are in use: it opens its own descriptors."""
+        """Make flushed data durable.  A worker may call this while the files are in use: it opens its own descriptors."""
         exact = self._counts.sizes if self.is_sealed else (None, None, None)
         for suffix, size in zip(SUFFIXES, exact, strict=True):
             file = self._disk.open(segment_path(self._directory, self.base_offset, suffix))
@@ -580,6 +572,9 @@ class SegmentFiles:
         # None if the files were opened for reading.
         self.limits = limits
         self.verified = VerifiedRecords()
+        # Bytes that the three files buffer, and where these are registered; None if there are none.
+        self._buffered_size = 0
+        self._buffers: WriteBuffers | None = None
 
     @classmethod
     def create(
@@ -665,9 +660,16 @@ class SegmentFiles:
 
     # --- Data ---------------------------------------------------------------------------------------
 
-    def append(self, frames: bytes | memoryview, index_rows: bytes, table_row: bytes) -> None:
+    def append(
+        self,
+        frames: bytes | memoryview,
+        index_rows: bytes,
+        table_row: bytes,
+        buffers: WriteBuffers | None = None,
+    ) -> None:
         """Write one batch: its frames, its index rows, and last its table row, without which it does not exist.
 
+        buffers: decides whether the batch waits in memory until `flush`.
         Raises StorageFull.  Nothing was appended then, and the next batch overwrites what was written.
         """
         store, index, table = self.store, self.index, self.table
@@ -684,13 +686,39 @@ class SegmentFiles:
             store_file.reserve(position + size)
             index_file.reserve(index_position + len(index_rows))
             table_file.reserve(table_position + TABLE_ROW_SIZE)
-        store_file.file.write_at(position, (frames,))
-        index_file.file.write_at(index_position, (index_rows,))
-        table_file.file.write_at(table_position, (table_row,))
+        if buffers is not None and buffers.admits(size):
+            if self._buffered_size >= SEGMENT_BUFFER_SIZE_MAX:
+                self.flush()
+            if self._buffers is None:
+                self._buffers = buffers
+                buffers.add(self.flush)
+            store_file.buffer(position, frames)
+            index_file.buffer(index_position, index_rows)
+            table_file.buffer(table_position, table_row)
+            added_size = size + len(index_rows) + TABLE_ROW_SIZE
+            self._buffered_size += added_size
+            buffers.size += added_size
+        else:
+            self.flush()
+            store_file.file.write_at(position, (frames,))
+            index_file.file.write_at(index_position, (index_rows,))
+            table_file.file.write_at(table_position, (table_row,))
         # Last: a refused write leaves the counts as they were.
         store.size = position + size
         index.row_count += len(index_rows) // INDEX_ROW_SIZE
         table.row_count += 1
+
+    def flush(self) -> None:
+        """Write the buffered batches, their table rows last.  Raises StorageFull, and then the rest stays buffered."""
+        if self._buffers is not None:
+            for file in self._files:
+                file.flush()
+            self._leave_buffers()
+
+    def _leave_buffers(self) -> None:
+        if self._buffers is not None:
+            self._buffers.remove(self.flush, self._buffered_size)
+            self._buffers, self._buffered_size = None, 0
 
     def limit(self, limits: SegmentLimits) -> None:
         """Set other limits for the growth of the files."""
@@ -721,6 +749,7 @@ class SegmentFiles:
 
     def sync(self) -> None:
         """Make all three durable.  Blocks."""
+        self.flush()
         for file in self._files:
             file.file.sync()
 
@@ -730,6 +759,8 @@ class SegmentFiles:
             file.unmap()
 
     def close(self) -> None:
+        """Close the files.  Buffered batches are lost, so sync first unless the log is being removed."""
+        self._leave_buffers()
         for file in self._files:
             file.close()
 
@@ -840,6 +871,7 @@ class SegmentCache:
         self._written: OrderedDict[WrittenFiles, None] = OrderedDict()
         # Of the written segments.
         self.maps = Maps(maps_max)
+        self.buffers = WriteBuffers()
         # The process ran out of descriptors since `used` was last called.
         self._give_way = False
         # Closing a segment needed a sync.  A checkpoint would make many segments closable at once.

@@ -11,7 +11,9 @@ from distlog.base.disk import Disk
 from distlog.errors import DistlogError
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX, Block, kafka_offset_count
 from distlog.storage.log import Log, LogMark, SegmentLimits
+from distlog.storage.segment import SegmentCache
 from distlog.storage.segment_files import TABLE
+from tests.support.busy_logs import make_busy
 from tests.support.damage import content
 from tests.support.kafka_batches import kafka_block
 from tests.support.simulated_disk import Hook, SimulatedDisk
@@ -60,9 +62,14 @@ class Life:
     trimmed_to: int = 0
     # Whether every second batch consists of Kafka batches.
     has_kafka: bool = False
+    # Whether small batches wait in memory.
+    is_busy: bool = False
 
     def create(self) -> Log:
-        return Log.create(self.through(self.disk), PATH, LIMITS)
+        cache = SegmentCache()
+        if self.is_busy:
+            make_busy(cache.buffers)
+        return Log.create(self.through(self.disk), PATH, LIMITS, cache)
 
     @property
     def next_offset(self) -> int:

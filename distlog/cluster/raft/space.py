@@ -76,6 +76,11 @@ class Space:
         return not self._reserve.is_intact
 
     @property
+    def can_write_later(self) -> bool:
+        """Tell whether applying may delay a write: the disk has space, and the file system keeps what a file has reserved."""
+        return self._reserve.is_intact and self._reserve.is_allocated
+
+    @property
     def is_refusing(self) -> bool:
         """Tell whether the leader should stop sending entries to this node for lack of space."""
         if self._has_refused and self._reserve.is_intact:

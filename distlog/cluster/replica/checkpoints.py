@@ -35,8 +35,8 @@ logger = logging.getLogger("distlog.consensus.checkpoints")
 
 # Minimum interval between checkpoints that are written to free disk space or file descriptors.
 RELIEF_INTERVAL_S = 5.0
-# The number of log syncs started in one step of the event loop.  Starting them takes about 3 ms.
-SYNCS_PER_STEP = 500
+# The number of log syncs started in one step of the event loop.  Starting them takes about 2 ms, because each writes its log's buffer.
+SYNCS_PER_STEP = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,8 +104,16 @@ class Checkpoints:
     def _journal(self) -> Journal:
         return self._raft.journal
 
+    def tick(self) -> None:
+        """Write buffered batches, compact the journal, and start a checkpoint if one is due.  Call it on every timer tick."""
+        # A later tick retries.  Until then no checkpoint succeeds, so the journal keeps these batches.
+        with contextlib.suppress(StorageFull):
+            self._state_machine.write_buffers.tick(may_buffer=self._space.can_write_later)
+        self.compact()
+        self.write_if_due()
+
     def write_if_due(self) -> None:
-        """Start a checkpoint if one is due.  Call it on every timer tick."""
+        """Start a checkpoint if one is due."""
         if self._task is not None and not self._task.done():
             return
         elapsed = self._interfaces.clock.monotonic() - self._begun_at

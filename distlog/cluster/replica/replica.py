@@ -536,8 +536,7 @@ class Replica:
 
     def _maintain(self) -> None:
         self._interfaces.leader_clock.tick()
-        self.checkpoints.compact()
-        self.checkpoints.write_if_due()
+        self.checkpoints.tick()
         if self.service is not None:
             self.service.ticked()
         self.membership.step()

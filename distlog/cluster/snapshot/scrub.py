@@ -192,14 +192,19 @@ class Scrub:
             # The damage is known, and the files may be missing.
             return
         directory = target.path.rpartition("/")[0]
+        machine = self._state_machine()
+        log = machine.logs().get(target.log_id) if machine is not None else None
         try:
+            if log is not None:
+                # The scan opens the files itself.
+                log.flush()
             scan = await self._check_worker.submit(
                 lambda: SegmentScan(
                     self._disk, directory, target.base_offset, row_count=target.batch_count
                 )
             )
-        except (DiskFailed, DescriptorsExhausted):
-            # It was trimmed meanwhile, or the next pass has a descriptor for it.
+        except (DiskFailed, DescriptorsExhausted, StorageFull):
+            # It was trimmed meanwhile, or the next pass has a descriptor and space for it.
             return
         steps = scan.steps()
         try:

@@ -23,7 +23,7 @@ def test_survives_power_cut_at_any_operation(
 ) -> None:
     kind = "power cut at every operation, any part kept"
     for seed in range(8) if tally.full else (3,):
-        life = Life(has_kafka=seed % 2 == 0)
+        life = Life(has_kafka=seed % 2 == 0, is_busy=seed >= 5)
         tally.count("log", kind, cut_everywhere(life, seed, full=tally.full))
     tally.require("log", kind, 1_500)
 
@@ -33,7 +33,8 @@ def test_survives_kill_then_power_cut(
 ) -> None:
     kind = "killed at every operation, power cut after the recovery"
     for seed in range(8) if tally.full else (1, 2):
-        tally.count("log", kind, kill_everywhere(Life(has_kafka=seed % 2 == 0), seed))
+        life = Life(has_kafka=seed % 2 == 0, is_busy=seed % 3 == 2)
+        tally.count("log", kind, kill_everywhere(life, seed))
     tally.require("log", kind, 600)
 
 

@@ -1,0 +1,71 @@
+"""Nodes that buffer small batches lose none of them, and their scrub takes no buffered batch for damage."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+import pytest
+
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.cluster.snapshot.scrub import ScrubSettings
+from distlog.records.partitions import TopicPartition
+from tests.simulation.short_journals import LIMITS, simulated
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import block, led, log_of
+
+PARTITIONS = [TopicPartition("busy", number) for number in range(40)]
+
+
+async def write_until(log: ReplicatedLog, is_done: Callable[[], bool]) -> list[bytes]:
+    """Write to all partitions at once, again and again; return the records that each of them has."""
+    records: list[bytes] = []
+    while not is_done():
+        assert len(records) < 200
+        records.append(b"%d" % len(records))
+        await asyncio.gather(*[log.propose_append(each, block(records[-1])) for each in PARTITIONS])
+        await asyncio.sleep(0.05)
+    return records
+
+
+def is_buffering(machine: Machine) -> bool:
+    return machine.replica.state_machine.write_buffers.size > 0
+
+
+@pytest.mark.parametrize("fault", [Machine.crash, Machine.kill])
+def test_buffered_records_survive_loss_of_all_nodes(fault: Callable[[Machine], None]) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, machines = await led(cluster), list(cluster.machines.values())
+        await log.create_topic("busy", LIMITS, partition_count=len(PARTITIONS))
+        records = await write_until(
+            log,
+            lambda: all(
+                is_buffering(each) and each.replica.checkpoints.index > 5 for each in machines
+            ),
+        )
+        for machine in machines:
+            fault(machine)
+        for machine in machines:
+            await machine.start()
+        await led(cluster)
+        for machine in machines:
+            await log_of(machine).confirm()
+            for name in PARTITIONS:
+                batches = machine.replica.state_machine.partition_by_name(name).log.read(0, 1 << 20)
+                assert [each for batch in batches for each in batch.records()] == records
+
+    simulated(story)
+
+
+def test_scrub_finds_no_damage_on_busy_node() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, leader = await led(cluster), cluster.leader()
+        assert leader is not None
+        scrub = leader.node.files.scrub
+        await log.create_topic("busy", LIMITS, partition_count=len(PARTITIONS))
+        await write_until(log, lambda: is_buffering(leader))
+        passes = scrub.counters["passes"]
+        await write_until(log, lambda: scrub.counters["passes"] > passes)
+        assert scrub.counters["faults_found"] == 0
+
+    simulated(story, scrub=ScrubSettings(interval_s=0.5, rate_max=64 << 20))
