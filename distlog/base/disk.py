@@ -11,6 +11,7 @@ stop the process: afterwards the page cache no longer says what the disk holds.
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import mmap
@@ -49,6 +50,10 @@ UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
 FINDER_FILE = ".DS_Store"
 # Bytes that `rewrite` copies at once.
 CHUNK_SIZE = 1 << 20
+# Bytes that `write_back` sends to the device at once.  A sync of the journal waits for one such step.
+WRITE_BACK_SIZE = 2 << 20
+# The flags of sync_file_range(2): WAIT_BEFORE, WRITE and WAIT_AFTER.
+WRITE_AND_WAIT = 1 | 2 | 4
 
 
 class DiskMap(Protocol):
@@ -89,6 +94,13 @@ class DiskFile(Protocol):
 
     def truncate(self, size: int) -> None:
         """Set the file's size.  New bytes are zeros."""
+
+    def write_back(self, position: int, end: int) -> None:
+        """Prepare a `sync` of the bytes [position, end): send them to the device in small steps.  Blocks, and makes nothing durable.
+
+        A `sync` sends all bytes at once, and the syncs of other files then wait behind them.  This call may do nothing.  It fails as
+        `sync` does.
+        """
 
     def sync(self) -> None:
         """Make the file's bytes and size durable (fdatasync).  Blocks: call it in a worker when an event loop runs."""
@@ -373,6 +385,18 @@ class RealFile:
         except OSError as error:
             raise _refusal("truncate", self.path, error) from error
 
+    def write_back(self, position: int, end: int) -> None:
+        # The last step is left to `sync`, so a small range costs nothing.
+        starts = range(position, end - WRITE_BACK_SIZE, WRITE_BACK_SIZE)
+        # Without flags the call does nothing, and fails only if the system or a sandbox lacks it.
+        if not starts or _sync_file_range(self._descriptor, 0, 0):
+            return
+        for start in starts:
+            number = _sync_file_range(self._descriptor, start, WRITE_AND_WAIT)
+            if number not in (0, errno.ENOSYS):
+                # The kernel reports a failed write only once, so the `sync` would succeed.
+                raise sync_failure(self.path, OSError(number, os.strerror(number)))
+
     def sync(self) -> None:
         try:
             if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
@@ -421,6 +445,15 @@ class RealLock:
         # A forked process has the descriptor too, and would keep the lock.
         fcntl.flock(self._descriptor, fcntl.LOCK_UN)
         os.close(self._descriptor)
+
+
+def _sync_file_range(descriptor: int, position: int, flags: int) -> int:
+    """Call sync_file_range(2) of Linux for one step of `write_back`.  Return the error number, or 0."""
+    call = getattr(ctypes.CDLL(None, use_errno=True), "sync_file_range", None)
+    if call is None:
+        return errno.ENOSYS
+    failed = call(descriptor, ctypes.c_int64(position), ctypes.c_int64(WRITE_BACK_SIZE), flags)
+    return ctypes.get_errno() if failed else 0
 
 
 def _sync_fully(descriptor: int) -> None:

@@ -317,7 +317,11 @@ class _ReservedFile:
         self._file = file
         # These operations need neither space nor a descriptor.
         self.size, self.allocated, self.descriptor = file.size, file.allocated, file.descriptor
-        self.read_at, self.read_into = file.read_at, file.read_into
+        self.read_at, self.read_into, self.write_back = (
+            file.read_at,
+            file.read_into,
+            file.write_back,
+        )
         self.truncate, self.sync, self.close = file.truncate, file.sync, file.close
 
     def write_at(self, position: int, parts: Sequence[Octets]) -> None:

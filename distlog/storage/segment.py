@@ -419,6 +419,8 @@ class WrittenFiles:
         self.changed = False
         # The last sync that covers them, finished or not.
         self.last_sync: LogSync | None = None
+        # Bytes of store that the last sync covered.
+        self._synced_size = files.store.size
         cache.used(self)
 
     @property
@@ -490,8 +492,11 @@ class WrittenFiles:
             self._files.sync()
         self.changed = False
 
-    def sync(self) -> None:
-        """Make flushed data durable.  A worker may call this while the files are in use: it opens its own descriptors."""
+    def sync(self, store_size: int = 0) -> None:
+        """Make flushed data durable.  A worker may call this while the files are in use: it opens its own descriptors.
+
+        store_size: of an active segment.  The bytes up to there go to the disk in steps, which lets the journal's syncs pass.
+        """
         exact = self._counts.sizes if self.is_sealed else (None, None, None)
         for suffix, size in zip(SUFFIXES, exact, strict=True):
             file = self._disk.open(segment_path(self._directory, self.base_offset, suffix))
@@ -499,6 +504,9 @@ class WrittenFiles:
                 # Exact sizes tell every later start that the segment was complete and synced.
                 if size is not None and file.size() != size:
                     file.truncate(size)
+                if suffix == STORE:
+                    position, self._synced_size = self._synced_size, size or store_size
+                    file.write_back(position, self._synced_size)
                 file.sync()
             finally:
                 file.close()
@@ -546,7 +554,7 @@ class LogSync:
         DescriptorsExhausted the next sync of the log covers these files too.
         """
         for files in self.files:
-            files.sync()
+            files.sync(self.mark.store_position)
         if self.names_changed:
             self._marks.make()
             self._disk.sync_directory(self._directory)

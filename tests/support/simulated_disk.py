@@ -330,6 +330,9 @@ class SimulatedFile:
         self._disk._operation("truncate", self.path)
         self._disk._resize(self.path, self._file, size)
 
+    def write_back(self, position: int, end: int) -> None:
+        """Do nothing: a crash may keep any unsynced page anyway."""
+
     def sync(self) -> None:
         try:
             self._disk._operation("sync", self.path)

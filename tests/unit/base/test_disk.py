@@ -12,7 +12,7 @@ from threading import Barrier
 
 import pytest
 
-from distlog.base.disk import PARTS_MAX, Disk, RealDisk
+from distlog.base.disk import PARTS_MAX, WRITE_BACK_SIZE, Disk, RealDisk
 from distlog.errors import DataDirectoryInUse, DiskFailed, StorageFull
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_medium import PAGE_SIZE
@@ -237,6 +237,26 @@ def test_a_failed_fdatasync_is_an_error(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setattr(os, "fdatasync", refuse)
     with pytest.raises(DiskFailed, match=r"sync .*: Input/output error"):
         file.sync()
+
+
+def test_write_back_reports_failure_as_sync_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = RealDisk().open(f"{tmp_path}/a", create=True)
+    data = b"x" * 3 * WRITE_BACK_SIZE
+    file.write_at(0, [data])
+    file.write_back(1, len(data))
+    assert file.read_at(0, len(data)) == data
+    # A sandbox refuses every call.
+    monkeypatch.setattr(f"{RealDisk.__module__}._sync_file_range", lambda *_: errno.EPERM)
+    file.write_back(0, len(data))
+    monkeypatch.setattr(
+        f"{RealDisk.__module__}._sync_file_range", lambda _, __, flags: errno.EIO if flags else 0
+    )
+    file.write_back(0, WRITE_BACK_SIZE)
+    with pytest.raises(DiskFailed, match=r"sync .*: Input/output error"):
+        file.write_back(0, len(data))
+    file.close()
 
 
 @pytest.mark.parametrize("number", [errno.ENOTSUP, errno.EIO])
