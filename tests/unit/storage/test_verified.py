@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from distlog.errors import CorruptBatch
 from distlog.records.block import Block
 from distlog.storage.log import Log, LogMark
-from distlog.storage.segment import VerifiedRecords
 from distlog.storage.segment_files import INDEX, STORE, TABLE, SegmentLimits
+from distlog.storage.verified_records import VerifiedRecords
 from tests.support.crash_tally import CrashTally
 from tests.support.simulated_disk import SimulatedDisk
 
