@@ -2,17 +2,22 @@
 
 Nodes that applied the same entries have the same segments with the same bytes.  Each row of a batch table has the checksum of its batch,
 so the checksum of a table identifies the whole segment: two segments with equal tables are equal if each matches its own table.
+
+That checksum is a CRC-32, and must not be a CRC-32C.  Each row ends with its own CRC-32C, so all intact tables with the same number of rows
+have the same CRC-32C.  Nodes before version 0.3 list only that one.
 """
 
 from __future__ import annotations
 
+import zlib
+from collections.abc import Callable
 from typing import NamedTuple
 
 import google_crc32c
 
 from distlog.base.disk import Disk, DiskFile
 from distlog.errors import DiskFailed
-from distlog.storage.batch_table import AHEAD_MAX_S
+from distlog.storage.batch_table import AHEAD_MAX_S, ROW_SIZE
 from distlog.storage.invariants import Fault
 from distlog.storage.log_mark import LogMark
 from distlog.storage.segment import SegmentFiles
@@ -29,6 +34,7 @@ from distlog.storage.segment_files import (
 from distlog.storage.segment_scan import SegmentScan, TableScan, index_row_ends
 
 READ_SIZE = 1 << 20
+ROWS_PER_READ = READ_SIZE // ROW_SIZE
 # Bytes of tables that are read for one page of a list.
 TABLES_SIZE_MAX = 64 << 20
 
@@ -40,8 +46,8 @@ class SegmentListing(NamedTuple):
     next_offset: int
     store_size: int
     batch_count: int
-    # The CRC-32C of the table's rows.
-    table_crc32c: int
+    # The CRC-32 of the table's rows; from a node before version 0.3, their CRC-32C.
+    table_crc32: int
     # Offsets without an index row.
     unindexed_count: int = 0
 
@@ -106,28 +112,47 @@ def list_segment(disk: Disk, path: str, base_offset: int, mark: LogMark) -> Segm
     finally:
         files.close()
     size = extent.counts(base_offset).sizes[2]
-    table_crc32c = checksum_of(disk, segment_path(path, base_offset, TABLE), size)
+    table_crc32 = checksum_of(disk, segment_path(path, base_offset, TABLE), size)
     return SegmentListing(
         base_offset,
         extent.next_offset,
         extent.store_size,
         extent.batch_count,
-        table_crc32c,
+        table_crc32,
         extent.unindexed_count,
     )
 
 
-def checksum_of(disk: Disk, path: str, size: int) -> int:
-    """Return the CRC-32C of the first `size` bytes of a file, or of the whole file if it is shorter.  Blocks."""
+def checksum_of(
+    disk: Disk, path: str, size: int, extend: Callable[[bytes, int], int] = zlib.crc32
+) -> int:
+    """Return the CRC-32 of the first `size` bytes of a file, or of the whole file if it is shorter.  Blocks."""
     file = disk.open(path, writable=False)
     checksum = 0
     try:
         for position in range(0, size, READ_SIZE):
             data = file.read_at(position, min(READ_SIZE, size - position))
-            checksum = google_crc32c.extend(checksum, data)
+            checksum = extend(data, checksum)
     finally:
         file.close()
     return checksum
+
+
+def legacy_checksum(row_count: int) -> int:
+    """Return the CRC-32C of every intact table with this number of rows."""
+    head = bytes(ROW_SIZE - 4)
+    row, checksum = head + google_crc32c.value(head).to_bytes(4, "little"), 0
+    for first in range(0, row_count, ROWS_PER_READ):
+        checksum = google_crc32c.extend(checksum, row * min(ROWS_PER_READ, row_count - first))
+    return checksum
+
+
+def _extend_crc32c(data: bytes, checksum: int) -> int:
+    return int(google_crc32c.extend(checksum, data))
+
+
+def is_table_of(listing: SegmentListing, table: bytes) -> bool:
+    return listing.table_crc32 in (zlib.crc32(table), google_crc32c.value(table))
 
 
 def has_segment(disk: Disk, path: str, listing: SegmentListing, *, exact: bool) -> bool:
@@ -153,7 +178,10 @@ def _has_segment(disk: Disk, path: str, listing: SegmentListing, exact: bool) ->
         if found < size or (exact and found != size):
             return False
     table_path = segment_path(path, listing.base_offset, TABLE)
-    return checksum_of(disk, table_path, listing.sizes[2]) == listing.table_crc32c
+    return any(
+        checksum_of(disk, table_path, listing.sizes[2], extend) == listing.table_crc32
+        for extend in (zlib.crc32, _extend_crc32c)
+    )
 
 
 def first_fault(disk: Disk, path: str, listing: SegmentListing) -> Fault | None:

@@ -42,7 +42,7 @@ def cluster_prefix(cluster_id: str) -> str:
 
 
 def object_key(cluster_id: str, log_id: int, listing: SegmentListing) -> str:
-    name = f"{listing.base_offset:020d}-{listing.next_offset:020d}-{listing.table_crc32c:08x}"
+    name = f"{listing.base_offset:020d}-{listing.next_offset:020d}-{listing.table_crc32:08x}"
     return f"{cluster_prefix(cluster_id)}{log_id:020d}/{name}"
 
 

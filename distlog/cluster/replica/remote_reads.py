@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import zlib
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
-
-import google_crc32c
 
 from distlog.base.object_store.interface import DAMAGED, UNAVAILABLE, ObjectStore, read_chunks
 from distlog.base.runtime import Clock, Worker
@@ -290,8 +289,8 @@ def _checked_table(store: ObjectStore, key: str, listing: SegmentListing) -> byt
     """Return the first range of a table.  Blocks.  Its replicated checksum proves that the object holds this very segment."""
     first, checksum = b"", 0
     for chunk in read_chunks(store, key, parts_of(listing)[0].size):
-        first, checksum = first or chunk[:TABLE_RANGE_SIZE], google_crc32c.extend(checksum, chunk)
-    if checksum != listing.table_crc32c:
+        first, checksum = first or chunk[:TABLE_RANGE_SIZE], zlib.crc32(chunk, checksum)
+    if checksum != listing.table_crc32:
         raise _damaged(store, key, "the checksum of its batch table is wrong")
     return first
 

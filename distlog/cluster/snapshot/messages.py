@@ -15,7 +15,7 @@ from typing import Annotated, TypeVar
 import msgspec
 
 from distlog.errors import PeerRefused
-from distlog.storage.listing import SegmentListing
+from distlog.storage.listing import SegmentListing, legacy_checksum
 from distlog.storage.log_mark import LogMark
 
 Unsigned = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -63,11 +63,13 @@ class Segments(msgspec.Struct, array_like=True, tag=4, gc=False):
     """Segments with the fields of SegmentListing.  More follow unless `is_last`."""
 
     number: Unsigned
-    # The first five fields.  Nodes of version 0.1 would close the connection at a sixth one.
+    # The first four fields, and `legacy_checksum`.  Nodes of version 0.1 would close the connection at a sixth one.
     segments: list[tuple[Unsigned, Unsigned, Unsigned, Unsigned, Unsigned]]
     is_last: bool
     # The sixth field of each segment; empty if it is 0 in all of them.
     unindexed_counts: list[Unsigned] = []
+    # The fifth field of each segment; empty from a node before version 0.3.
+    table_crc32s: list[Unsigned] = []
 
 
 class PartRequest(msgspec.Struct, array_like=True, tag=5, gc=False):
@@ -141,16 +143,21 @@ def mark_of(request: SegmentsRequest) -> LogMark:
 
 def segments_of(number: int, listings: list[SegmentListing], is_last: bool) -> Segments:
     unindexed_counts = [each.unindexed_count for each in listings]
-    segments = [each[:5] for each in listings]
-    return Segments(number, segments, is_last, unindexed_counts if any(unindexed_counts) else [])
+    return Segments(
+        number,
+        [(*each[:4], legacy_checksum(each.batch_count)) for each in listings],
+        is_last,
+        unindexed_counts if any(unindexed_counts) else [],
+        [each.table_crc32 for each in listings],
+    )
 
 
 def listings_of(response: Segments) -> list[SegmentListing]:
     """Return the segments that a peer has listed.  The caller checks them."""
     counts = chain(response.unindexed_counts, repeat(0))
-    return [
-        SegmentListing(*each, count) for each, count in zip(response.segments, counts, strict=False)
-    ]
+    checksums = response.table_crc32s or [each[4] for each in response.segments]
+    rows = zip(response.segments, checksums, counts, strict=False)
+    return [SegmentListing(*each[:4], checksum, count) for each, checksum, count in rows]
 
 
 class TransferFailed(Exception):

@@ -12,8 +12,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-import google_crc32c
-
 from distlog.base.runtime import Worker
 from distlog.base.task_group import RecoverableTaskGroup
 from distlog.cluster.snapshot.messages import (
@@ -32,7 +30,7 @@ from distlog.cluster.snapshot.messages import (
 from distlog.errors import CorruptBatch, CorruptCheckpoint, FormatUnsupported
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
 from distlog.storage.incoming import Incoming, SegmentPart, check_listing
-from distlog.storage.listing import SegmentListing
+from distlog.storage.listing import SegmentListing, is_table_of
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.segment_files import SUFFIXES, TABLE
 
@@ -156,7 +154,7 @@ class SegmentFetcher:
             parts.append(data)
             position += len(data)
         table = b"".join(parts)
-        if google_crc32c.value(table) != listing.table_crc32c:
+        if not is_table_of(listing, table):
             raise self.nonsense("a batch table with another checksum than it has listed")
         return table
 

@@ -7,6 +7,7 @@ import pytest
 
 from distlog.cluster.snapshot import messages
 from distlog.errors import CorruptBatch, DiskFailed, StorageFull
+from distlog.records.block import Block, crc32c
 from distlog.storage import listing as listing_module
 from distlog.storage.incoming import Incoming, check_listing
 from distlog.storage.listing import (
@@ -16,10 +17,11 @@ from distlog.storage.listing import (
     list_log,
     verified_prefix,
 )
+from distlog.storage.log import Log
 from distlog.storage.log_mark import LogMark
 from distlog.storage.segment_files import SUFFIXES, TABLE, segment_path
 from tests.support.simulated_disk import SimulatedDisk
-from tests.unit.cluster.snapshot.filled_logs import filled
+from tests.unit.cluster.snapshot.filled_logs import LIMITS, filled
 
 OWN, OTHER = "topics/00000000000000000001", "other"
 
@@ -85,10 +87,29 @@ def test_lists_are_compatible_with_old_nodes() -> None:
         assert isinstance(found, messages.Segments)
         assert messages.listings_of(found) == listing
         before = msgspec.msgpack.decode(sent, type=SegmentsBefore)
-        assert before.segments == [each[:5] for each in listing]
+        tables = [disk.open(segment_path(path, each.base_offset, TABLE)) for each in listing]
+        legacy = [
+            each._replace(table_crc32=crc32c(table.read_at(0, table.size())))
+            for each, table in zip(listing, tables, strict=True)
+        ]
+        assert before.segments == [each[:5] for each in legacy]
+        assert all(has_segment(disk, path, each, exact=True) for each in legacy)
         old = messages.decode(msgspec.msgpack.encode(before), "n2")
         assert isinstance(old, messages.Segments)
-        assert (messages.listings_of(old) == listing) is not has_kafka
+        assert (messages.listings_of(old) == legacy) is not has_kafka
+
+
+def test_other_records_of_the_same_sizes_are_not_kept() -> None:
+    """After `recover`, a node that rejoins may have such records."""
+    disk = SimulatedDisk()
+    for path, value in ((OWN, b"lost"), (OTHER, b"kept")):
+        log = Log.create(disk, path, LIMITS)
+        log.append(Block.from_records([value]), timestamp_ms=1, raft_index=2, term=1)
+        mark = log.mark()
+        log.close()
+    (listing,) = messages.listings_of(messages.segments_of(1, listed(disk, OTHER, mark), True))
+    assert has_segment(disk, OTHER, listing, exact=True)
+    assert not Incoming(disk, "incoming", "topics").lives_on(1, listing)
 
 
 def test_list_is_paged_and_omits_trimmed(
